@@ -19,7 +19,7 @@ import trio
 from chaos.combined import run as combined
 from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses
 from chaos.faults.disk_errors import Fault
-from chaos.faults.schedule import Extent
+from chaos.faults.schedule import Extent, RunOptions
 from chaos.harness.termination import Terminated, unless_terminated
 from chaos.load import run_log
 from chaos.load.run_log import Run
@@ -241,8 +241,9 @@ def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) 
 @click.command("run")
 @click.option("--minutes", default=5.0, show_default=True, help="How long faults are injected.")
 @click.option("--faults", "kinds", callback=_kinds, help="Kinds of faults, with commas (default: all).")
+@click.option("--pauses", default=1.0, show_default=True, help="Factor for the pauses between faults.")
 @_common_options
-def run_all(seed: int | None, file: Path | None, kinds: list[str], minutes: float, clients: int) -> None:
+def run_all(seed: int | None, file: Path | None, kinds: list[str], minutes: float, pauses: float, clients: int) -> None:
     """Inject faults of many kinds at the same time, while clients use everything that they can do with objects.
 
     Checks afterwards that the cluster has recovered, no acknowledged write is lost, all responses were consistent, and
@@ -259,8 +260,8 @@ def run_all(seed: int | None, file: Path | None, kinds: list[str], minutes: floa
     wipe       the disk of a chunk daemon is emptied, and replaced
     node       a chunk daemon is added, then one is drained and removed
     """
-    drawn = _drawn(seed)
-    _run("run", file, lambda folder: combined.run(folder, kinds, minutes, seed=drawn, clients=clients, say=_say))
+    options = RunOptions(seed=_drawn(seed), clients=clients, say=_say)
+    _run("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, **options))
 
 
 @click.command("ledger")

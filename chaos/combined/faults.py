@@ -10,7 +10,7 @@ from random import Random
 
 import trio
 
-from chaos.combined.site import Site, poll
+from chaos.combined.site import ABSENT_AFTER_S, Site, poll
 from chaos.faults.clocks import JUMPS_S
 from chaos.faults.disk_errors import fail_calls
 from chaos.faults.partitions import SLOW
@@ -23,6 +23,9 @@ type Inject = Callable[[Site, Random], Awaitable[None]]
 ALL_MEMBERS_SHARE = 0.1
 """Share of kills that hit all members at once."""
 
+ABSENT_SHARE = 0.05
+"""Share of killed chunk daemons that stay away until their replicas are made elsewhere."""
+
 DISK_S_MAX = 20.0
 """How long a process may take to notice a failed call."""
 
@@ -34,6 +37,8 @@ async def kill(site: Site, rng: Random) -> None:
     down_s = rng.uniform(0, 2)
     if rng.random() < ALL_MEMBERS_SHARE and {*site.network.members} <= {*names}:
         victims = site.network.members
+    if victims and victims[0] in site.daemons and rng.random() < ABSENT_SHARE:
+        down_s += ABSENT_AFTER_S
     if victims:
         with site.fault("kill", ", ".join(victims), victims):
             for name in victims:

@@ -127,7 +127,7 @@ async def wipe(site: Site, rng: Random) -> None:
     """Empty the folder of a chunk daemon, and take it into use as a new disk."""
     names = site.idle(site.daemons)
     is_killed = rng.random() < 0.5
-    if not names:
+    if not names or not site.wipes_left:
         return
     name = rng.choice(names)
     async with site.disk_lock:
@@ -135,6 +135,7 @@ async def wipe(site: Site, rng: Random) -> None:
             is_expendable = await _is_expendable(site, name)
         if not is_expendable or name not in site.victims():
             return
+        site.wipes_left -= 1
         with site.fault("wipe", name, [name]):
             process = site.roles.processes[name]
             if is_killed:

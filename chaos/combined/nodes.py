@@ -1,5 +1,6 @@
 """Chunk daemons join and leave while the others have faults."""
 
+import math
 import signal
 from random import Random
 
@@ -15,6 +16,9 @@ ATTEMPT_S = 2.0
 CHANGED_S_MAX = 1200.0
 """How long a node may take to join, or to be drained and removed."""
 
+WIPES_PER_DRAIN = 1
+"""Disks that are emptied while another one is drained."""
+
 
 async def change_nodes(site: Site, rng: Random) -> None:
     """Add a chunk daemon; if there is one more than at the start, drain and remove any of them."""
@@ -29,13 +33,22 @@ async def change_nodes(site: Site, rng: Random) -> None:
     if not names:
         return
     name = rng.choice(names)
-    with site.fault("node", f"{name} is drained and removed", [name]):
-        if not (await _change(site, "drain", name) and await _change(site, "remove", name)):
-            return
-        process = site.roles.processes.pop(name)
-        site.roles.config = load(site.roles.folder / FILE_NAME)
-        process.send_signal(signal.SIGTERM)
-        await trio.to_thread.run_sync(process.wait)
+    site.wipes_left = WIPES_PER_DRAIN
+    try:
+        with site.fault("node", f"{name} is drained and removed", [name]):
+            await _remove(site, name)
+    finally:
+        site.wipes_left = math.inf
+
+
+async def _remove(site: Site, name: str) -> None:
+    if not (await _change(site, "drain", name) and await _change(site, "remove", name)):
+        await _change(site, "drain", name, "--cancel")  # later checks expect chunks on each disk
+        return
+    process = site.roles.processes.pop(name)
+    site.roles.config = load(site.roles.folder / FILE_NAME)
+    process.send_signal(signal.SIGTERM)
+    await trio.to_thread.run_sync(process.wait)
 
 
 async def _start_added(site: Site) -> None:

@@ -36,7 +36,11 @@ type Request = Callable[[Connection, str], Awaitable[bool]]
 
 _BUCKET = "permanent"
 _CLIENTS = 16
+_STORED_S_MAX = 600.0
+"""No fault lasts meanwhile, but the machine may be busy (chosen)."""
+
 _READ_S_MAX = 120.0
+_RETRY_S = 0.5
 _POLL_S = 2.0
 
 
@@ -59,7 +63,7 @@ class PermanentObjects:
             response = await connection.request("PUT", object_path(Name(_BUCKET, key)), body=self._bodies[key])
             return response.status < 300
 
-        failed = await self._each(put)
+        failed = await self._each(put, _STORED_S_MAX)
         assert not failed, f"{len(failed)} objects were not stored before the first fault"
 
     async def check(self) -> None:
@@ -69,7 +73,7 @@ class PermanentObjects:
             response = await connection.request("GET", object_path(Name(_BUCKET, key)))
             return response.status == 200 and response.body == self._bodies[key]
 
-        if wrong := await self._each(get):
+        if wrong := await self._each(get, _READ_S_MAX):
             self._site.violation(f"{len(wrong)} of {OBJECTS} unchanged objects are lost or wrong: {wrong[:5]}")
             return
         shares: Mapping[str, int] = {}
@@ -79,7 +83,7 @@ class PermanentObjects:
             return
         self._site.violation(f"after {RECOVERED_S_MAX:.0f} s the disks have unequal shares: {shares}")
 
-    async def _each(self, request: Request) -> list[str]:
+    async def _each(self, request: Request, seconds: float) -> list[str]:
         """Send a request for each object, until it succeeds or time is up. Returns the keys that are left."""
         left = dict.fromkeys(self._bodies)
 
@@ -89,11 +93,13 @@ class PermanentObjects:
                 try:
                     if await request(connection, key):
                         del left[key]
+                        continue
                 except ConnectionFailed:
                     pass
+                await trio.sleep(_RETRY_S)
             connection.close_nowait()
 
-        with trio.move_on_after(_READ_S_MAX):
+        with trio.move_on_after(seconds):
             while left:
                 async with trio.open_nursery() as nursery:
                     for keys in batched(tuple(left), -(-len(left) // _CLIENTS), strict=False):

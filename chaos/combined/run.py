@@ -58,9 +58,11 @@ def unavailable(kind: str) -> str | None:
     return None if done.returncode == 0 else f"strace does not work here: {done.stderr.decode()}"
 
 
-async def run(folder: Path, kinds: Sequence[str], minutes: float, **options: Unpack[RunOptions]) -> Run:
-    """Inject faults of these kinds into a new cluster in `folder`, and check it. After a violation the history and an
-    account of it are beside the folder."""
+async def run(
+    folder: Path, kinds: Sequence[str], minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]
+) -> Run:
+    """Inject faults of these kinds into a new cluster in `folder`, and check it. `pauses`: factor for those between
+    faults, for slow machines. After a violation the history and an account of it are beside the folder."""
     async with Site.running(folder, ",".join(kinds), **options) as site:
         context = site.context
         permanent, shared = PermanentObjects(site), SharedContents(site)
@@ -76,7 +78,7 @@ async def run(folder: Path, kinds: Sequence[str], minutes: float, **options: Unp
                 began = trio.current_time()
                 async with trio.open_nursery() as injecting:
                     for kind in kinds:
-                        injecting.start_soon(_repeat, site, kind, began + 60 * minutes)
+                        injecting.start_soon(_repeat, site, kind, began + 60 * minutes, pauses)
                 loading.cancel_scope.cancel()
             context.say("waiting for recovery")
             await wait_recovered(site)
@@ -96,12 +98,12 @@ async def run(folder: Path, kinds: Sequence[str], minutes: float, **options: Unp
     return found
 
 
-async def _repeat(site: Site, kind: str, until: float) -> None:
+async def _repeat(site: Site, kind: str, until: float, pauses: float) -> None:
     """Inject one fault of a kind after the other."""
     inject, pause_s_max = KINDS[kind]
     rng = Random(f"{site.context.run.seed} {kind}")
     while True:
-        await trio.sleep(rng.uniform(0.2, pause_s_max))
+        await trio.sleep(rng.uniform(0.2, pause_s_max) * pauses)
         if trio.current_time() > until:
             return
         with trio.move_on_after(FAULT_S_MAX) as waited:

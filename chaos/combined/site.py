@@ -4,6 +4,7 @@ Its timings are so short that garbage collection, the search for orphans, scrub 
 process has one fault at a time, and so has a link. One that ends without a fault is a violation, and is restarted.
 """
 
+import math
 import signal
 import sys
 from collections import Counter
@@ -39,6 +40,10 @@ STEWARD_REST_S = 45.0
 """Time between two faults of the only steward: it waits up to ten seconds for its lease, and then moves replicas
 (chosen)."""
 
+ABSENT_AFTER_S = 40.0
+"""Chosen: longer than a process needs to start on a slow machine. Else each restart of a daemon costs the repair of all
+its chunks, and a drain never ends, because lost replicas are made first."""
+
 TIMINGS = {
     "heartbeat_s": 0.2,
     "election_timeout_min_s": 1.5,
@@ -47,11 +52,11 @@ TIMINGS = {
     "connect_s": 3.0,
     "metadata_deadline_s": 15.0,
     "horizon_s": 8.0,
-    "absent_after_s": 8.0,
+    "absent_after_s": ABSENT_AFTER_S,
     "renew_s": 2.0,
     "trash_s": 0.0,
     "scrub_interval_s": 15.0,
-    "chunk_scrub_s": 15.0,
+    "chunk_scrub_s": 30.0,
     "upload_abandoned_s": 3 * UPLOAD_S_MAX,  # state time may pass at twice the real speed
 }
 """Chosen: a dozen processes on two busy cores keep a leader; garbage is deleted after some seconds, and orphans and
@@ -84,6 +89,8 @@ class Site:
     """Chunk files that were corrupted, with their inodes: a repaired one has another inode."""
     disk_lock: trio.Lock = field(default_factory=trio.Lock)
     """Held while replicas are destroyed, and until that was found to be safe."""
+    wipes_left: float = math.inf
+    """How many disks may still be emptied: few while one is drained, because lost replicas are restored first."""
     _busy: Counter[Hashable] = field(default_factory=Counter)
     _rests_until: dict[Hashable, float] = field(default_factory=dict)
 

@@ -15,6 +15,7 @@ Rules (`api.steward.replication.replica_plan` decides for a single chunk):
 import math
 from collections.abc import Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import batched
 from typing import Any, Literal
 
@@ -59,8 +60,8 @@ REMEMBERED_MAX = 10_000
 _QUERIED_MAX = 1000
 
 WORKED_MAX = 100
-"""Chunks whose replicas are made and dropped before the progress is stored (chosen): 100 whole ones take some ten
-seconds, and a new steward repeats no more than that."""
+"""Chunks whose replicas are made before those that are surplus then are dropped (chosen): disks need little room for
+both."""
 
 _log = get_logger("steward")
 
@@ -206,32 +207,70 @@ class ReReplication:
             return True
 
     async def _repair_for(self, space: SpaceInfo) -> bool:
+        """Pass after pass, while each leaves less to do than the one before."""
         disks, last = self._disks(space), space.repair or self._progress
-        before = math.inf
-        if last.disks == disks.identity and last.step in ("restoring", "moving"):
+        resumed = last.disks == disks.identity and last.step in ("restoring", "moving")
+        if resumed:
             self._progress = last
+            await self._finish_pass(disks)
         else:
             self._progress = msgspec.structs.replace(self._progress, step="done")  # of the last work
-            found = await self.count(self._epoch)
-            if not found.to_do:
-                return not found.lost
+        found = await self.count(self._epoch)
+        if not found.to_do:
+            return resumed or not found.lost
+        first, before = found.to_do, math.inf
+        while 0 < found.to_do < before:
             before = found.to_do
             await self._save(step="restoring" if found.short > found.lost else "moving", checked=0)
-            for batch in batched(found.single, _QUERIED_MAX, strict=False):
-                await self._replicas.restore(batch, disks)
+            await self._restore_found(found, disks)
+            await self._finish_pass(disks)
+            found = await self.count(self._epoch)
+        return resumed or found.to_do < first
 
-        async def restore(page: ChunksFound) -> Work:
-            return await self._replicas.restore(page.chunks, disks)
+    async def _finish_pass(self, disks: DiskSet) -> None:
+        """Search all chunks for what is left of the present step and the next. Raises DisksChanged."""
 
-        async def move(page: ChunksFound) -> Work:
-            return await self._replicas.move(page.chunks, disks, self._epoch)
+        async def restore(chunks: Sequence[ListedChunk]) -> Work:
+            return await self._replicas.restore(chunks, disks)
+
+        async def move(chunks: Sequence[ListedChunk]) -> Work:
+            return await self._replicas.move(chunks, disks, self._epoch)
 
         if self._progress.step == "restoring":
-            await self._each_page(disks, restore, WORKED_MAX)
+            await self._each_page(disks, partial(self._work_on, disks, restore))
             await self._save(step="moving", cursor=b"", checked=0)
-        if self._can_drop and await self._each_page(disks, move, WORKED_MAX):
+        if self._can_drop and await self._each_page(disks, partial(self._work_on, disks, move)):
             self._on_surplus()
-        return (await self.count(self._epoch)).to_do < before
+
+    async def _restore_found(self, found: Count, disks: DiskSet) -> None:
+        """Restore the chunks that a count has found to be short, those with a single replica first; no search for them
+        follows if all are known by name. Raises DisksChanged."""
+        for batch in batched(found.single, WORKED_MAX, strict=False):
+            await self._check_disks(disks)
+            await self._replicas.restore(batch, disks)
+        if found.short > REMEMBERED_MAX:
+            return
+        done = {chunk.place for chunk in found.single}
+        for scheme, chunk_ids in found.names.items():
+            left = [chunk_id for chunk_id in chunk_ids if (scheme, chunk_id) not in done]
+            for names in batched(left, WORKED_MAX, strict=False):
+                await self._check_disks(disks)
+                await self._replicas.restore(await self._rows(scheme, names), disks)
+        await self._save(step="moving", checked=0)
+
+    async def _work_on(
+        self, disks: DiskSet, work: Callable[[Sequence[ListedChunk]], Awaitable[Work]], page: ChunksFound
+    ) -> Work:
+        """Work on those chunks of a page that need it, `WORKED_MAX` at a time."""
+        located = await self._replicas.locate(page.chunks)
+        plans = zip(located, self._replicas.plan(located, disks), strict=True)
+        total = Work()
+        for batch in batched([one.chunk for one, plan in plans if plan.to_do], WORKED_MAX, strict=False):
+            await self._check_disks(disks)
+            done = await work(batch)
+            total.made += done.made
+            total.dropped += done.dropped
+        return total
 
     async def count(self, epoch: int) -> Count:
         """Check all chunks, and report the number of under-replicated ones. Raises DisksChanged."""
@@ -253,7 +292,7 @@ class ReReplication:
                     found.draining[disk_id] = found.draining.get(disk_id, 0) + 1
             return Work()
 
-        await self._each_page(disks, check, _QUERIED_MAX)
+        await self._each_page(disks, check)
         if 0 < found.short <= REMEMBERED_MAX:
             if space.under_replicated is not None:  # else they may be new ones, whose last replicas are late
                 await self._report_count(space.revision, found)
@@ -282,16 +321,14 @@ class ReReplication:
                     found.add(one, plan, disks.absent)
         return found
 
-    async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[Work]], limit: int) -> int:
-        """Work on all chunks from the cursor on, up to `limit` at a time. Returns how many replicas were dropped.
-        Raises DisksChanged."""
+    async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[Work]]) -> int:
+        """Work on all chunks from the cursor on. Returns how many replicas were dropped. Raises DisksChanged."""
         dropped = 0
         cursor: bytes | None = self._progress.cursor
         while cursor is not None:
             async with throttled():
-                page = await self._meta.read(ListChunks(cursor, limit), deadline=self._deadline())
-            if self._disks(await self._nodes.space.read()).identity != disks.identity:
-                raise DisksChanged
+                page = await self._meta.read(ListChunks(cursor, _QUERIED_MAX), deadline=self._deadline())
+            await self._check_disks(disks)
             done = await work(page)
             dropped += done.dropped
             cursor = page.cursor
@@ -300,6 +337,11 @@ class ReReplication:
             if cursor is not None:
                 await self._save_sometimes()
         return dropped
+
+    async def _check_disks(self, disks: DiskSet) -> None:
+        """Raises DisksChanged if other disks are in use than those."""
+        if self._disks(await self._nodes.space.read()).identity != disks.identity:
+            raise DisksChanged
 
     # ---- progress
 

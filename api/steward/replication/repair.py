@@ -17,15 +17,20 @@ from api.data.space import disks_in_use
 from api.steward.replication.replica_plan import DiskSet, plan_replicas
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, TrilithError
-from cluster.limits import Timings
+from cluster.limits import MIB, Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands import Ack, AddHolders, StoredChunk
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries import GetSpace, ListedChunk
 
-COPIES_AT_ONCE = 4
+LARGE_AT_ONCE = 4
 """Chunks on their way between daemons (chosen): clients are served meanwhile."""
+
+SMALL_AT_ONCE = 16
+"""The same for chunks of up to `SMALL_BYTES` (chosen): their copies mostly wait, and disks sync several together."""
+
+SMALL_BYTES = MIB
 
 REST_PER_COPY = 1.0
 """Pause after a copy, in multiples of its duration (chosen): copies slow down when clients load the disks."""
@@ -68,7 +73,8 @@ class Repair:
         self._bytes_per_s = bytes_per_s
         self._start_at = 0.0
         self._timings = timings
-        self._at_once = trio.CapacityLimiter(COPIES_AT_ONCE)
+        self._small = trio.CapacityLimiter(SMALL_AT_ONCE)
+        self._large = trio.CapacityLimiter(LARGE_AT_ONCE)
 
     async def report(
         self, unknown: Mapping[Place, tuple[ListedChunk, set[bytes]]], disks: Iterable[ChunkClient]
@@ -133,7 +139,7 @@ class Repair:
             """One replica, on the first disk that takes it. All replicas of a chunk share the iterator."""
             for target in targets:
                 for source in sorted(job.sources):
-                    async with self._at_once:
+                    async with self._slot(job.chunk.size):
                         if target in failed:
                             break
                         await self._pace(job.chunk.size)
@@ -158,12 +164,16 @@ class Repair:
     async def verify(self, chunk: ListedChunk, disks: Iterable[ChunkClient]) -> bool:
         """Whether the first of the replicas that can be verified is good. A corrupt one goes to quarantine."""
         for disk in disks:
-            async with self._at_once:
+            async with self._slot(chunk.size):
                 await self._pace(chunk.size)
                 with suppress(TrilithError):
                     deadline = trio.current_time() + self._timings.request_deadline_s
                     return await disk.report(chunk.chunk_id, deadline=deadline) == "good"
         return False
+
+    def _slot(self, size: int) -> trio.CapacityLimiter:
+        """What limits the copies of chunks of this size."""
+        return self._small if size <= SMALL_BYTES else self._large
 
     async def _pace(self, size: int) -> None:
         """Wait until a copy of so many bytes may start."""

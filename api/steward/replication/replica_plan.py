@@ -59,6 +59,11 @@ class ReplicaPlan:
     surplus: tuple[bytes, ...] = ()
     kept: tuple[bytes, ...] = ()
 
+    @property
+    def to_do(self) -> bool:
+        """Whether replicas are to be made or dropped."""
+        return bool(self.lacking or self.missing or self.surplus)
+
 
 def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: Set[bytes]) -> ReplicaPlan:
     """The plan for a chunk that is `there` on these disks. `able`: the disks that can take another replica."""

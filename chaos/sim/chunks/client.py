@@ -29,6 +29,7 @@ class SimulatedClient(ChunkClient):
         self.zone = node.zone
         self.weight = node.weight
         self.address = address(node.listen)
+        self.on_this_host = False
         self._world = world
         self._process = process
         self._daemon = daemon
@@ -66,6 +67,7 @@ class SimulatedClient(ChunkClient):
         deadline: float,
         trace_id: str = "",
         space: int = 1,
+        file: int | None = None,
     ) -> None:
         await self._deliver(partial(self._daemon.put, chunk_id, seen, self.disk_id), deadline)
 

@@ -14,7 +14,7 @@ from api.nodes.replace import make_plan, take_into_use
 from chaos.sim.chunks.cluster import BUCKETS, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig
-from cluster.errors import TrilithError, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable
 from metaraft.protocol.commands import ChangeDisk, Command, CreateBucket, SetScheme
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries import GetBucket
@@ -99,7 +99,8 @@ class Operator:
         disk = find_disk(await self._space(), name, self._world.config)
         removal = DiskRemoval(self._meta, self._nodes, self._world.config, disk, lambda _: None)
         await removal.check()
-        removal.refuse_loss(lose_chunks=False)
+        if removal.chunks:  # without its daemon it could be removed, but not be thrown away
+            raise Refused("NotDrained", f"{name} has {removal.chunks} chunks")
         await removal.run(lose_chunks=False)
 
     async def _change_weight(self) -> None:

@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 import trio
@@ -10,8 +11,9 @@ from structlog.testing import capture_logs
 
 from api.steward.orphans import OrphanSweep
 from api.steward.replication import re_replication
+from api.steward.replication import repair as repair_module
 from api.steward.replication.re_replication import ReReplication
-from api.steward.replication.repair import COPIES_AT_ONCE
+from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands import (
     Ack,
@@ -25,6 +27,7 @@ from metaraft.protocol.commands import (
     StoredChunk,
 )
 from metaraft.protocol.model import Disk, Replicated, UnderReplicated
+from metaraft.protocol.queries import ListChunks, Query
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, assert_whole, delete, replicas, rows, steward, stored
 from tests.polling import wait_while
@@ -122,6 +125,32 @@ async def test_a_deleted_replica_is_made_again(tmp_path: Path, monkeypatch: pyte
         assert old in rows(o)[chunk_id.hex()].holders
         assert await counted(o) is None
         await assert_whole(o, "k", data)
+
+
+@pytest.mark.parametrize("known_by_name", [True, False])
+async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_remember(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known_by_name: bool
+) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(re_replication, "_QUERIED_MAX", 3)
+    monkeypatch.setattr(re_replication, "REMEMBERED_MAX", 2 if known_by_name else 1)
+    async with steward(tmp_path) as (o, s):
+        for key in "abcdefg":
+            await stored(o, key)
+        for chunk_id in [*rows(o)][-2:]:
+            o.disks.chunk_file(0, bytes.fromhex(chunk_id)).unlink()
+        pages = 0
+        read = o.meta.read
+
+        async def count(query: Query[Any], **options: Any) -> Any:
+            nonlocal pages
+            pages += isinstance(query, ListChunks)
+            return await read(query, **options)
+
+        monkeypatch.setattr(o.meta, "read", count)
+        await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert {*replicas(o).values()} == {3}
+        assert pages == 3 * (3 if known_by_name else 4)  # counting, restoring, moving, and counting again
 
 
 @pytest.mark.parametrize("fault", ["corrupt", "missing"])
@@ -222,6 +251,7 @@ async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(repair_module, "SMALL_AT_ONCE", 2)
     async with steward(tmp_path) as (o, s):
         for key in "abcde":
             await stored(o, key)
@@ -233,7 +263,7 @@ async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
             assert not await repair.repair_all(s.epoch)
         refused = [entry for entry in logs if entry["event"] == "replica_not_made"]
         assert {entry["code"] for entry in refused} <= {"DiskFull"}  # none once the disk has reported its state
-        assert len(refused) <= 2 * COPIES_AT_ONCE  # when restoring, and when moving
+        assert len(refused) <= 2 * 2  # when restoring, and when moving
         found = await counted(o)
         assert found is not None
         assert found.chunks == 5
@@ -256,6 +286,40 @@ async def test_a_corrupt_orphan_in_quarantine_is_deleted(tmp_path: Path) -> None
         await s.rounds(4)
         await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).sweep(node)
         assert (await node.status(deadline=trio.current_time() + 5)).bad == ()
+
+
+async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("SETTLE_S", "POLL_S"):
+        monkeypatch.setattr(re_replication, name, 0.01)
+    monkeypatch.setattr(re_replication, "PAUSE_S", 3600.0)
+    copy_from = ChunkClient.copy_from
+    held: list[bytes] = []
+
+    async def copy(client: ChunkClient, chunk_id: bytes, *arguments: Any, **options: Any) -> None:
+        if chunk_id in held:
+            raise Unavailable("NotConnected", "a link is down")
+        await copy_from(client, chunk_id, *arguments, **options)
+
+    async def notice(command: object) -> None:
+        if isinstance(command, CountUnderReplicated) and command.chunks == 2:
+            held.clear()  # the first pass is over, and has left two
+
+    monkeypatch.setattr(ChunkClient, "copy_from", copy)
+    async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
+        for key in "abcd":
+            await stored(o, key)
+        chunk_ids = [bytes.fromhex(chunk_id) for chunk_id in rows(o)]
+        held += chunk_ids[2:]
+        for chunk_id in chunk_ids:
+            o.disks.chunk_file(0, chunk_id).unlink()
+        o.meta.after = notice
+        nursery.start_soon(ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).run, s.epoch)
+        with trio.fail_after(60):
+            await wait_while(lambda: {*replicas(o).values()} != {3})
+        assert not held
+        nursery.cancel_scope.cancel()
 
 
 async def test_repairs_keep_their_rate(tmp_path: Path) -> None:
