@@ -2,12 +2,13 @@
 
 Reads and writes have separate threads, so writers that wait for an fsync never block readers. At most
 `limits.transfers_max` transfers run at once; the next is refused. A put is split into pieces: one is hashed and written
-in a thread while the next is received. A cancelled request leaves no file behind.
+in a thread while the next is received, unless the client shares its memory. A cancelled request leaves no file behind.
 
 Other chunk daemons may only read chunks here, to copy them: the stolen keys of one daemon must not suffice to delete
 the data of all.
 """
 
+import os
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 
@@ -30,6 +31,8 @@ from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Request, Service, TransferStream, serve
+from cluster.rpc.shared_memory import map_passed_file
+from cluster.rpc.tracing import open_exporter, traced
 
 READ_THREADS = 8
 """Chosen: enough to keep a disk's queue busy."""
@@ -89,10 +92,13 @@ class ChunkServer:
             Method.PRESENT: self._present,
             Method.FILES: self._files,
         }
-        service = Service(
-            "chunkd",
-            handlers={method: self._not_for_daemons(call) for method, call in calls.items()},
-            transfers={Method.PUT: self._not_for_daemons(self._put), Method.GET: self._get},
+        service = traced(
+            Service(
+                "chunkd",
+                handlers={method: self._not_for_daemons(call) for method, call in calls.items()},
+                transfers={Method.PUT: self._not_for_daemons(self._put), Method.GET: self._get},
+            ),
+            open_exporter("chunkd", self._me.name),
         )
         try:
             async with trio.open_nursery() as nursery:
@@ -139,8 +145,10 @@ class ChunkServer:
                 await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
             try:
-                await stream.send_response(_encode(messages.PutResponse(needed=True)))
-                await self._receive(stream, writer, body.seen)
+                # if all threads are busy, the chunk's memory would be held until one is free
+                as_file = body.as_file and stream.passes_files and self._writes.available_tokens > 0
+                await stream.send_response(_encode(messages.PutResponse(needed=True, as_file=as_file)))
+                await (self._receive_shared if as_file else self._receive)(stream, writer, body.seen)
             finally:
                 await self._discard(writer)
             await stream.send_response(b"")
@@ -174,11 +182,26 @@ class ChunkServer:
                 piece = coming
             await self._write(self._write_last, writer, piece, seen)
 
+    async def _receive_shared(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
+        """Receive the client's memory, and write from it in one thread."""
+        file = await stream.receive_file()
+        try:
+            await self._write(self._write_shared, writer, file, seen)
+        finally:
+            os.close(file)
+
     async def _write_piece(self, writer: ChunkWriter, piece: memoryview, failures: list[TrilithError]) -> None:
         try:
             await self._write(writer.write, piece)
         except TrilithError as error:
             failures.append(error)
+
+    def _write_shared(self, writer: ChunkWriter, file: int, seen: int) -> None:
+        """Write a chunk from the client's memory."""
+        data = memoryview(map_passed_file(file, writer.length))
+        for start in range(0, writer.length, PIECE_BYTES):
+            writer.write(data[start : start + PIECE_BYTES])
+        self._store.finish(writer, seen)
 
     def _write_last(self, writer: ChunkWriter, piece: memoryview, seen: int) -> None:
         writer.write(piece)
@@ -207,8 +230,12 @@ class ChunkServer:
                     )
                 start, stop = cover(body.offset, length, chunk.length)
                 hashes = chunk.hashes if body.with_hashes else b""
-                await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes)))
-                await self._send(stream, chunk, start, stop)
+                as_file = body.as_file and stream.passes_files
+                await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, as_file)))
+                if as_file:
+                    await stream.send_file(chunk.descriptor)
+                else:
+                    await self._send(stream, chunk, start, stop)
             finally:
                 chunk.close()
 
@@ -387,8 +414,9 @@ class ChunkServer:
             yield
         finally:
             self._transfers -= 1
-            self._transfer_ended.set()
-            self._transfer_ended = trio.Event()
+            if self._draining:
+                self._transfer_ended.set()
+                self._transfer_ended = trio.Event()
 
     @contextmanager
     def _buffer(self) -> Iterator[memoryview]:

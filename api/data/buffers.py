@@ -8,19 +8,22 @@ Rules:
 * Piece buffers are for downloads while memory is plentiful, and take at most a quarter.
 * The rest is for whole-chunk buffers, whose holders need no more memory to finish: so there is no deadlock.
 
-Buffers are anonymous mappings that are reused: page faults dominate the cost of fresh ones (measured: up to ten times).
-An unmapped one returns to the system whatever the allocator does.
+Buffers are mappings that are reused: page faults dominate the cost of fresh ones (measured: up to ten times). An
+unmapped one returns to the system whatever the allocator does. Whole-chunk buffers are shared memory, from which the
+chunk daemons of this host write.
 """
 
 import mmap
 from collections import OrderedDict
 from collections.abc import Callable
+from contextlib import suppress
 
 import outcome
 import trio
 
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
+from cluster.rpc.shared_memory import SharedMemory
 
 SMALL_BYTES = 256 * KIB
 """Size of a small buffer: the bytes of a slow client, an object of a few blocks (chosen, not measured)."""
@@ -39,7 +42,7 @@ class Buffer:
     may also stand for bytes that are elsewhere.
     """
 
-    __slots__ = ("_memory", "_pool", "_users", "_view", "size")
+    __slots__ = ("_memory", "_pool", "_reusable", "_users", "_view", "size")
 
     def __init__(self, pool: "BufferPool", size: int) -> None:
         self.size = size
@@ -47,6 +50,7 @@ class Buffer:
         self._users = 1
         self._memory: mmap.mmap | None = None
         self._view: memoryview | None = None
+        self._reusable = True
 
     @property
     def view(self) -> memoryview:
@@ -55,6 +59,16 @@ class Buffer:
             self._memory = self._pool._map(self.size)
             self._view = memoryview(self._memory)
         return self._view
+
+    @property
+    def file(self) -> int | None:
+        """The descriptor of the memory, if other processes can map it."""
+        return self._memory.file if isinstance(self._memory, SharedMemory) else None
+
+    def keep_contents(self) -> None:
+        """Another process may go on reading: after the last release the memory is not used for anything else."""
+        if self.file is not None:
+            self._reusable = False
 
     def keep(self) -> "Buffer":
         """Add a user."""
@@ -68,7 +82,7 @@ class Buffer:
         self._users -= 1
         if not self._users:
             memory, self._memory, self._view = self._memory, None, None
-            self._pool._returned(self.size, memory)
+            self._pool._returned(self.size, memory if self._reusable else None)
 
 
 class _Kind:
@@ -94,7 +108,7 @@ class BufferPool:
             text = f"limits.transfer_memory_bytes_max is {total}; it must be at least two chunks, {2 * CHUNK_BYTES}"
             raise Refused("BadConfig", text)
         self._wait_s = wait_s
-        self._total = total
+        self.bytes_max = total
         self._small = _Kind(SMALL_BYTES, total // 2)
         self._large = _Kind(CHUNK_BYTES, total)
         self._piece = _Kind(PIECE_BYTES, total // 4)
@@ -134,9 +148,9 @@ class BufferPool:
         if lent is None:
             raise Unavailable(
                 "SlowDown",
-                f"all {self._total} bytes of transfer memory were in use for {self._wait_s:g} s",
+                f"all {self.bytes_max} bytes of transfer memory were in use for {self._wait_s:g} s",
                 retry_after_s=1.0,
-                limit={"transfer_memory_bytes_max": self._total},
+                limit={"transfer_memory_bytes_max": self.bytes_max},
             )
         return lent
 
@@ -146,18 +160,23 @@ class BufferPool:
         return self._lend(kind) if not kind.waiting and self._has_room(kind) else None
 
     def _has_room(self, kind: _Kind) -> bool:
-        return kind.lent + kind.size <= kind.bytes_max and self.lent_bytes + kind.size <= self._total
+        return kind.lent + kind.size <= kind.bytes_max and self.lent_bytes + kind.size <= self.bytes_max
 
     def _lend(self, kind: _Kind) -> Buffer:
         kind.lent += kind.size
         for each in self._kinds.values():
-            while each.spare and self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) > self._total:
+            while each.spare and self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) > self.bytes_max:
                 each.spare.pop()
         return Buffer(self, kind.size)
 
     def _map(self, size: int) -> mmap.mmap:
         spare = self._kinds[size].spare
-        return spare.pop() if spare else mmap.mmap(-1, size)
+        if spare:
+            return spare.pop()
+        if size == CHUNK_BYTES:
+            with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
+                return SharedMemory(size)
+        return mmap.mmap(-1, size)
 
     def _spare_bytes(self) -> int:
         return sum(len(kind.spare) * kind.size for kind in self._kinds.values())

@@ -23,6 +23,7 @@ from functools import partial
 from math import exp2
 from typing import Self
 
+import msgspec
 import trio
 
 from api.data.space import SpaceView, added_daemons, disks_of_node, in_use, may_register, was_removed
@@ -360,14 +361,24 @@ class Nodes:
             if not may_register(info, node.name, first, disk_id):
                 self._unused.add(node.name)
                 return None
-            disk = Disk(disk_id=disk_id, node=node.name, zone=node.zone, weight=node.weight)
-            deadline = trio.current_time() + self._timings.metadata_deadline_s
-            await self._meta.commit(RegisterDisk(disk), deadline=deadline)
+            disk = Disk(disk_id=disk_id, node=node.name, zone=node.zone, weight=node.weight, address=str(node.address))
+            await self._commit(disk)
             await self.space.read(since=trio.current_time())
             _log.info("disk_registered", node=node.name, disk=disk_id.hex(), zone=node.zone)
         self._unused.discard(node.name)
         self._note_registered(disk_id)
         return disk_id
+
+    async def _commit(self, disk: Disk) -> None:
+        """Register a disk with its address. `trilith node add` may have done so since: without it, processes that were
+        started earlier would not find the daemon."""
+        deadline = trio.current_time() + self._timings.metadata_deadline_s
+        try:
+            await self._meta.commit(RegisterDisk(disk), deadline=deadline)
+        except Refused as error:
+            if error.code != "LevelTooLow":
+                raise
+            await self._meta.commit(RegisterDisk(msgspec.structs.replace(disk, address="")), deadline=deadline)
 
     def _note_registered(self, disk_id: bytes) -> None:
         self._registered.add(disk_id)

@@ -8,8 +8,8 @@ whole buffer for long while others wait stores what it has as a shorter chunk.
 
 from collections import deque
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
-from dataclasses import dataclass
 from functools import partial
+from math import inf
 
 import trio
 
@@ -17,13 +17,20 @@ from api.data.buffers import SMALL_BYTES, Buffer
 from api.data.pending_chunks import PendingChunks
 from api.data.replication import NamedChunk, Resources
 from api.http.digests import INLINE_BYTES, ContentDigests, Digester
+from api.http.records import record
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.errors import Refused, Unavailable
-from cluster.limits import CHUNK_BYTES, MIB, Limits
+from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
 _DIGEST_BYTES = MIB
 """Digested at once in a thread: takes about 3 ms, so that the switch to the thread does not matter."""
+
+_NAMED_INLINE_BYTES = 256 * KIB
+"""BLAKE3 takes about 80 us for so much, as long as a hop to a thread."""
+
+_RENEWED_AFTER_S = 1.0
+"""When an upload begins to renew its chunks (chosen): most have ended before, and need no task for it."""
 
 _HELD_S = 2.0
 """For how long an upload may fill one whole buffer while others wait for one (chosen, not measured)."""
@@ -36,7 +43,7 @@ type Packet = bytes | bytearray | memoryview
 """A piece of a body; it may be overwritten once the next one is requested."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Received:
     """A whole body: its size and digests, and its bytes, or (`inline` is None) the chunks that they are in."""
 
@@ -73,6 +80,7 @@ class BodyReceiver:
         self._submitted = 0
         self._digest_until = 0
         self._held_since = 0.0
+        self._renew_after = inf
         self._scope = trio.CancelScope()
         self._tasks: set[trio.CancelScope] = set()
         self._failure: Exception | None = None
@@ -97,6 +105,12 @@ class BodyReceiver:
         if self._buffer is not None:
             self._buffer.release()
             self._buffer = None
+
+    def renew_if_long(self) -> None:
+        """Begin to renew the chunks of an upload that takes long."""
+        if trio.current_time() >= self._renew_after:
+            self._renew_after = inf
+            self._spawn(self._pending.renew_forever)
 
     def maybe_cut_nowait(self) -> bool:
         """Give up a whole buffer that has been held for long: its bytes become a shorter chunk."""
@@ -127,7 +141,7 @@ class BodyReceiver:
     async def _expect_chunks(self) -> None:
         """Raises Unavailable (NoSpace, TooFewDisks) if too few disks can take a chunk."""
         await self._pending.check_disks()
-        self._spawn(self._pending.renew_forever)
+        self._renew_after = trio.current_time() + _RENEWED_AFTER_S
 
     async def _fill(self, body: AsyncIterable[Packet], size: int | None) -> bytes | None:
         """Take all packets; returns the bytes if they are few enough to be kept inline."""
@@ -180,10 +194,12 @@ class BodyReceiver:
         """Move the chunk's bytes to a buffer for a whole one."""
         assert not self._submitted, "a small buffer is not digested before it is cut"
         large = await self._shared.buffers.acquire(CHUNK_BYTES)
-        large.view[: self._filled] = small.view[: self._filled]
         self._buffer = large
         self._held_since = trio.current_time()
-        small.release()
+        try:
+            large.view[: self._filled] = small.view[: self._filled]
+        finally:
+            small.release()
         return large
 
     # ---- in tasks beside it
@@ -233,7 +249,7 @@ class BodyReceiver:
         """Store one chunk, and wait until it is digested; then its slot is free for the next."""
         try:
             view = buffer.view[:length]
-            if length <= INLINE_BYTES:
+            if length <= _NAMED_INLINE_BYTES:
                 chunk_id, hashes = name_chunk(view)
             else:
                 chunk_id, hashes = await self._in_thread(name_chunk, view)

@@ -12,6 +12,7 @@ import trio
 
 from api.data.buffers import Buffer, BufferPool
 from api.data.nodes import Nodes
+from api.http.records import record
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
@@ -91,7 +92,7 @@ class Resources:
     stragglers: "dict[Replication, None]"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class NamedChunk:
     """A chunk's id, hash list and bytes."""
 
@@ -211,6 +212,8 @@ class Replication:
                 self.acks[node.disk_id] = self._seen
             elif not failed:
                 self._order.clear()
+            if not acked and node.on_this_host:
+                chunk.buffer.keep_contents()  # it may still read them
             self._proceed()
         if acked and self._committed:
             self._shared.late_acks.add(self._scheme, self._stored(node.disk_id))
@@ -226,6 +229,7 @@ class Replication:
                 deadline=self._deadline,
                 trace_id=self._trace_id,
                 space=self._space,
+                file=chunk.buffer.file if node.on_this_host else None,
             )
         except TrilithError as error:
             self._shared.nodes.back_off(node)

@@ -29,7 +29,8 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands import StoredChunk
 from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Replicated
 
-_SHORTAGE_CHECK_S = 0.5
+_CHECK_S = 0.5
+"""How often running uploads are checked (chosen)."""
 
 
 class Stored:
@@ -105,9 +106,11 @@ class Writer:
             try:
                 nursery.start_soon(self._late_acks.run)
                 task_status.started()
-                while True:  # while an upload waits for memory, others come to hold theirs for too long
-                    await trio.sleep(_SHORTAGE_CHECK_S)
-                    if self._buffers.waiting:
+                while True:
+                    await trio.sleep(_CHECK_S)
+                    for upload in self._uploads:
+                        upload.renew_if_long()
+                    if self._buffers.waiting:  # meanwhile others come to hold their memory for too long
                         self._free_memory()
             finally:
                 self._shared = None

@@ -5,8 +5,9 @@ next range transfers only its blocks. Chunks are content-addressed, so every cal
 raised as Unavailable.
 """
 
+import os
 from collections import OrderedDict
-from collections.abc import AsyncGenerator, AsyncIterator, Buffer, Generator, Sequence
+from collections.abc import AsyncGenerator, Buffer, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 
@@ -14,12 +15,13 @@ import msgspec
 import trio
 
 from chunkd.protocol import messages
-from chunkd.protocol.chunk_format import PIECE_BYTES, cover, first_wrong, invalid
+from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
-from cluster.config import ChunkdConfig, Config, address
-from cluster.errors import UNDECODABLE, Corrupt, OutcomeUnknown, Unavailable
+from chunkd.protocol.pieces import PassedFile, Pieces, SentBytes, Source, idempotent
+from cluster.config import ChunkdConfig, Config, UnixAddress, address
+from cluster.errors import UNDECODABLE, Corrupt, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.limits import BLOCK_BYTES, MIB
+from cluster.limits import BLOCK_BYTES, KIB, MIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 
 __all__ = ["ChunkClient", "ChunkStat", "Fetched", "HashLists", "NodeStatus", "Pieces", "Verdict"]
@@ -27,10 +29,13 @@ __all__ = ["ChunkClient", "ChunkStat", "Fetched", "HashLists", "NodeStatus", "Pi
 HASH_LISTS_BYTES_MAX = 16 * MIB
 """Size of the cache of hash lists; enough for 32 GiB of full chunks."""
 
-type Bools = list[bool]
+AS_FILE_BYTES_MIN = 256 * KIB
+"""For shorter ranges the daemon's open file costs more than the bytes (measured)."""
 
-INLINE_BYTES_MAX = MIB
-"""Pieces up to this size are hashed in place, in 0.2 to 0.7 ms: a thread costs more on a busy machine (measured)."""
+_READS_CACHE = hasattr(os, "RWF_NOWAIT")
+"""Whether this Python can read from the page cache only."""
+
+type Bools = list[bool]
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -60,66 +65,6 @@ class HashLists:
                 self._bytes -= len(dropped)
 
 
-class Pieces:
-    """The verified bytes of a range, in order, in pieces of up to 1 MiB; a piece is valid until the next is read.
-
-    Raises Unavailable, or Corrupt (ChunkCorrupt, and the daemon's errors) after all bytes before the corrupt block were
-    returned. Nothing follows an error.
-    """
-
-    def __init__(
-        self,
-        stream: TransferStream,
-        chunk_id: bytes,
-        hashes: bytes,
-        buffer: memoryview,
-        wanted: tuple[int, int],
-        end: int,
-    ) -> None:
-        self._stream = stream
-        self._chunk_id = chunk_id
-        self._hashes = hashes
-        self._buffer = buffer
-        self._from, self._until = wanted
-        self._next = self._from // BLOCK_BYTES * BLOCK_BYTES
-        self._end = end
-        self._wrong: Corrupt | None = None
-
-    @property
-    def left(self) -> int:
-        """Bytes that the daemon has yet to send."""
-        return self._end - self._next
-
-    def __aiter__(self) -> AsyncIterator[memoryview]:
-        return self
-
-    async def __anext__(self) -> memoryview:
-        if self._wrong is not None:
-            raise self._wrong
-        if self._next >= self._end:
-            raise StopAsyncIteration
-        start = self._next
-        view = self._buffer[: min(len(self._buffer), self._end - start)]
-        with idempotent():
-            await self._stream.receive_raw_into(view)
-        self._next = stop = start + len(view)
-        first_block = start // BLOCK_BYTES
-        if len(view) <= INLINE_BYTES_MAX:
-            wrong = first_wrong(view, self._hashes, first_block)
-        else:
-            wrong = await trio.to_thread.run_sync(first_wrong, view, self._hashes, first_block)
-        if wrong is not None:
-            self._wrong = Corrupt(
-                "ChunkCorrupt",
-                f"block {wrong} of chunk {self._chunk_id.hex()} from {self._stream.peer} does not match its hash",
-                detail={"chunk": self._chunk_id.hex(), "block": str(wrong), "node": self._stream.peer},
-            )
-            stop = wrong * BLOCK_BYTES
-            if stop <= max(start, self._from):
-                raise self._wrong
-        return view[max(start, self._from) - start : min(stop, self._until) - start]
-
-
 @dataclass(frozen=True)
 class Fetched:
     """A whole chunk being read: its verified length and hash list, and its pieces."""
@@ -133,6 +78,8 @@ class ChunkClient:
     """Client of one chunk daemon. `run` keeps the connection for calls; transfers open their own as needed.
 
     `connections` counts how often that connection was made: after a change, earlier results may be out of date.
+
+    `on_this_host`: it is reached through a Unix socket, and can take chunks from this process's memory.
 
     `disk_id` is the disk that the daemon is expected to have. With another disk it refuses `put`, `have`, `renew` and
     `delete` (WrongDisk); `on_disk` returns a client for that disk.
@@ -154,6 +101,7 @@ class ChunkClient:
         self._buffers: list[memoryview] = []
         self._buffers_max = config.limits.chunk_connections_max
         self.address = dial = address(node.dial or node.listen, config.base)
+        self.on_this_host = isinstance(dial, UnixAddress)
         self.connections = 0
         self._channel = Channel(dial, node.name, "chunkd", me, config.limits, config.timings, self._changed)
         self._pool = TransferPool(dial, node.name, "chunkd", me, config.limits, config.timings)
@@ -196,22 +144,29 @@ class ChunkClient:
         deadline: float,
         trace_id: str = "",
         space: int = 1,
+        file: int | None = None,
     ) -> None:
         """Store a chunk; returns when file and folder are synced, or an existing replica is verified and synced.
 
-        The data must not change during the call. Raises Refused (ChunkMismatch) if id, hashes and data do not match,
-        and Unavailable.
+        The data must not change during the call. `file` is the descriptor of the shared memory that begins with it, if
+        it has one: after an error or a cancel the daemon may still read it, so it must never change then. Raises
+        Refused (ChunkMismatch) if id, hashes and data do not match, and Unavailable.
         """
         view = memoryview(data).cast("B")
-        body = messages.PutRequest(chunk_id, len(view), hashes, seen, self.disk_id)
+        body = messages.PutRequest(chunk_id, len(view), hashes, seen, self.disk_id, file is not None)
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
                 await self._request(stream, Method.PUT, body, deadline, trace_id, space)
-                eager = len(view) <= messages.EAGER_BYTES_MAX
-                if eager or (await self._response(stream, messages.PutResponse)).needed:
-                    for start in range(0, len(view), PIECE_BYTES):  # the daemon can refuse the rest between pieces
-                        await stream.send_raw(view[start : start + PIECE_BYTES])
-                    await stream.receive_response()
+                wanted = messages.PutResponse(needed=True)
+                if len(view) > messages.EAGER_BYTES_MAX:
+                    wanted = await self._response(stream, messages.PutResponse)
+                if wanted.needed:
+                    if as_file := wanted.as_file and file is not None:
+                        await stream.send_file(file)
+                    else:
+                        for start in range(0, len(view), PIECE_BYTES):  # the daemon can refuse the rest between pieces
+                            await stream.send_raw(view[start : start + PIECE_BYTES])
+                    await stream.receive_response(patient=as_file)
             self._hash_lists.add(chunk_id, len(view), hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
@@ -256,40 +211,50 @@ class ChunkClient:
         space: int,
         own: memoryview | None = None,
     ) -> AsyncGenerator[Fetched]:
-        known = self._hash_lists.get(chunk_id)
-        body = messages.GetRequest(chunk_id, offset, length, known is None)
-        async with self._transfer() as stream:
-            with idempotent():
-                await self._request(stream, Method.GET, body, deadline, trace_id, space)
-                found = await self._response(stream, messages.GetResponse)
-            if known is None:
-                reason = invalid(chunk_id, found.length, found.hashes)
-                if reason is not None:
-                    raise Corrupt("BadHeader", f"{self.name}: {reason}")
-                known = found.length, found.hashes
-                self._hash_lists.add(chunk_id, *known)
-            whole, hashes = known
-            until = whole if length is None else offset + length
-            if not 0 <= offset < until <= whole or found.length != whole:
-                raise Corrupt(
-                    "BadHeader", f"{self.name} has chunk {chunk_id.hex()} with {found.length} bytes, not {whole}"
-                )
-            start, end = cover(offset, until - offset, whole)
-            with self._buffer(end - start) if own is None else nullcontext(_whole_blocks(own)) as buffer:
-                pieces = Pieces(stream, chunk_id, hashes, buffer, (offset, until), end)
-                try:
-                    yield Fetched(whole, hashes, pieces)
-                finally:
-                    if pieces.left > PIECE_BYTES:
-                        stream.close()  # a new connection is cheaper than reading the rest
+        async with AsyncExitStack() as transfer:
 
-    @asynccontextmanager
-    async def _transfer(self) -> AsyncGenerator[TransferStream]:
-        """`TransferPool.open`, with an unknown outcome of connecting (not of the body) raised as Unavailable."""
-        async with AsyncExitStack() as stack:
-            with idempotent():
-                stream = await stack.enter_async_context(self._pool.open())
-            yield stream
+            async def request(body: messages.GetRequest) -> tuple[TransferStream, messages.GetResponse]:
+                with idempotent():
+                    stream = await transfer.enter_async_context(self._pool.open())
+                    await self._request(stream, Method.GET, body, deadline, trace_id, space)
+                    return stream, await self._response(stream, messages.GetResponse)
+
+            async def request_rest(start: int) -> Source:
+                return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0])
+
+            known = self._hash_lists.get(chunk_id)
+            as_file = _READS_CACHE and (length is None or length > AS_FILE_BYTES_MIN)
+            stream, found = await request(messages.GetRequest(chunk_id, offset, length, known is None, as_file))
+            source: Source = SentBytes(stream)
+            if found.as_file:
+                with idempotent():
+                    source = PassedFile(await stream.receive_file(), request_rest)
+            unread = 0
+            try:
+                if found.as_file:
+                    await transfer.aclose()  # others can use the connection
+                whole, hashes = known or self._verified(chunk_id, found)
+                until = whole if length is None else offset + length
+                if not 0 <= offset < until <= whole or found.length != whole:
+                    text = f"{self.name} has chunk {chunk_id.hex()} with {found.length} bytes, not {whole}"
+                    raise Corrupt("BadHeader", text)
+                start, end = cover(offset, until - offset, whole)
+                with self._buffer(end - start) if own is None else nullcontext(_whole_blocks(own)) as buffer:
+                    pieces = Pieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end)
+                    try:
+                        yield Fetched(whole, hashes, pieces)
+                    finally:
+                        unread = pieces.left
+            finally:
+                source.end(unread)
+
+    def _verified(self, chunk_id: bytes, found: messages.GetResponse) -> tuple[int, bytes]:
+        """Length and hash list of a chunk, which are cached. Raises Corrupt (BadHeader)."""
+        reason = invalid(chunk_id, found.length, found.hashes)
+        if reason is not None:
+            raise Corrupt("BadHeader", f"{self.name}: {reason}")
+        self._hash_lists.add(chunk_id, found.length, found.hashes)
+        return found.length, found.hashes
 
     async def have(self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1) -> Bools:
         """Which chunks exist durably; their bytes are not read."""
@@ -423,12 +388,3 @@ class ChunkClient:
 def _whole_blocks(buffer: memoryview) -> memoryview:
     assert len(buffer) >= BLOCK_BYTES, "the buffer must hold at least one block"
     return buffer[: len(buffer) // BLOCK_BYTES * BLOCK_BYTES]
-
-
-@contextmanager
-def idempotent() -> Generator[None]:
-    """Raise an unknown outcome as Unavailable: the call is idempotent."""
-    try:
-        yield
-    except OutcomeUnknown as error:
-        raise Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail) from error

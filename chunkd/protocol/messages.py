@@ -4,8 +4,10 @@ PUT and GET are transfers, on a connection of their own:
 
 * PUT: `PutRequest`, then `PutResponse`. If that says `needed`, `length` raw bytes follow, and an empty response once
   the chunk is durable. If not, the daemon has a valid replica, which is durable already. For a chunk of up to
-  `EAGER_BYTES_MAX` the raw bytes follow the request at once, and the only response is the empty one.
-* GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range.
+  `EAGER_BYTES_MAX` the raw bytes follow the request at once, and the only response is the empty one. If the response
+  says `as_file`, the client's shared memory follows in place of the bytes (see `cluster.rpc.shared_memory`).
+* GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range; or, if the response
+  says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`).
 
 The other methods are calls with small bodies. The frame carries the space. The receiver validates every field.
 `disk_id` names the disk that the caller means: a daemon on another disk refuses (WrongDisk). Callers of an earlier
@@ -51,35 +53,42 @@ class Method(IntEnum):
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Store a chunk. The hash list comes first, so it is verified before a byte is written."""
+    """Store a chunk. The hash list comes first, so it is verified before a byte is written. `as_file`: its bytes are in
+    shared memory."""
 
     chunk_id: ChunkId
     length: Count
     hashes: bytes
     seen: Revision
     disk_id: bytes | None = None
+    as_file: bool = False
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Whether the client must send the chunk's bytes."""
+    """Whether the client must send the chunk's bytes, and whether as shared memory."""
 
     needed: bool
+    as_file: bool = False
 
 
 class GetRequest(msgspec.Struct, frozen=True, array_like=True):
-    """Read a range of a chunk. `length` None: to its end. `with_hashes`: the reader needs the hash list."""
+    """Read a range of a chunk. `length` None: to its end. `with_hashes`: the reader needs the hash list. `as_file`: it
+    prefers the open file to the bytes."""
 
     chunk_id: ChunkId
     offset: Count
     length: Count | None
     with_hashes: bool
+    as_file: bool = False
 
 
 class GetResponse(msgspec.Struct, frozen=True, array_like=True):
-    """The length of the whole chunk and, if requested, its hash list; the client verifies both."""
+    """The length of the whole chunk and, if requested, its hash list; the client verifies both. `as_file`: the open
+    file follows, and no bytes."""
 
     length: Count
     hashes: bytes
+    as_file: bool = False
 
 
 class HaveRequest(msgspec.Struct, frozen=True, array_like=True):

@@ -36,6 +36,11 @@ class OpenChunk:
             raise Corrupt("BadHeader", reason)
         self.name = name
 
+    @property
+    def descriptor(self) -> int:
+        """The open file, which others may read but not write."""
+        return self._fd
+
     def read_into(self, view: memoryview, offset: int) -> None:
         """Fill a buffer with the chunk's bytes from `offset`. Raises Corrupt (ChunkShort, ReadFailed)."""
         try:

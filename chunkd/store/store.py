@@ -14,6 +14,7 @@ All methods block and are thread-safe.
 
 import itertools
 import os
+import stat
 import threading
 import time
 from collections import OrderedDict
@@ -320,8 +321,10 @@ class Store:
 
     def _file(self, name: Name) -> ReplicaFile | None:
         try:
-            found = self._layout.chunk(name).stat()
+            found = self._layout.chunk(name).lstat()
         except FileNotFoundError:
+            return None
+        if not stat.S_ISREG(found.st_mode):
             return None
         return ReplicaFile(found.st_size, max(0.0, self._wall() - max(found.st_mtime, self._started_at)))
 

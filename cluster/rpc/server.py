@@ -89,12 +89,14 @@ class Reply:
     A response that is no longer `wanted` is dropped.
     """
 
-    __slots__ = ("_given", "_request_id", "_session")
+    __slots__ = ("_given", "_request_id", "_session", "on_given")
 
     def __init__(self, session: "_Session", request_id: int) -> None:
         self._session = session
         self._request_id = request_id
         self._given = False
+        self.on_given: Callable[[str], None] | None = None
+        """Called with the code of the error, or an empty text."""
 
     @property
     def wanted(self) -> bool:
@@ -103,15 +105,17 @@ class Reply:
 
     def ok(self, body: bytes) -> None:
         """Respond."""
-        self._give(Kind.RESPONSE, body)
+        self._give(Kind.RESPONSE, body, "")
 
     def error(self, error: TrilithError) -> None:
         """Respond with an error."""
-        self._give(Kind.ERROR, encode_error(error))
+        self._give(Kind.ERROR, encode_error(error), error.code)
 
-    def _give(self, kind: Kind, body: bytes) -> None:
+    def _give(self, kind: Kind, body: bytes, code: str) -> None:
         assert not self._given, "a request gets one response"
         self._given = True
+        if self.on_given is not None:
+            self.on_given(code)
         session, request_id = self._session, self._request_id
         if session.replies.get(request_id) is self:
             del session.replies[request_id]

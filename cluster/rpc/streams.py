@@ -68,6 +68,13 @@ class Connection:
         self._drained = size < READ_BYTES
         return self._buffer[:size]
 
+    def receive_nowait(self, view: memoryview) -> int:
+        """Receive what is there; 0 also at the end of the stream and after an error, which the next wait reports."""
+        try:
+            return self.socket.recv_into(view)
+        except OSError:
+            return 0
+
     async def receive_into(self, view: memoryview, *, waited: bool = False) -> int:
         """Receive at least one byte into `view`; 0 at the end of the stream. `waited`: a checkpoint has just run."""
         if not waited:
@@ -115,6 +122,39 @@ class Connection:
         view = memoryview(data).cast("B")
         while view:
             view = view[await self.send_some(view) :]
+
+    @property
+    def passes_files(self) -> bool:
+        """Whether open files can be passed: both ends are on one host (unix(7), SCM_RIGHTS)."""
+        return self.socket.family == socket.AF_UNIX
+
+    async def send_file(self, fd: int) -> None:
+        """Pass an open file, with one byte. The receiver gets a descriptor of its own."""
+        await trio.lowlevel.checkpoint()
+        while True:
+            try:
+                socket.send_fds(self.socket, [b"\0"], [fd])
+            except BlockingIOError:
+                await self._wait(trio.lowlevel.wait_writable)
+            except OSError as error:
+                raise trio.BrokenResourceError(str(error)) from error
+            else:
+                return
+
+    async def receive_file(self) -> int:
+        """The descriptor of a file that the peer passes next; the caller closes it."""
+        await trio.lowlevel.checkpoint()
+        while True:
+            try:
+                data, found, _flags, _address = socket.recv_fds(self.socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
+            except BlockingIOError:
+                await self._wait_for_more()
+            except OSError as error:
+                raise trio.BrokenResourceError(str(error)) from error
+            else:
+                if not found:  # also if this process has too many open files
+                    raise trio.BrokenResourceError("the peer passed no file" if data else "the peer has disconnected")
+                return found[0]
 
     async def drain(self) -> None:
         """Wait until nothing is `unsent`."""
@@ -219,6 +259,10 @@ class TlsConnection(Connection):
     async def receive(self) -> Buffer:
         """See Connection."""
         return self._buffer[: await self.receive_into(self._buffer)]
+
+    def receive_nowait(self, view: memoryview) -> int:
+        """See Connection. A wait does all the work of TLS."""
+        return 0
 
     async def receive_into(self, view: memoryview, *, waited: bool = False) -> int:
         """See Connection."""

@@ -9,8 +9,9 @@ Rules: no read or write waits longer than `transfer_idle_s` without progress; af
 broken or left incomplete the connection is closed, after any other it goes back to the pool.
 """
 
-from collections.abc import AsyncGenerator, Buffer
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Buffer, Generator
+from contextlib import asynccontextmanager, contextmanager
+from math import inf
 
 import trio
 
@@ -48,7 +49,7 @@ class TransferStream:
 
     def __init__(self, connection: Connection, peer: str, limits: Limits, timings: Timings) -> None:
         self.peer = peer
-        self.deadline = float("inf")
+        self.deadline = inf
         """Of the current exchange, on trio's clock; also bounds each read and write."""
         self.failure: TrilithError | None = None
         """The peer's ERROR frame in this exchange."""
@@ -78,6 +79,8 @@ class TransferStream:
         """Client: begin an exchange that must end within `remaining_s`."""
         self._exchange = (self._exchange + 1) % _REQUEST_IDS
         self._begin(trio.current_time() + remaining_s)
+        if remaining_s <= 0:
+            raise self._stall_error()
         ms, trace = remaining_ms(remaining_s), trace_bytes(trace_id)
         await self._send(encode(Kind.REQUEST, method, self._exchange, body, remaining_ms=ms, trace=trace, space=space))
 
@@ -92,7 +95,7 @@ class TransferStream:
         view = view.cast("B") if view.format != "B" else view
         while view:
             if self._raw_left == 0:
-                header = await self._next_header()
+                header = await self._next_header(self._idle_s)
                 if header.kind != Kind.DATA:
                     await self._raise_peer_error(header)
                     raise self._connection_error(FrameError(f"a frame of kind {header.kind} where raw data belongs"))
@@ -102,6 +105,21 @@ class TransferStream:
             await self._receive(part)
             self._raw_left -= len(part)
             view = view[len(part) :]
+
+    @property
+    def passes_files(self) -> bool:
+        """Whether `send_file` and `receive_file` work: both ends are on one host."""
+        return self._connection.passes_files
+
+    async def send_file(self, fd: int) -> None:
+        """Pass an open file to the peer, which must expect it."""
+        with self._progress():
+            await self._connection.send_file(fd)
+
+    async def receive_file(self) -> int:
+        """The descriptor of a file from the peer; the caller closes it."""
+        with self._progress():
+            return await self._connection.receive_file()
 
     async def send_response(self, body: bytes) -> None:
         """Server: respond; raw bytes may follow."""
@@ -113,9 +131,10 @@ class TransferStream:
         self.responded = True
         await self._send(encode(Kind.ERROR, 0, self._exchange, encode_error(error)))
 
-    async def receive_response(self) -> bytes:
-        """Client: receive the body of the response. Raises the peer's error."""
-        header = await self._next_header()
+    async def receive_response(self, *, patient: bool = False) -> bytes:
+        """Client: receive the body of the response. `patient`: the peer may work until the deadline, and send nothing
+        meanwhile. Raises the peer's error."""
+        header = await self._next_header(inf if patient else self._idle_s)
         if header.kind != Kind.RESPONSE:
             await self._raise_peer_error(header)
             raise self._connection_error(FrameError(f"a frame of kind {header.kind} where the response belongs"))
@@ -128,9 +147,9 @@ class TransferStream:
 
         Data that the client still sends for an exchange that ended with an error is read and dropped.
         """
-        self._begin(float("inf"))
+        self._begin(inf)
         while True:
-            header = await self._header(idle_s=float("inf"))
+            header = await self._first_header()
             if header is None:
                 return None
             if header.kind == Kind.DATA:
@@ -159,23 +178,31 @@ class TransferStream:
         self.responded = True
         raise self.failure
 
-    async def _next_header(self) -> Header:
+    async def _first_header(self) -> Header | None:
+        """The header that ends the pause between two exchanges; None when the client has closed the connection."""
+        head = memoryview(bytearray(HEADER_BYTES))
+        try:
+            size = await self._connection.receive_into(head)
+        except trio.BrokenResourceError as error:
+            raise self._connection_error(error) from error
+        if size == 0:
+            return None
+        await self._receive(head[size:])
+        return self._decoded(head)
+
+    async def _next_header(self, idle_s: float) -> Header:
         """The next header of this exchange. Unread pieces of an earlier exchange are dropped."""
         while True:
-            header = await self._header(idle_s=self._idle_s)
-            if header is None:
-                raise self._connection_error(trio.BrokenResourceError(f"{self.peer} closed the connection"))
+            head = memoryview(bytearray(HEADER_BYTES))
+            await self._receive(head, idle_s)
+            header = self._decoded(head)
             if header.request_id == self._exchange:
                 return header
             if header.kind == Kind.REQUEST:
                 raise self._connection_error(FrameError("a request in the middle of another"))
             await self._drop(header.body_bytes)
 
-    async def _header(self, *, idle_s: float) -> Header | None:
-        head = memoryview(bytearray(HEADER_BYTES))
-        size = await self._receive(head, idle_s=idle_s, may_end=True)
-        if size == 0:
-            return None
+    def _decoded(self, head: memoryview) -> Header:
         try:
             return decode_header(head, self._limits.frame_bytes_max)
         except FrameError as error:
@@ -193,56 +220,51 @@ class TransferStream:
             await self._receive(part)
             size -= len(part)
 
-    async def _receive(self, view: memoryview, *, idle_s: float | None = None, may_end: bool = False) -> int:
-        """Fill `view` and return its size. With `may_end`, 0 if the stream ended before the first byte."""
-        idle_s = self._idle_s if idle_s is None else idle_s
-        total = len(view)
-        self._unfinished += 1
-        try:
-            with trio.CancelScope(deadline=min(self.deadline, trio.current_time() + idle_s)) as scope:
+    async def _receive(self, view: memoryview, first_s: float | None = None) -> None:
+        """Fill `view`. `first_s`: how long its first byte may take, if not as long as the others."""
+        if view:
+            view = view[self._connection.receive_nowait(view) :]
+        if view:  # only a wait needs a scope, and costs a change of tasks
+            with self._progress(first_s) as scope:
                 while view:
                     size = await self._connection.receive_into(view)
                     if size == 0:
-                        if may_end and len(view) == total:
-                            self._unfinished -= 1
-                            return 0
                         raise trio.BrokenResourceError(f"{self.peer} closed the connection")
                     view = view[size:]
                     scope.deadline = min(self.deadline, trio.current_time() + self._idle_s)
-            if scope.cancelled_caught:
-                raise self._stall_error()
-        except trio.BrokenResourceError as error:
-            raise self._connection_error(error) from error
-        self._unfinished -= 1
-        return total
 
     async def _send(self, *parts: bytes | memoryview) -> None:
+        connection = self._connection
+        await trio.lowlevel.checkpoint_if_cancelled()
+        try:
+            sent = connection.send_nowait(*parts)
+        except trio.BrokenResourceError as error:
+            raise self._connection_error(error) from error
+        self._requested = True
+        if sent == sum(map(len, parts)) and not connection.unsent:
+            return
+        with self._progress() as scope:
+            for part in parts:
+                rest, sent = memoryview(part)[sent:], max(0, sent - len(part))
+                while rest:
+                    rest = rest[await connection.send_some(rest) :]
+                    scope.deadline = min(self.deadline, trio.current_time() + self._idle_s)
+            if connection.unsent:
+                await connection.drain()
+
+    @contextmanager
+    def _progress(self, first_s: float | None = None) -> Generator[trio.CancelScope]:
+        """One read or write, whose errors it turns into those of this class. Its scope ends it if nothing moves."""
         self._unfinished += 1
         try:
-            with trio.CancelScope(deadline=min(self.deadline, trio.current_time() + self._idle_s)) as scope:
-                await self._send_parts(scope, parts)
+            idle_s = self._idle_s if first_s is None else first_s
+            with trio.CancelScope(deadline=min(self.deadline, trio.current_time() + idle_s)) as scope:
+                yield scope
             if scope.cancelled_caught:
                 raise self._stall_error()
         except trio.BrokenResourceError as error:
             raise self._connection_error(error) from error
         self._unfinished -= 1
-
-    async def _send_parts(self, scope: trio.CancelScope, parts: tuple[bytes | memoryview, ...]) -> None:
-        connection = self._connection
-        await trio.lowlevel.checkpoint_if_cancelled()
-        sent = connection.send_nowait(*parts)
-        self._requested = True
-        waited = False
-        for part in parts:
-            rest, sent = memoryview(part)[sent:], max(0, sent - len(part))
-            while rest:
-                rest = rest[await connection.send_some(rest) :]
-                scope.deadline = min(self.deadline, trio.current_time() + self._idle_s)
-                waited = True
-        if connection.unsent:
-            await connection.drain()
-        elif not waited:
-            await trio.lowlevel.cancel_shielded_checkpoint()
 
     def _stall_error(self) -> TrilithError:
         self._connection.close()

@@ -33,6 +33,7 @@ from metaraft.protocol.queries import GetHolders, GetSpace, HoldersFound, Object
 from metaraft.protocol.results import Done, Result
 from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
+from tests.polling import wait_while
 
 BUCKET = Bucket(name="b", bucket_id=1, space=1, created_ms=0, owner="root", scheme=Replicated(3))
 
@@ -225,6 +226,12 @@ class ChunkDaemons:
         data[DATA_OFFSET + offset] ^= 1
         path.chmod(0o600)
         path.write_bytes(data)
+
+
+async def all_returned(w: ChunkDaemons) -> None:
+    """Wait until all buffers are returned: cancelled tasks need a moment to end."""
+    with trio.fail_after(5):
+        await wait_while(lambda: w.budget.lent_bytes)
 
 
 @asynccontextmanager

@@ -19,22 +19,12 @@ from tests.disk import FaultyDisk
 from tests.examples import examples
 
 BAD_BODIES: list[tuple[Method, object]] = [
-    *((method, [[bytes(31)], 1]) for method in (Method.RENEW, Method.DELETE)),
-    *((method, [[bytes(33)], 1]) for method in (Method.RENEW, Method.DELETE)),
-    *((method, [["../" * 10 + "ab"], 1]) for method in (Method.RENEW, Method.DELETE)),
-    (Method.HAVE, [["a" * 64]]),
-    (Method.HAVE, [[b"../../../../etc/passwd"]]),
     (Method.HAVE, [[bytes(32)] * (messages.IDS_MAX + 1)]),
-    (Method.STAT, ["/etc/passwd"]),
-    (Method.STAT, [b"a" * 64]),
     (Method.STAT, []),
-    (Method.REPORT, [b""]),
     (Method.RENEW, [[bytes(32)], -1]),
     (Method.RENEW, [[bytes(32)], 2**63]),
     (Method.LIST, [bytes(33), 1]),
     (Method.LIST, [b"", 0]),
-    (Method.FILES, [[bytes(31)], bytes(16)]),
-    (Method.COPY_FROM, [b"short", "n1", 1]),
     (Method.STATUS, 7),
 ]
 

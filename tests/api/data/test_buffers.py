@@ -1,5 +1,7 @@
 """The buffer pool: bounded, served in order, no deadlock, every byte returned."""
 
+import os
+
 import pytest
 import trio
 import trio.testing
@@ -117,3 +119,24 @@ async def test_memory_is_reused_and_spare_buffers_count_as_used() -> None:
 def test_a_pool_too_small_for_two_chunks_is_refused() -> None:
     with pytest.raises(Refused, match="two chunks"):
         BufferPool(Limits(transfer_memory_bytes_max=CHUNK_BYTES), wait_s=1)
+
+
+async def test_memory_is_reused_unless_its_contents_are_kept() -> None:
+    pool = BufferPool(LIMITS, wait_s=1)
+    for kept in (False, True):
+        buffer = await pool.acquire(CHUNK_BYTES)
+        buffer.view[:5] = b"first"
+        if kept:
+            buffer.keep_contents()
+        buffer.release()
+        again = await pool.acquire(CHUNK_BYTES)
+        assert (again.view[:5] == b"first") is not kept
+        again.release()
+        assert pool.lent_bytes == 0
+
+
+async def test_a_system_without_shared_memory_has_buffers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr(os, "memfd_create")
+    buffer = await BufferPool(LIMITS, wait_s=1).acquire(CHUNK_BYTES)
+    assert (len(buffer.view), buffer.file) == (CHUNK_BYTES, None)
+    buffer.release()

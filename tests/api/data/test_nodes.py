@@ -4,13 +4,16 @@ from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+import pytest
 import trio
 import trio.testing
 
 from api.data.nodes import LatencyEstimate
+from cluster.config import address
 from cluster.errors import Unavailable
 from metaraft.protocol.model import Disk
 from tests.api.chunk_daemons import ChunkDaemons, random_bytes, running_daemons
+from tests.api.whole_cluster import running_cluster
 from tests.polling import wait_while
 
 
@@ -25,6 +28,15 @@ async def test_disks_of_the_configuration_are_registered_up_or_not(tmp_path: Pat
         assert [disk.node for disk in sorted(w.meta.disks.values(), key=lambda d: d.node)] == ["n1", "n2", "n3"]
         assert w.nodes.up() == []
         assert {state.status for state in w.nodes.status()} == {None}
+
+
+@pytest.mark.parametrize("level", [1, 2])
+async def test_disks_are_registered_with_their_addresses_if_the_metadata_knows_such(level: int) -> None:
+    """Else a process that starts while `trilith node add` runs would remove the address, by which others find it."""
+    async with running_cluster(level=level, chunkds=2) as cluster:
+        info = await cluster.apps.nodes.space.read(since=trio.current_time())
+        listening = {str(address(node.listen, cluster.config.base)) for node in cluster.config.chunkd}
+        assert {disk.address for disk in info.disks} == (listening if level == 2 else {""})
 
 
 async def test_the_metadata_wins_over_the_configuration_of_a_disk(tmp_path: Path) -> None:

@@ -18,33 +18,22 @@ from api.data.buffers import PIECE_BYTES, SMALL_BYTES
 from api.data.segments import part_ranges, part_span, parts_count, segments
 from api.http.messages import Returnable
 from api.http.ranges import Span
-from chunkd.protocol import client as client_module
+from chunkd.protocol import pieces as pieces_module
 from chunkd.protocol.chunk_format import first_wrong
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
 from metaraft.protocol.queries import ObjectFound
-from tests.api.chunk_daemons import ChunkDaemons, random_bytes, running_daemons
+from tests.api.chunk_daemons import ChunkDaemons, all_returned, random_bytes, running_daemons
 from tests.polling import wait_while
 
 SIZE = 2 * CHUNK_BYTES + 3 * MIB
-
-
-@pytest.fixture
-def clock() -> trio.testing.MockClock:
-    """A clock that runs like the real one, and can jump."""
-    return trio.testing.MockClock(rate=1.0)
 
 
 def only(found: ObjectFound) -> bytes:
     """The id of an object's one chunk."""
     (chunk_id,) = found.holders
     return chunk_id
-
-
-async def all_returned(w: ChunkDaemons) -> None:
-    with trio.fail_after(5):
-        await wait_while(lambda: w.budget.lent_bytes)
 
 
 async def store_everywhere(w: ChunkDaemons, data: bytes) -> ObjectFound:
@@ -214,8 +203,8 @@ async def test_a_piece_that_arrives_as_its_replica_is_given_up_is_not_lost(
     async with running_daemons(tmp_path, most_s=3600) as w:
         data = random_bytes(CHUNK_BYTES + MIB)
         found = await store_everywhere(w, data)
-        monkeypatch.setattr(client_module, "INLINE_BYTES_MAX", 0)
-        monkeypatch.setattr(client_module, "first_wrong", late)
+        monkeypatch.setattr(pieces_module, "INLINE_BYTES_MAX", 0)
+        monkeypatch.setattr(pieces_module, "first_wrong", late)
         assert await w.fetch(found) == data
 
 

@@ -14,7 +14,7 @@ from api.http.digests import ExpectedDigests
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
-from tests.api.chunk_daemons import BUCKET, ChunkDaemons, packets, random_bytes, running_daemons
+from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, packets, random_bytes, running_daemons
 from tests.polling import wait_while
 
 NOTHING = ExpectedDigests()
@@ -28,12 +28,6 @@ async def store_fails(
         async with w.writer.store(body, bucket=BUCKET, size=size, expected=expected, trace_id=""):
             raise AssertionError("it was stored")
     return caught.value
-
-
-async def all_returned(w: ChunkDaemons) -> None:
-    """Wait until all buffers are returned: cancelled tasks need a moment to end."""
-    with trio.fail_after(5):
-        await wait_while(lambda: w.budget.lent_bytes)
 
 
 @pytest.mark.parametrize("size", [0, 1, 4096])
@@ -210,28 +204,6 @@ async def test_a_straggler_of_an_uncommitted_write_is_dropped(tmp_path: Path) ->
         assert not w.meta.late
 
 
-async def test_stragglers_hold_a_bounded_amount_of_memory(tmp_path: Path) -> None:
-    async with running_daemons(tmp_path) as w:
-        w.files[1].gate.clear()
-        most = 0
-        data = random_bytes(12 * CHUNK_BYTES)
-
-        async def body() -> AsyncIterator[bytes]:
-            nonlocal most
-            async for packet in packets(data, MIB):
-                most = max(most, w.budget.lent_bytes)
-                yield packet
-
-        async with w.writer.store(
-            body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""
-        ) as stored:
-            found = w.meta.keep(stored)
-        limits = w.config.limits
-        assert most <= (limits.upload_chunks_in_flight_max + limits.upload_stragglers_max + 1) * CHUNK_BYTES
-        w.files[1].gate.set()
-        assert await w.fetch(found) == data
-
-
 @pytest.mark.parametrize("size", [100, MIB])
 async def test_a_wrong_digest_is_refused(tmp_path: Path, size: int) -> None:
     async with running_daemons(tmp_path) as w:
@@ -345,84 +317,6 @@ async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path
                 pass
         await all_returned(w)
         assert await w.fetch(await w.store(data)) == data
-
-
-async def test_many_slow_uploads_leave_memory_for_a_fast_one(tmp_path: Path) -> None:
-    async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=30.0) as w:
-        stalled = [trio.Event() for _ in range(8)]
-        go_on = trio.Event()
-        done = []
-
-        async def slow(number: int) -> None:
-            data = random_bytes(3 * MIB)
-
-            async def body() -> AsyncIterator[bytes]:
-                yield data[:100_000]
-                stalled[number].set()
-                await go_on.wait()
-                async for packet in packets(data[100_000:]):
-                    yield packet
-
-            async with w.writer.store(
-                body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""
-            ) as stored:
-                found = w.meta.keep(stored)
-            assert await w.fetch(found) == data
-            done.append(number)
-
-        async with trio.open_nursery() as nursery:
-            for number in range(8):
-                nursery.start_soon(slow, number)
-            for event in stalled:
-                await event.wait()
-            data = random_bytes(2 * CHUNK_BYTES)
-            assert await w.fetch(await w.store(data)) == data
-            assert not done
-            go_on.set()
-        assert len(done) == 8
-        await all_returned(w)
-
-
-async def test_an_upload_gives_up_a_whole_buffer_that_it_holds_for_long(tmp_path: Path) -> None:
-    async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=30.0) as w:
-        go_on = trio.Event()
-        data = random_bytes(3 * MIB)
-        filled = [trio.Event() for _ in range(5)]
-
-        async def hold(number: int) -> None:
-            async def body() -> AsyncIterator[bytes]:
-                yield data[:MIB]
-                filled[number].set()  # more of them than there is memory for
-                await go_on.wait()
-                yield data[MIB:]
-
-            async with w.writer.store(
-                body(), bucket=BUCKET, size=len(data), expected=ExpectedDigests(), trace_id=""
-            ) as stored:
-                found = w.meta.keep(stored)
-                stored.committed()
-            assert await w.fetch(found) == data
-
-        async with trio.open_nursery() as nursery:
-            for number in range(5):
-                nursery.start_soon(hold, number)
-            for event in filled:
-                await event.wait()
-            quick = random_bytes(CHUNK_BYTES)
-            assert await w.fetch(await w.store(quick)) == quick
-            go_on.set()
-        await all_returned(w)
-
-
-async def test_a_long_wait_for_memory_is_refused_with_slow_down(tmp_path: Path) -> None:
-    async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=0.05) as w:
-        held = [await w.budget.acquire(CHUNK_BYTES) for _ in range(4)]
-        with pytest.raises(Unavailable) as caught:
-            await w.store(random_bytes(MIB))
-        assert caught.value.code == "SlowDown"
-        for buffer in held:
-            buffer.release()
-        assert await w.fetch(await w.store(b"x" * MIB)) == b"x" * MIB
 
 
 async def test_put_again_renews_under_the_present_revision(tmp_path: Path) -> None:

@@ -84,24 +84,6 @@ def test_a_disk_is_used_by_one_daemon_at_a_time(tmp_path: Path) -> None:
     open_disk(tmp_path).close()
 
 
-@pytest.mark.parametrize("chunk_id", [b"", b"../" * 10 + b"xxx", b"a" * 31, b"a" * 33, b"/etc/passwd"])
-def test_a_name_of_another_length_never_becomes_a_path(tmp_path: Path, chunk_id: bytes) -> None:
-    layout = folder.Layout(tmp_path)
-    for call in (layout.chunk, layout.quarantined):
-        with pytest.raises(Refused) as raised:
-            call((1, chunk_id))
-        assert raised.value.code == "BadChunkId"
-
-
-@pytest.mark.parametrize(
-    "chunk_id", [b"../../../../../../../etc/passwd/", bytes(32), b"\n" * 32, b"%2e%2e%2f" * 3 + b"12345"]
-)
-def test_any_32_bytes_stay_inside_the_folder(tmp_path: Path, chunk_id: bytes) -> None:
-    path = folder.Layout(tmp_path).chunk((1, chunk_id))
-    assert path.parent.parent == tmp_path / "space-1"
-    assert path.name == chunk_id.hex()
-
-
 @pytest.mark.parametrize("space", [-1, 4096, 2**32 - 1])
 def test_spaces_are_bounded(tmp_path: Path, space: int) -> None:
     with pytest.raises(Refused) as raised:

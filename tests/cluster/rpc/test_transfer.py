@@ -1,5 +1,7 @@
 """Transfers: raw bytes arrive complete, errors arrive at any point, and only intact connections are reused."""
 
+import os
+import tempfile
 from functools import partial
 
 import pytest
@@ -413,3 +415,45 @@ async def test_errors_of_the_stream_are_of_the_four_kinds() -> None:
         ):
             with pytest.raises(TrilithError):
                 await attempt
+
+
+async def receive_file(pool: TransferPool) -> bytes:
+    async with pool.open() as stream:
+        assert stream.passes_files
+        await stream.send_request(GET, b"", remaining_s=30)
+        await stream.receive_response()
+        with os.fdopen(await stream.receive_file(), "rb") as received:
+            received.seek(0)
+            return received.read()
+
+
+async def test_an_open_file_passes_to_a_peer_on_the_same_host() -> None:
+    async def handle(request: Request, stream: TransferStream) -> None:
+        await stream.send_response(b"")
+        with tempfile.TemporaryFile() as file:
+            file.write(DATA)
+            file.flush()
+            await stream.send_file(file.fileno())
+
+    async with running(Service("test", transfers={GET: handle})) as pair, pair.pool() as pool:
+        assert await receive_file(pool) == DATA
+        before = open_files()
+        assert await receive_file(pool) == DATA
+        assert (open_files(), idle(pool)) == (before, 1)
+
+
+async def test_a_peer_that_disconnects_instead_of_passing_a_file_is_noticed() -> None:
+    async def handle(request: Request, stream: TransferStream) -> None:
+        await stream.send_response(b"")
+        stream.close()
+
+    async with running(Service("test", transfers={GET: handle})) as pair, pair.pool() as pool:
+        with pytest.raises(OutcomeUnknown) as raised:
+            await receive_file(pool)
+        assert (raised.value.code, idle(pool)) == ("ConnectionLost", 0)
+
+
+async def test_no_file_passes_to_another_host() -> None:
+    disk = Disk()
+    async with running(disk.service, "tls") as pair, pair.pool() as pool, pool.open() as stream:
+        assert not stream.passes_files

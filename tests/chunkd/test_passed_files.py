@@ -1,0 +1,176 @@
+"""Clients on the daemon's host: a reader gets the open file, a writer passes the memory that has the chunk."""
+
+import os
+from collections.abc import Buffer, Callable, Sequence
+from pathlib import Path
+
+import msgspec
+import pytest
+import trio.testing
+
+from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
+from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.messages import EAGER_BYTES_MAX
+from chunkd.protocol.pieces import PassedFile
+from cluster.disk import Disk
+from cluster.errors import Corrupt, Refused
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Timings
+from cluster.rpc.server import TransferStream
+from cluster.rpc.shared_memory import SharedMemory
+from tests.chunkd.chunk_files import flip
+from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
+from tests.chunkd.transfers import file_of, get, get_into, put
+from tests.cluster.rpc.connection_pair import open_files
+
+type SetCached = Callable[[int], None]
+
+
+@pytest.fixture
+def cached(monkeypatch: pytest.MonkeyPatch) -> SetCached:
+    """Say how many bytes of each chunk are in the page cache; tests run on tmpfs, which cannot tell."""
+
+    def set_cached(size: int) -> None:
+        def copy(file: PassedFile, view: memoryview, offset: int) -> bool:
+            in_cache = offset + len(view) <= size
+            return in_cache and Disk().read_into(file._fd, view, DATA_OFFSET + offset) == len(view)
+
+        monkeypatch.setattr(PassedFile, "_copy_cached", copy)
+
+    return set_cached
+
+
+@pytest.fixture
+def sent(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """Sizes of the pieces that the daemon sends."""
+    sizes: list[int] = []
+    send_raw = TransferStream.send_raw
+
+    async def note(stream: TransferStream, data: Buffer) -> None:
+        sizes.append(memoryview(data).nbytes)
+        await send_raw(stream, data)
+
+    monkeypatch.setattr(TransferStream, "send_raw", note)
+    return sizes
+
+
+@pytest.mark.parametrize("in_cache", [0, PIECE_BYTES, 5 * PIECE_BYTES, CHUNK_BYTES])
+async def test_only_what_is_not_cached_is_sent(
+    tmp_path: Path, cached: SetCached, sent: list[int], in_cache: int
+) -> None:
+    data = random_bytes(CHUNK_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, _):
+        chunk_id = await put(client, data)
+        cached(in_cache)
+        before = open_files()
+        for offset, length in ((0, CHUNK_BYTES), (BLOCK_BYTES + 7, CHUNK_BYTES - BLOCK_BYTES - 7), (100, 300_000)):
+            sent.clear()
+            assert await get(client, chunk_id, offset, length) == data[offset : offset + length]
+            covered = offset // BLOCK_BYTES * BLOCK_BYTES
+            pieces = range(covered, offset + length, PIECE_BYTES)
+            ends = [min(start + PIECE_BYTES, -(-(offset + length) // BLOCK_BYTES) * BLOCK_BYTES) for start in pieces]
+            local = max((end for end in ends if end <= in_cache), default=covered)
+            assert sum(sent) == ends[-1] - local
+        assert open_files() == before
+
+
+async def test_a_corrupt_block_of_a_passed_file_is_not_returned(tmp_path: Path, cached: SetCached) -> None:
+    data = random_bytes(3 * PIECE_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, _):
+        chunk_id = await put(client, data)
+        cached(CHUNK_BYTES)
+        wrong = PIECE_BYTES + 5 * BLOCK_BYTES
+        flip(file_of(tmp_path, chunk_id), DATA_OFFSET + wrong + 1)
+        found = bytearray()
+        with pytest.raises(Corrupt) as raised:
+            await get_into(found, client, chunk_id, 0, len(data))
+        assert raised.value.code == "ChunkCorrupt"
+        assert found == data[:wrong]
+
+
+async def test_a_reader_holds_no_connection_for_a_passed_file(tmp_path: Path, cached: SetCached) -> None:
+    first, second = random_bytes(2 * PIECE_BYTES), random_bytes(2 * PIECE_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, _):
+        ids = await put(client, first), await put(client, second)
+        cached(CHUNK_BYTES)
+        files = open_files()
+        async with client.get(ids[0], 0, len(first), deadline=soon()) as pieces:
+            assert await anext(pieces) == first[:PIECE_BYTES]
+            assert (await client.status(deadline=soon())).transfers == 0
+            assert await get(client, ids[1], 0, len(second)) == second
+            assert await anext(pieces) == first[PIECE_BYTES:]
+            assert open_files() == files + 1
+
+
+async def put_shared(client: ChunkClient, data: bytes, file: int | None = None) -> bytes:
+    memory = SharedMemory(CHUNK_BYTES)
+    memory[: len(data)] = data
+    chunk_id, hashes = name_chunk(data)
+    file = memory.file if file is None else file
+    await client.put(chunk_id, hashes, data, seen=1, deadline=soon(), file=file)
+    return chunk_id
+
+
+@pytest.mark.parametrize("size", [1, EAGER_BYTES_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
+async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
+    tmp_path: Path, sent: list[int], size: int
+) -> None:
+    data = random_bytes(size)
+    async with daemon(make_config(tmp_path)) as (client, store):
+        chunk_id = await put_shared(client, data)
+        assert sum(sent) == (size if size <= EAGER_BYTES_MAX else 0)
+        assert await get(client, chunk_id, 0, size) == data
+        files = open_files()
+        for _ in range(3):
+            await put_shared(client, random_bytes(size))
+        assert open_files() == files
+        assert store.count == 4
+
+
+async def test_a_daemon_that_takes_no_memory_gets_the_bytes(
+    tmp_path: Path, sent: list[int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(TransferStream, "passes_files", False)
+    data = random_bytes(CHUNK_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, _):
+        chunk_id = await put_shared(client, data)
+        assert sum(sent) == CHUNK_BYTES
+        assert await get(client, chunk_id, 0, CHUNK_BYTES) == data
+
+
+async def test_memory_with_other_bytes_is_refused(tmp_path: Path) -> None:
+    wrong = SharedMemory(CHUNK_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, store):
+        for _ in range(2):
+            files = open_files()
+            with pytest.raises(Refused) as raised:
+                await put_shared(client, random_bytes(3 * PIECE_BYTES), wrong.file)
+            assert (raised.value.code, store.count) == ("ChunkMismatch", 0)
+        assert open_files() == files
+
+
+async def test_a_file_that_could_shrink_or_is_too_short_is_refused(tmp_path: Path) -> None:
+    plain = os.memfd_create("plain")
+    os.ftruncate(plain, CHUNK_BYTES)
+    short = SharedMemory(PIECE_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, store):
+        with (tmp_path / "file").open("w+b") as ordinary:
+            for file in (plain, short.file, ordinary.fileno()):
+                with pytest.raises(Refused) as raised:
+                    await put_shared(client, random_bytes(2 * PIECE_BYTES), file)
+                assert (raised.value.code, store.count) == ("BadMemory", 0)
+    os.close(plain)
+
+
+async def test_a_slow_disk_that_gets_memory_may_take_until_the_deadline(
+    tmp_path: Path, clock: trio.testing.MockClock
+) -> None:
+    class Slow(Disk):
+        def write(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
+            clock.jump(2)  # in a thread of the daemon
+            return super().write(fd, buffers, offset)
+
+    config = make_config(tmp_path)
+    config = msgspec.structs.replace(config, timings=Timings(transfer_idle_s=1))
+    async with daemon(config, Slow()) as (client, store):
+        await put_shared(client, random_bytes(CHUNK_BYTES))
+        assert store.count == 1
