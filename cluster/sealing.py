@@ -7,16 +7,30 @@ encrypted it and for its own access key, which is the associated data: swapped r
 
 The id distinguishes a secret of another cluster key from a corrupt one. It is a hash of the key and does not reveal it.
 No repr and no error shows a secret or a key.
+
+While the cluster key is replaced there are several (`ClusterKeys`): one encrypts, all decrypt.
 """
 
+import contextlib
+import hmac
 import os
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING
 
 from blake3 import blake3
-from cryptography.exceptions import InvalidTag
-from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from cluster import import_lazily
 from cluster.errors import Corrupt
 
+if TYPE_CHECKING:
+    from cryptography import exceptions
+    from cryptography.hazmat.primitives.ciphers import aead
+else:  # only APIs have secrets
+    exceptions = import_lazily("cryptography.exceptions")
+    aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
+
+CLUSTER_KEY_BYTES = 32
 VERSION = b"\x01"
 NONCE_BYTES = 12
 _ID_BYTES = 4
@@ -27,34 +41,132 @@ _ID_CONTEXT = "trilith 2026 cluster key id v1"
 _MARK_CONTEXT = "trilith 2026 secret mark v1"
 
 
-class Sealer:
-    """Encrypts and decrypts secrets with one cluster key."""
+@dataclass(frozen=True, slots=True)
+class FormerKey:
+    """A cluster key that encrypts nothing since a time, but still decrypts."""
 
-    def __init__(self, cluster_key: bytes) -> None:
-        self._cipher = AESGCM(cluster_key)
-        self._head = VERSION + blake3(cluster_key, derive_key_context=_ID_CONTEXT).digest(_ID_BYTES)
-        self._mark_key = blake3(cluster_key, derive_key_context=_MARK_CONTEXT).digest(32)
+    key: bytes = field(repr=False)
+    since: datetime
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterKeys:
+    """The content of the cluster key's file, a key a line in hexadecimal:
+
+    KEY                                     encrypts
+    KEY next                                will replace it, once all API processes have it
+    KEY former 2026-12-20T16:40:00+00:00    encrypts nothing since then
+    """
+
+    current: bytes = field(repr=False)
+    next: bytes | None = field(default=None, repr=False)
+    former: tuple[FormerKey, ...] = ()
+
+    @property
+    def all(self) -> tuple[bytes, ...]:
+        """All keys, the one that encrypts first."""
+        return (self.current, *(() if self.next is None else (self.next,)), *(former.key for former in self.former))
+
+    def switched(self, now: datetime) -> "ClusterKeys":
+        """The same after the next key has replaced the current one."""
+        assert self.next is not None, "there is a next key"
+        return ClusterKeys(self.next, None, (FormerKey(self.current, now), *self.former))
+
+    def encode(self) -> bytes:
+        """The content of the file."""
+        lines = [self.current.hex()]
+        if self.next is not None:
+            lines.append(f"{self.next.hex()} next")
+        lines += [f"{former.key.hex()} former {former.since.isoformat(timespec='seconds')}" for former in self.former]
+        return "".join(f"{line}\n" for line in lines).encode()
+
+    @classmethod
+    def decode(cls, text: str) -> "ClusterKeys":
+        """Parse the content of the file. Raises ValueError, which shows no key."""
+        with contextlib.suppress(ValueError):
+            return cls(_key(text))  # a single one may have white space in it
+        first, *others = text.splitlines()
+        found = cls(_key(first))
+        for line in others:
+            match line.split():
+                case []:
+                    pass
+                case [key, "next"] if found.next is None:
+                    found = replace(found, next=_key(key))
+                case [key, "former", since]:
+                    former = FormerKey(_key(key), datetime.fromisoformat(since).astimezone(UTC))
+                    found = replace(found, former=(*found.former, former))
+                case _:
+                    raise ValueError("a line is neither a next nor a former key")
+        return found
+
+
+def _key(text: str) -> bytes:
+    try:
+        key = bytes.fromhex(text)
+    except ValueError:
+        key = b""
+    if len(key) != CLUSTER_KEY_BYTES:
+        raise ValueError(f"a key has {2 * CLUSTER_KEY_BYTES} hex digits")
+    return key
+
+
+def key_id(key: bytes) -> bytes:
+    """A hash by which a cluster key is known."""
+    return blake3(key, derive_key_context=_ID_CONTEXT).digest(_ID_BYTES)
+
+
+class _Key:
+    """What is derived from a cluster key."""
+
+    def __init__(self, key: bytes) -> None:
+        self.cipher = aead.AESGCM(key)
+        self.head = VERSION + key_id(key)
+        self.mark_key = blake3(key, derive_key_context=_MARK_CONTEXT).digest(32)
+
+    def mark(self, secret: str) -> bytes:
+        return blake3(secret.encode(), key=self.mark_key).digest(16)
+
+
+class Sealer:
+    """Encrypts secrets with the first of its cluster keys, and decrypts with all of them."""
+
+    def __init__(self, *keys: bytes) -> None:
+        self.replace(*keys)
+
+    def replace(self, *keys: bytes) -> None:
+        """Use other keys from now on."""
+        self._keys = [_Key(key) for key in keys]
 
     def seal(self, secret: str, access_key: str) -> bytes:
         """Encrypt the secret of an access key; the result differs at each call."""
-        nonce = os.urandom(NONCE_BYTES)
-        return self._head + nonce + self._cipher.encrypt(nonce, secret.encode(), access_key.encode())
+        key, nonce = self._keys[0], os.urandom(NONCE_BYTES)
+        return key.head + nonce + key.cipher.encrypt(nonce, secret.encode(), access_key.encode())
 
     def unseal(self, sealed: bytes, access_key: str) -> str:
         """Decrypt the secret of an access key. Raises Corrupt (BadSeal)."""
         if len(sealed) < _TEXT_AT + _TAG_BYTES or not sealed.startswith(VERSION):
             raise _bad(access_key, "has an unknown format")
-        if not sealed.startswith(self._head):
+        key = next((key for key in self._keys if sealed.startswith(key.head)), None)
+        if key is None:
             raise _bad(access_key, "was encrypted with another cluster key, which this process does not have")
         try:
-            secret = self._cipher.decrypt(sealed[_NONCE_AT:_TEXT_AT], sealed[_TEXT_AT:], access_key.encode())
-        except InvalidTag:
+            secret = key.cipher.decrypt(sealed[_NONCE_AT:_TEXT_AT], sealed[_TEXT_AT:], access_key.encode())
+        except exceptions.InvalidTag:
             raise _bad(access_key, "is corrupt, or belongs to another access key") from None
         return secret.decode()
 
+    def is_current(self, sealed: bytes) -> bool:
+        """Whether a secret was encrypted with the first key."""
+        return sealed.startswith(self._keys[0].head)
+
     def mark(self, secret: str) -> bytes:
         """A keyed hash, to compare secrets; without the cluster key it does not help to guess the secret."""
-        return blake3(secret.encode(), key=self._mark_key).digest(16)
+        return self._keys[0].mark(secret)
+
+    def has_mark(self, secret: str, mark: bytes) -> bool:
+        """Whether this is the mark of a secret, with any of the keys."""
+        return any(hmac.compare_digest(key.mark(secret), mark) for key in self._keys)
 
 
 def _bad(access_key: str, why: str) -> Corrupt:

@@ -8,7 +8,7 @@ without a key the response does not reveal whether a bucket exists.
 """
 
 from collections.abc import Callable
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from api.access.call import Call
 from api.access.identities import bucket_rules
@@ -19,6 +19,7 @@ from api.access.policies.decision import Bucket as Rules
 from api.access.policies.decision import Caller, Decision, StoredObject, decide
 from api.access.policies.document import Policy
 from api.access.principal import Context, Facts, account_id, denied
+from api.http.records import record
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.model import Bucket, Version, Which
@@ -30,7 +31,7 @@ _CACHE_MAX = 1024
 _EXISTING_TAG = "s3:existingobjecttag/"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Check:
     """A decision to be made: an action on a bucket, an object (`version`: the one that the request names), or (both
     empty) the account."""
@@ -55,7 +56,7 @@ class Check:
         return f"arn:aws:s3:::{name}/{self.key}" if ACTIONS[self.action] == "object" else f"arn:aws:s3:::{name}"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class _Known:
     """A bucket and its rules as of an access revision."""
 

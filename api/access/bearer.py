@@ -28,7 +28,7 @@ class Authenticator:
         """The principal of an Authorization header. Raises Refused (InvalidCredentials), Unavailable, Corrupt."""
         if authorization is None:
             return ANONYMOUS
-        access_key, _, secret = _pair(authorization).partition(":")
+        access_key, _, secret = pair(authorization).partition(":")
         given = secret.encode()
 
         def matches(right: str) -> bool:
@@ -39,16 +39,19 @@ class Authenticator:
             raise _refused()
         return known.principal
 
-    async def operator(self, request: Request, what: str) -> Principal:
-        """The principal of a request that only root may send. Raises Refused (Unauthorized, AccessDenied) too."""
+    async def operator(self, request: Request) -> Principal:
+        """The principal of a request that only root may send, also noted for the logs. Raises Refused (Unauthorized,
+        AccessDenied) too."""
         principal = await self.authenticate(
             request.headers.get("authorization"), deadline=request.deadline, trace_id=request.request_id
         )
-        require_operator(principal, what)
+        principal.note(request.notes)
+        require_operator(principal)
         return principal
 
 
-def _pair(authorization: str) -> str:
+def pair(authorization: str) -> str:
+    """`ACCESS:SECRET` of an Authorization header. Raises Refused (InvalidCredentials)."""
     scheme, _, token = authorization.strip().partition(" ")
     token = token.strip()
     match scheme.lower():

@@ -1,7 +1,7 @@
 """The context of one operation: principal, deadline, idempotency key, and the buckets that it was authorised for."""
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 
 import msgspec
 from blake3 import blake3
@@ -9,6 +9,7 @@ from blake3 import blake3
 from api.access.authority import Authority
 from api.access.principal import Principal
 from api.http.messages import Notes
+from api.http.records import record
 from cluster.errors import Refused
 from metaraft.protocol.model import Bucket
 
@@ -24,7 +25,7 @@ def invocation_id(headers: Mapping[str, str]) -> str | None:
     return value if value and len(value) <= _INVOCATION_ID_CHARS_MAX else None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Call:
     """The context of one operation. `deadline` is by trio's clock; `idempotency` is the client's key, if it sent one.
 
@@ -44,8 +45,7 @@ class Call:
     notes: Notes = field(default_factory=Notes, compare=False)
 
     def __post_init__(self) -> None:
-        principal, notes = self.principal, self.notes
-        notes.user, notes.access_key, notes.account = principal.display_name, principal.access_key, principal.name
+        self.principal.note(self.notes)
 
     def admit(self, bucket: Bucket) -> None:
         """Note that the call is authorised for this bucket, not for another one of the same name."""

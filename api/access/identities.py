@@ -55,14 +55,7 @@ def compiled(document: str, kind: Kind, bucket: str = "") -> Policy:
 
 def principal_of(key: AccessKey, user: User, caller: Caller | None = None) -> Principal:
     """The principal of a key. `caller` None: the user is an account of its own, without policies."""
-    return Principal(
-        user.owner,
-        "user",
-        user.display_name or user.name,
-        key.access_key,
-        key.sealed_secret,
-        caller,
-    )
+    return Principal(user.owner, "user", user.display_name or user.name, key.access_key, identity=caller)
 
 
 def identity_of(found: IdentityFound) -> Principal:
@@ -102,7 +95,7 @@ def user_session(parent: Principal, session: Session) -> Principal:
             facts={**_session_facts(session), "aws:userid": f"{own.account_id}:{session.name}"},
         )
     kind = parent.kind if caller.superuser else "user"
-    return replace(parent, kind=kind, access_key="", sealed_secret=b"", identity=caller, session=session)
+    return replace(parent, kind=kind, access_key="", secret="", identity=caller, session=session)
 
 
 def role_session(found: RoleIdentityFound, session: Session) -> Principal:

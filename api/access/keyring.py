@@ -6,19 +6,17 @@ its secret matches, and whether it still exists, and what it may do, is decided 
 `CACHE_S`. Misses are not cached: a new key works at once. Secrets appear in no repr, log or error.
 """
 
-import hmac
 import re
-import secrets
 import time
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field, replace
 
 from api.access.identities import identity_of, principal_of, role_session, user_session
 from api.access.key_uses import KeyUses
 from api.access.principal import Principal
 from api.access.sessions import Session, check_expiry, open_session
 from cluster.errors import Corrupt, Refused
-from cluster.identity import Credentials
+from cluster.identity import Credentials, random_credentials
 from cluster.log import get_logger
 from cluster.sealing import Sealer
 from metaraft.protocol.access.model import AccessKey
@@ -32,8 +30,9 @@ CACHE_S = 5.0
 CACHE_MAX = 1024
 """Cached keys; the oldest is evicted first (chosen)."""
 
-ACCESS_KEY = re.compile(r"[A-Za-z0-9_]{3,128}")
-"""What a user's access key may be. IAM's AccessKeyId has 16 to 128 of these; other stores give shorter ones."""
+ACCESS_KEY = re.compile(r"[A-Za-z0-9_.@+-]{3,128}")
+"""What a user's access key may be. IAM's AccessKeyId has 16 to 128 letters, digits and underscores; in MinIO it is the
+name of the user."""
 
 _log = get_logger("access")
 
@@ -68,8 +67,8 @@ class Keyring:
         self._sealer = sealer
         self._clock = clock
         self._now = now
-        self._root = KnownKey(Principal(root_key.access_key, "root", "root"), root_key.secret_key)
-        self._decoy = secrets.token_urlsafe(30)
+        self._roots: tuple[KnownKey, ...] = (_root(root_key.access_key, root_key.secret_key),)
+        self._decoy = random_credentials().secret_key
         self._cache: dict[str, KnownKey] = {}
         self._sessions: dict[Session, KnownKey] = {}
         self._generation = 0
@@ -77,7 +76,7 @@ class Keyring:
     @property
     def root(self) -> str:
         """The canonical id of root's account."""
-        return self._root.principal.name
+        return self._roots[0].principal.name
 
     async def find(self, access_key: str, *, deadline: float, trace_id: str = "") -> KnownKey | None:
         """The key of that name, or None. Raises Unavailable, Corrupt (BadSeal)."""
@@ -100,12 +99,12 @@ class Keyring:
         constant time; it may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
         cached = self._cached_key(access_key)
-        found = cached
-        if cached is None or not matches(cached.secret):
+        found = next((known for known in self._variants(cached) if matches(known.secret)), None)
+        if found is None:
             found = await self._query(access_key, deadline, trace_id)
             if not matches(self._decoy if found is None else found.secret):
                 return None
-        if self._uses is not None and found is not self._root:
+        if self._uses is not None and access_key != self.root:
             self._uses.note(access_key, service, region)
         return found
 
@@ -122,7 +121,7 @@ class Keyring:
         known = self._cached_key(principal.access_key)
         if fresh or known is None or known.revision != self._meta.access_revision:
             known = await self._query(principal.access_key, deadline, trace_id)
-        if known is None or known.principal.sealed_secret != principal.sealed_secret:
+        if known is None or known.principal.secret != principal.secret:
             raise _gone()
         return known.principal
 
@@ -136,10 +135,7 @@ class Keyring:
 
     def mark(self, principal: Principal) -> tuple[str, bytes]:
         """The access key of a principal without a session, and the mark of its secret, for a session of it."""
-        if not principal.access_key:
-            return self.root, self._sealer.mark(self._root.secret)
-        secret = self._sealer.unseal(principal.sealed_secret, principal.access_key)
-        return principal.access_key, self._sealer.mark(secret)
+        return principal.access_key or self.root, self._sealer.mark(principal.secret)
 
     async def _session(self, session: Session, deadline: float, trace_id: str, *, fresh: bool = False) -> KnownKey:
         known = self._sessions.get(session)
@@ -156,7 +152,9 @@ class Keyring:
             parent = self._cached_key(session.parent)
             if fresh or parent is None or parent.revision != self._meta.access_revision:
                 parent = await self._current(session.parent, deadline, trace_id)
-            if parent is None or not hmac.compare_digest(self._sealer.mark(parent.secret), session.mark):
+            variants = self._variants(parent)
+            parent = next((known for known in variants if self._sealer.has_mark(known.secret, session.mark)), None)
+            if parent is None:
                 raise _gone()
             known = KnownKey(user_session(parent.principal, session), session.secret, parent.revision)
         if len(self._sessions) >= CACHE_MAX:
@@ -166,18 +164,20 @@ class Keyring:
 
     async def _current(self, access_key: str, deadline: float, trace_id: str) -> KnownKey | None:
         """A key as it is now."""
-        is_root = access_key == self._root.principal.name
-        return self._root if is_root else await self._query(access_key, deadline, trace_id)
+        return self._roots[0] if access_key == self.root else await self._query(access_key, deadline, trace_id)
 
-    def replace_root(self, key: Credentials) -> bool:
-        """Use another secret for root's key; False if it is the present one. Raises Refused (BadKeys) for another
-        access key."""
-        present = self._root
-        if key.access_key != present.principal.name:
-            message = f"the root key is {present.principal.name!r}, not {key.access_key!r}: only its secret can change"
+    def replace_root(self, key: Credentials, also: Iterable[str] = ()) -> bool:
+        """Use another secret for root's key, and accept `also` others; False if nothing changes. Raises Refused
+        (BadKeys) for another access key."""
+        if key.access_key != self.root:
+            message = f"the root key is {self.root!r}, not {key.access_key!r}: only its secret can change"
             raise Refused("BadKeys", message)
-        self._root = KnownKey(present.principal, key.secret_key)
-        return key.secret_key != present.secret
+        secrets_now = dict.fromkeys((key.secret_key, *also))
+        if [known.secret for known in self._roots] == [*secrets_now]:
+            return False
+        self._roots = tuple(_root(key.access_key, secret) for secret in secrets_now)
+        self._sessions.clear()
+        return True
 
     def forget(self) -> None:
         """Clear the cache after a key was removed, so that it stops working in this process."""
@@ -185,9 +185,13 @@ class Keyring:
         self._sessions.clear()
         self._generation += 1  # the response of a query in progress may be older
 
+    def _variants(self, known: KnownKey | None) -> tuple[KnownKey, ...]:
+        """A key with each secret that it has: root's may have several."""
+        return () if known is None else self._roots if known is self._roots[0] else (known,)
+
     def _cached_key(self, access_key: str) -> KnownKey | None:
-        if access_key == self._root.principal.name:
-            return self._root
+        if access_key == self.root:
+            return self._roots[0]
         known = self._cache.get(access_key)
         if known is None or self._now() >= known.expires_at:
             return None
@@ -213,7 +217,7 @@ class Keyring:
         except Corrupt as error:
             _log.error("key_unusable", access_key=access_key, code=error.code, reason=error.message)
             raise
-        known = KnownKey(principal, secret, revision, until, expires_at)
+        known = KnownKey(replace(principal, secret=secret), secret, revision, until, expires_at)
         if generation == self._generation:
             self._store(access_key, known)
         return known
@@ -232,6 +236,10 @@ class Keyring:
         if len(self._cache) >= CACHE_MAX:
             del self._cache[next(iter(self._cache))]
         self._cache[access_key] = known
+
+
+def _root(access_key: str, secret: str) -> KnownKey:
+    return KnownKey(Principal(access_key, "root", "root", secret=secret), secret)
 
 
 def _gone() -> Refused:

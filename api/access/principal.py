@@ -1,7 +1,7 @@
 """Who a request is from, and what a decision may need to know of the request."""
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from functools import lru_cache
 from typing import Literal
 
@@ -9,7 +9,8 @@ from blake3 import blake3
 
 from api.access.policies.decision import Caller
 from api.access.sessions import Session
-from api.http.messages import Request
+from api.http.messages import Notes, Request
+from api.http.records import record
 from api.http.timestamps import iso_second
 from cluster.errors import Refused
 
@@ -17,22 +18,21 @@ type Facts = Mapping[str, str | tuple[str, ...]]
 """Values of condition keys, by the key in lower case."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Principal:
     """The identity behind a request.
 
     `name` is the canonical id of its account, recorded as the owner of what it creates (root's: its access key);
-    `display_name` is for people. `root` is the operator's key. `access_key` and `sealed_secret` are the key that the
-    request was signed with, as the metadata has it; empty for root. `session`: the temporary credentials that it was
-    signed with instead. `identity`: what policies decide by, None if there
-    are none: then it is the root of its account.
+    `display_name` is for people. `root` is the operator's key. `access_key` (empty for root) and `secret` are the key
+    that the request was signed with. `session`: the temporary credentials that it was signed with instead. `identity`:
+    what policies decide by, None if there are none: then it is the root of its account.
     """
 
     name: str
     kind: Literal["root", "user", "anonymous"]
     display_name: str = ""
     access_key: str = ""
-    sealed_secret: bytes = field(default=b"", repr=False)
+    secret: str = field(default="", repr=False, compare=False)
     identity: Caller | None = field(default=None, repr=False, compare=False)
     session: Session | None = field(default=None, repr=False)
 
@@ -41,8 +41,12 @@ class Principal:
         """What policies decide by."""
         return self.identity or _account(self.name, self.kind)
 
+    def note(self, notes: Notes) -> None:
+        """Name the caller in the notes for the logs."""
+        notes.user, notes.access_key, notes.account = self.display_name, self.access_key, self.name
 
-@dataclass(frozen=True, slots=True)
+
+@record
 class Context:
     """What a decision may need to know of a request: the peer's address by its socket, and the values of condition
     keys, which are only looked up if a policy has conditions."""
@@ -89,10 +93,10 @@ def common_facts(request: Request, now: float) -> dict[str, str | tuple[str, ...
 ANONYMOUS = Principal("", "anonymous")
 
 
-def require_operator(principal: Principal, what: str) -> None:
+def require_operator(principal: Principal) -> None:
     """Raises Refused (Unauthorized, AccessDenied) for everybody but root."""
     if principal.kind != "root":
-        raise denied(principal, what)
+        raise denied(principal, "manage the cluster")
 
 
 def denied(principal: Principal, what: str) -> Refused:

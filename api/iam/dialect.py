@@ -57,6 +57,7 @@ class IamDialect:
             given = _parameters(request, body)
             action, operation = self._operation(given)
             service = operation.service
+            request.notes.operation = f"{service}:{action}"
             result = await self._call(request, given, action, operation)
         except TrilithError as error:
             return error_response(service, error, request.request_id)

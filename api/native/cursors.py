@@ -1,7 +1,8 @@
 """Cursors of listings: where the next page begins, authenticated so that clients cannot make their own.
 
 A cursor is the marker and a keyed BLAKE3 of it and of the listing's parameters, so it is valid for that listing only.
-All API processes of a cluster share the key, which is derived from the cluster key.
+All API processes of a cluster share the key, which is derived from the cluster key. While that is replaced there are
+several: the first one authenticates new cursors, and all are accepted.
 """
 
 import base64
@@ -21,12 +22,16 @@ _CURSOR_CHARS_MAX = 4096
 class Cursors:
     """Encodes and verifies cursors."""
 
-    def __init__(self, secret: bytes) -> None:
-        self._key = blake3(secret, derive_key_context=_CONTEXT).digest(32)
+    def __init__(self, *secrets: bytes) -> None:
+        self.replace(*secrets)
+
+    def replace(self, *secrets: bytes) -> None:
+        """Use other cluster keys from now on."""
+        self._keys = [blake3(secret, derive_key_context=_CONTEXT).digest(32) for secret in secrets]
 
     def seal(self, scope: tuple[str, ...], marker: str) -> str:
         """An opaque cursor. `scope`: the parameters that identify the listing."""
-        raw = self._mac(scope, marker) + marker.encode()
+        raw = _mac(self._keys[0], scope, marker) + marker.encode()
         return base64.urlsafe_b64encode(raw).decode().rstrip("=")
 
     def open(self, scope: tuple[str, ...], cursor: str) -> str:
@@ -38,12 +43,13 @@ class Cursors:
             marker = raw[_MAC_BYTES:].decode()
         except (binascii.Error, ValueError):
             raise _refused() from None
-        if not hmac.compare_digest(raw[:_MAC_BYTES], self._mac(scope, marker)):
+        if not any(hmac.compare_digest(raw[:_MAC_BYTES], _mac(key, scope, marker)) for key in self._keys):
             raise _refused()
         return marker
 
-    def _mac(self, scope: tuple[str, ...], marker: str) -> bytes:
-        return blake3(msgspec.msgpack.encode((scope, marker)), key=self._key).digest(_MAC_BYTES)
+
+def _mac(key: bytes, scope: tuple[str, ...], marker: str) -> bytes:
+    return blake3(msgspec.msgpack.encode((scope, marker)), key=key).digest(_MAC_BYTES)
 
 
 def _refused() -> Refused:

@@ -69,6 +69,7 @@ class NativeDialect:
             if principal.kind == "anonymous":  # do not reveal paths without authorization
                 raise denied(principal, "")
             raise no_route(request, methods, PREFIXES)
+        request.notes.operation = f"rest:{request.method} {route.target}"
         action, handler, parameters = methods[request.method]
         try:
             bucket, query = _bucket_name(route.bucket), parse_query(request.query)

@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from api.access.call import Call
 from api.access.keyring import ACCESS_KEY, Keyring
+from api.access.policies.document import parse
 from api.access.rights import Rights, policy_of
 from api.operations.commits import commit, read
 from api.operations.names import may_exist
@@ -49,13 +50,15 @@ POLICY_NAME = "rights"
 
 @dataclass(frozen=True, slots=True)
 class NewKey:
-    """An access key to add. None: generated. `rights` narrow what it may do to a part of what its user may."""
+    """An access key to add. None: generated. `rights`, or the policy document `policy`, narrow what it may do to a part
+    of what its user may."""
 
     access_key: str | None = None
     secret_key: str | None = field(default=None, repr=False)
     expires_ms: int = 0
     description: str = ""
     rights: Rights | None = None
+    policy: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,7 +132,8 @@ class Users:
         await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", name, document))
 
     async def add_key(self, name: str, new: NewKey, call: Call) -> Credentials:
-        """Add a key to a user. Raises Refused (InvalidArgument, NoSuchUser, KeyExists, TooManyKeys, NoSuchBucket)."""
+        """Add a key to a user. Raises Refused (InvalidArgument, NoSuchUser, KeyExists, TooManyKeys, NoSuchBucket,
+        MalformedPolicy)."""
         _check_may_exist(name)
         key, row = self._key(new, name)
         if new.rights is not None:
@@ -199,13 +203,20 @@ class Users:
             self._sealer.seal(key.secret_key, key.access_key),
             expires_ms=new.expires_ms,
             description=new.description,
-            policy="" if new.rights is None else _document(new.rights, POLICY_CHARACTERS_MAX),
+            policy=_policy(new),
         )
         return key, row
 
     def _content(self, key: Credentials, row: AccessKey) -> tuple[object, ...]:
         """What a repeated request must have in common: each sealing of the same secret differs."""
         return key.access_key, self._sealer.mark(key.secret_key), row.expires_ms, row.description, row.policy
+
+
+def _policy(new: NewKey) -> str:
+    """The policy of a key, empty for none. Raises Refused (MalformedPolicy, InvalidArgument)."""
+    if new.rights is not None:
+        return _document(new.rights, POLICY_CHARACTERS_MAX)
+    return parse(new.policy, "identity").text if new.policy else ""
 
 
 def _document(rights: Rights, characters_max: int) -> str:
@@ -234,7 +245,7 @@ def invalid_user(user: User) -> str | None:
 def invalid_key(key: Credentials) -> str | None:
     """Why the key is not valid, or None. Never contains a part of the secret."""
     if not ACCESS_KEY.fullmatch(key.access_key):
-        return f"access key {key.access_key[:140]!r} is not valid: 3 to 128 letters, digits and underscores"
+        return f"access key {key.access_key[:140]!r} is not valid: 3 to 128 letters, digits and any of _.@+-"
     if not _SECRET_KEY.fullmatch(key.secret_key):
         return "the secret key is not valid: 8 to 128 printable ASCII characters without spaces"
     return None

@@ -7,6 +7,7 @@ written. The id of an upload has 16 bytes, the revision of its start and 8 rando
 import re
 from dataclasses import dataclass, field
 
+from api.http.records import record
 from cluster.errors import Refused
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
 from metaraft.protocol.results import ObjectDone
@@ -16,7 +17,7 @@ _VERSION = re.compile(r"[0-9a-f]{16}", re.ASCII)
 _UPLOAD = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Description:
     """Headers and metadata of an object. Names are in lower case, those of user metadata without the prefix."""
 
@@ -35,7 +36,7 @@ class Source:
     version: Which | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Written:
     """A version that was written. The ids of versions are None if versioning of their bucket is off."""
 
@@ -66,7 +67,7 @@ class Written:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Deleted:
     """The version that was deleted permanently, or the delete marker that was created.
 

@@ -6,10 +6,8 @@ from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import speaks_tcp
+from cluster.local.hosts import LISTEN_FILE, moved_to
 from metaraft.raft.membership import Membership
-
-LISTEN_FILE = "listen"
-"""File in a member's folder with its listen address, if that differs from the configured one."""
 
 
 def dial_address(config: Config, member: MemberConfig, membership: Membership) -> Address:
@@ -23,11 +21,7 @@ def dial_address(config: Config, member: MemberConfig, membership: Membership) -
 def listen_address(config: Config, member: MemberConfig) -> Address:
     """The address a member listens at: the one in its folder, if it was created for another address than the configured
     one."""
-    try:
-        text = Path(config.path(member.directory), LISTEN_FILE).read_text("utf-8").strip()
-    except FileNotFoundError:
-        text = member.listen
-    return address(text, config.base)
+    return address(moved_to(config, member) or member.listen, config.base)
 
 
 def write_listen(folder: Path, listen: str) -> None:

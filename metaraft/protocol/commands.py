@@ -14,7 +14,7 @@ from typing import Literal
 import msgspec
 
 from metaraft.protocol.access.call import Command as Command
-from metaraft.protocol.access.commands import AccessCommand, ReportKeyUse
+from metaraft.protocol.access.commands import AccessCommand, ReplaceSealedSecrets, ReportKeyUse
 from metaraft.protocol.access.commands import AddAccessKey as AddAccessKey
 from metaraft.protocol.access.commands import AddUser as AddUser
 from metaraft.protocol.access.commands import RemoveAccessKey as RemoveAccessKey
@@ -469,5 +469,15 @@ type AnyCommand = (
 )
 
 
-HEAVY = (DeleteBucket, CopyObject, CopyPart, CompleteUpload, Dereference, Convert, MarkGarbage, ReportKeyUse)
+HEAVY = (
+    DeleteBucket,
+    CopyObject,
+    CopyPart,
+    CompleteUpload,
+    Dereference,
+    Convert,
+    MarkGarbage,
+    ReportKeyUse,
+    ReplaceSealedSecrets,
+)
 """Commands that may read or change thousands of rows, however small they are."""

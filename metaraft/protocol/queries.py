@@ -236,7 +236,10 @@ class SpaceFound(msgspec.Struct, frozen=True, tag="space_found"):
 
 
 class UsageFound(msgspec.Struct, frozen=True, tag="usage_found"):
+    """`buckets`: the number of buckets in the cluster, if no single one was asked for."""
+
     usage: Usage
+    buckets: int = 0
 
 
 type QueryResult = (
@@ -451,9 +454,10 @@ class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):
 
 
 class GetUsage(Query[UsageFound], frozen=True, tag="get_usage"):
-    """Refused: NoSuchBucket."""
+    """Of a bucket, or of the whole space. Refused: NoSuchBucket (by older members always without a bucket),
+    TooManyOwners."""
 
-    bucket: str
+    bucket: str = ""
 
 
 type AnyQuery = (

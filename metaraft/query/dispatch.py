@@ -31,9 +31,11 @@ from metaraft.rows.lookups import (
 )
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
+    STATE_KEY,
     Kind,
     Reader,
     Space,
+    State,
     bucket_key,
     chunk_key,
     name_key,
@@ -52,6 +54,7 @@ _decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_repair = msgspec.msgpack.Decoder(RepairProgress).decode
 _decode_under_replicated = msgspec.msgpack.Decoder(UnderReplicated).decode
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
+_decode_state = msgspec.msgpack.Decoder(State).decode
 
 type _Found = QueryResult | StoredObjectFound
 
@@ -91,8 +94,19 @@ def _get_bucket(rows: Reader, _space: int, query: queries.GetBucket, _rows_max: 
     return queries.BucketFound(bucket, _usage(rows, bucket), is_converting(rows, bucket))
 
 
-def _get_usage(rows: Reader, bucket: Bucket, _query: queries.GetUsage, _rows_max: int) -> QueryResult:
-    return queries.UsageFound(_usage(rows, bucket))
+def _get_usage(rows: Reader, space: int, query: queries.GetUsage, rows_max: int) -> QueryResult:
+    if query.bucket:
+        bucket = find_bucket(rows, query.bucket)
+        return bucket if isinstance(bucket, Failed) else queries.UsageFound(_usage(rows, bucket))
+    size, objects = 0, 0
+    owners = space_key(space, Kind.OWNER_USAGE)
+    for rows_read, (_, value) in enumerate(rows.scan(owners, successor(owners))):
+        if rows_read == rows_max:
+            return refused("TooManyOwners", f"more than {rows_max} accounts own objects")
+        usage = _decode_usage(value)
+        size, objects = size + usage.bytes, objects + usage.objects
+    state = rows.get(STATE_KEY)
+    return queries.UsageFound(Usage(size, objects), 0 if state is None else _decode_state(state).buckets)
 
 
 def _get_bucket_setting(rows: Reader, bucket: Bucket, query: queries.GetBucketSetting, _rows_max: int) -> QueryResult:
@@ -190,7 +204,7 @@ def _in_bucket(
 _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.GetBucket: _get_bucket,
     queries.GetBucketSetting: _in_bucket(_get_bucket_setting),
-    queries.GetUsage: _in_bucket(_get_usage),
+    queries.GetUsage: _get_usage,
     queries.ListBuckets: _list_buckets,
     queries.GetObject: objects.get_object,
     queries.GetParts: objects.get_parts,

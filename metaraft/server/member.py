@@ -26,6 +26,7 @@ from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.server import Channel, Reply, Request, Service, serve
+from cluster.rpc.tracing import open_exporter, traced
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
 from metaraft.protocol.addresses import dial_address, listen_address
@@ -171,26 +172,29 @@ class Member:
             on_membership=self._membership_sync.redial,
         )
         snapshots = self._snapshots
-        service = Service(
-            SERVICE,
-            handlers={
-                Method.STATUS: self._status,
-                Method.SNAPSHOT_OFFER: snapshots.offer,
-                Method.SNAPSHOT_READ: snapshots.read,
-                Method.SNAPSHOT_DONE: snapshots.done,
-            },
-            inline={
-                Method.COMMIT: self._commit,
-                Method.READ: self._read,
-                Method.INDEX: self._index,
-                **self._membership_sync.handlers(self.ready_loop),
-            },
-            one_way={
-                Method.RAFT: self._of_members(self._raft),
-                Method.NOTE: self._of_members(self._note),
-                Method.REPORT: self._of_members(self._report),
-            },
-            transfers={Method.BACKUP: self._backups.send},
+        service = traced(
+            Service(
+                SERVICE,
+                handlers={
+                    Method.STATUS: self._status,
+                    Method.SNAPSHOT_OFFER: snapshots.offer,
+                    Method.SNAPSHOT_READ: snapshots.read,
+                    Method.SNAPSHOT_DONE: snapshots.done,
+                },
+                inline={
+                    Method.COMMIT: self._commit,
+                    Method.READ: self._read,
+                    Method.INDEX: self._index,
+                    **self._membership_sync.handlers(self.ready_loop),
+                },
+                one_way={
+                    Method.RAFT: self._of_members(self._raft),
+                    Method.NOTE: self._of_members(self._note),
+                    Method.REPORT: self._of_members(self._report),
+                },
+                transfers={Method.BACKUP: self._backups.send},
+            ),
+            open_exporter("metaraft", self._me.name),
         )
         try:
             async with trio.open_nursery() as nursery:

@@ -11,7 +11,7 @@ from cluster.client.access import directory_of
 from cluster.client.progress import Meter, shown
 from cluster.config import FILE_NAME, load
 from cluster.errors import Corrupt, TrilithError
-from cluster.identity import operator_identity, read_cluster_key
+from cluster.identity import operator_identity, read_cluster_keys
 from cluster.log import quiet
 from cluster.sealing import Sealer
 from metaraft.protocol.model import AccessKey
@@ -114,7 +114,7 @@ def references(directory: str | None) -> None:
 @command
 def verify(file: Path, cluster_key_file: Path | None, as_json: bool) -> None:
     """Verify every byte and every row of a snapshot FILE, and show what it contains."""
-    sealer = None if cluster_key_file is None else Sealer(read_cluster_key(cluster_key_file))
+    sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
     size = read_manifest(file).size
     with meter() as progress:
         progress.start(f"verifying {file.name}", size)

@@ -126,6 +126,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     access.RemoveAccessKey: access_keys.remove_access_key,
     access.ChangeAccessKey: access_keys.change_access_key,
     access.ReportKeyUse: access_keys.report_key_use,
+    access.ReplaceSealedSecrets: access_keys.replace_sealed_secrets,
     access.CreateGroup: entities.create_group,
     access.CreateRole: entities.create_role,
     access.CreatePolicy: entities.create_policy,

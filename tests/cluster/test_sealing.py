@@ -1,13 +1,15 @@
 """Secrets at rest: only their own cluster key decrypts them, and only for their own access key."""
 
 import os
+from dataclasses import replace
+from datetime import UTC, datetime
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
-from cluster.sealing import Sealer
+from cluster.sealing import ClusterKeys, FormerKey, Sealer
 
 SEALER = Sealer(bytes(32))
 ASCII = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1, max_size=128)
@@ -71,3 +73,46 @@ def test_a_mark_is_of_one_secret_and_one_cluster() -> None:
 def test_a_sealer_shows_no_cluster_key() -> None:
     key = b"a-key-that-can-be-seen-in-a-text"
     assert "can-be-seen" not in repr(Sealer(key)) + str(vars(Sealer(key)))
+
+
+# ---- several keys
+
+OLD, NEW, NEXT = b"o" * 32, b"n" * 32, b"x" * 32
+SINCE = datetime(2026, 12, 20, 16, 40, tzinfo=UTC)
+
+
+def test_the_first_key_encrypts_and_all_decrypt() -> None:
+    old, both, new = Sealer(OLD), Sealer(NEW, OLD), Sealer(NEW)
+    assert both.unseal(old.seal("secret", "AK"), "AK") == new.unseal(both.seal("secret", "AK"), "AK") == "secret"
+    assert (both.is_current(old.seal("s", "AK")), both.is_current(new.seal("s", "AK"))) == (False, True)
+    assert both.has_mark("secret", old.mark("secret"))
+    assert both.has_mark("secret", both.mark("secret"))
+    assert not new.has_mark("secret", old.mark("secret"))
+    both.replace(NEW)
+    with pytest.raises(Corrupt, match="another cluster key"):
+        both.unseal(old.seal("secret", "AK"), "AK")
+
+
+def test_the_file_of_an_earlier_release_has_one_key() -> None:
+    for text in (OLD.hex(), f"{OLD.hex()}\n", f"\n{OLD.hex().upper()}\r\n", f"{OLD.hex()[:32]}\n{OLD.hex()[32:]}\n"):
+        assert ClusterKeys.decode(text) == ClusterKeys(OLD)
+    assert ClusterKeys(OLD).encode() == OLD.hex().encode() + b"\n"
+
+
+def test_the_file_keeps_all_keys_and_their_order() -> None:
+    keys = ClusterKeys(OLD, NEW).switched(SINCE)
+    assert keys == ClusterKeys(NEW, None, (FormerKey(OLD, SINCE),))
+    for one in (ClusterKeys(OLD, NEW), keys, replace(keys, next=NEXT), replace(keys, next=NEXT).switched(SINCE)):
+        assert ClusterKeys.decode(one.encode().decode()) == one
+        assert one.all[0] == one.current
+        assert "ooo" not in repr(one)
+    assert replace(keys, next=NEXT).all == (NEW, NEXT, OLD)
+
+
+@pytest.mark.parametrize(
+    "line", ["next", f"{NEW.hex()}", f"{NEW.hex()} later", f"{NEW.hex()[2:]} next", f"{NEW.hex()} former yesterday"]
+)
+def test_a_line_that_is_no_key_is_refused_without_showing_it(line: str) -> None:
+    with pytest.raises(ValueError, match=r".") as caught:
+        ClusterKeys.decode(f"{OLD.hex()}\n{line}\n")
+    assert NEW.hex()[2:] not in str(caught.value)

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 
 from api.access.policies.document import Policy
 from api.iam.entities import shown
-from api.iam.protocol.arns import arn_of, invalid
+from api.iam.protocol.arns import arn, arn_of, invalid
 from api.iam.protocol.authorization import Resource
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.protocol.responses import members, time
@@ -30,12 +30,20 @@ def _owner(request: IamRequest) -> Entity:
 
 async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *, gives: bool = False) -> None:
     """Raises Refused (AccessDenied); NoSuchEntity if the access key is another user's. `gives`: somebody gets the
-    rights of the user."""
+    rights of the user. Who may not do this learns neither whether the user exists nor whether the key does."""
+    is_other = False
 
     async def find() -> Resource:
-        found = await request.peek(ListAccessKeys(owner))
-        if access_key and access_key not in {key.access_key for key in found.keys}:
-            await _require_missing(request, access_key)
+        nonlocal is_other
+        try:
+            found = await request.peek(ListAccessKeys(owner))
+        except Refused as error:
+            if error.code != "NoSuchEntity":
+                raise
+            is_other = bool(access_key) and await _exists(request, access_key)
+            return Resource(arn("user", owner.account, "/", owner.name), {})
+        is_own_key = access_key in {key.access_key for key in found.keys}
+        is_other = bool(access_key) and not is_own_key and await _exists(request, access_key)
         given: Sequence[Policy] = ()
         if gives:
             gate, call = request.services.gate, request.call
@@ -46,18 +54,20 @@ async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *
         return Resource(arn_of(found.user), {}, given)
 
     await request.decide(find)
+    if is_other:
+        raise Refused("NoSuchEntity", f"The Access Key with id {access_key[:128]} cannot be found.")
 
 
-async def _require_missing(request: IamRequest, access_key: str) -> None:
-    """Raises Refused (NoSuchEntity) if there is an access key. If there is none the command finds out, unless it is a
-    retry of the one that has deleted it."""
+async def _exists(request: IamRequest, access_key: str) -> bool:
+    """Whether anybody has the access key. If nobody has it, the command finds that out, unless it is a retry of the one
+    that has deleted it."""
     try:
         await request.peek(GetIdentity(access_key))
     except Refused as error:
         if error.code == "NoSuchAccessKey":
-            return
+            return False
         raise
-    raise Refused("NoSuchEntity", f"The Access Key with id {access_key[:128]} cannot be found.")
+    return True
 
 
 async def create_access_key(request: IamRequest) -> str:

@@ -3,6 +3,7 @@
 A change is checked against the other rules of the bucket. If they change before the commit, it is checked again.
 """
 
+from codecs import BOM_UTF8
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -199,7 +200,9 @@ def _may_change(policy: Policy, bucket: str, rules: Rules, call: Call, context: 
 
 
 def _stored(document: bytes, policy: Policy) -> bytes:
-    """The document as it was sent, if that is UTF-8 and not padded beyond the size limit."""
+    """The document as it was sent, without a byte-order mark, which JSON parsers refuse. The policy's own text, if that
+    is not UTF-8, or is padded beyond the size limit."""
+    document = document.removeprefix(BOM_UTF8)
     try:
         document.decode()
     except UnicodeDecodeError:

@@ -184,6 +184,14 @@ class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
     uses: dict[str, KeyUse]
 
 
+class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secrets"):
+    """Store other encryptions of the same secret keys, at most 1,000: (present, new) by access key. A key that does not
+    exist, or has another present one, is ignored. No change of access: the access revision stays. Refused:
+    BadCommand."""
+
+    secrets: dict[str, tuple[bytes, bytes]]
+
+
 type AccessCommand = (
     AddUser
     | RemoveUser
@@ -205,4 +213,5 @@ type AccessCommand = (
     | ChangePolicyVersion
     | ChangeAccessKey
     | ReportKeyUse
+    | ReplaceSealedSecrets
 )

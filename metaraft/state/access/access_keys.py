@@ -2,7 +2,13 @@
 
 import msgspec
 
-from metaraft.protocol.access.commands import AddAccessKey, ChangeAccessKey, RemoveAccessKey, ReportKeyUse
+from metaraft.protocol.access.commands import (
+    AddAccessKey,
+    ChangeAccessKey,
+    RemoveAccessKey,
+    ReplaceSealedSecrets,
+    ReportKeyUse,
+)
 from metaraft.protocol.access.model import (
     DESCRIPTION_CHARACTERS_MAX,
     POLICY_CHARACTERS_MAX,
@@ -31,8 +37,8 @@ ACCESS_KEY_BYTES_MAX = 128
 SEALED_SECRET_BYTES_MAX = 1024
 """Far longer than a sealed secret key of 128 characters (chosen)."""
 
-USES_MAX = 1000
-"""Keys whose last use one command reports: it changes as many rows."""
+KEYS_CHANGED_MAX = 1000
+"""Keys whose last use or encryption one command changes."""
 
 _USE_TEXT_CHARACTERS_MAX = 64
 
@@ -150,8 +156,8 @@ def change_access_key(writer: Writer, space: int, command: ChangeAccessKey) -> R
 
 def report_key_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
     """Store when access keys were last used. Other keys and earlier uses are ignored."""
-    if len(command.uses) > USES_MAX:
-        return refused("BadCommand", f"at most {USES_MAX} keys can be reported at once, not {len(command.uses)}")
+    if len(command.uses) > KEYS_CHANGED_MAX:
+        return _too_many(len(command.uses))
     for use in command.uses.values():
         if max(len(use.service), len(use.region)) > _USE_TEXT_CHARACTERS_MAX:
             return refused("BadCommand", f"a service or region has at most {_USE_TEXT_CHARACTERS_MAX} characters")
@@ -160,3 +166,20 @@ def report_key_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
         if key is not None and (key.used is None or key.used.used_ms < use.used_ms):
             put_access_key(writer, msgspec.structs.replace(key, used=use))
     return unchanged(writer, space)
+
+
+def replace_sealed_secrets(writer: Writer, space: int, command: ReplaceSealedSecrets) -> Result:
+    """Store other encryptions of secret keys, where the present one is as expected."""
+    if len(command.secrets) > KEYS_CHANGED_MAX:
+        return _too_many(len(command.secrets))
+    if any(not 0 < len(new) <= SEALED_SECRET_BYTES_MAX for _, new in command.secrets.values()):
+        return refused("BadCommand", f"a sealed secret has 1 to {SEALED_SECRET_BYTES_MAX} bytes")
+    for name, (present, new) in command.secrets.items():
+        key = _find_key(writer, name)
+        if key is not None and key.sealed_secret == present:
+            put_access_key(writer, msgspec.structs.replace(key, sealed_secret=new))
+    return unchanged(writer, space)
+
+
+def _too_many(count: int) -> Failed:
+    return refused("BadCommand", f"one command can change at most {KEYS_CHANGED_MAX} keys, not {count}")

@@ -39,9 +39,23 @@ from tests.metaraft.metadata import (
     chunk_id,
     disk_id,
     encode,
+    put,
     put_chunks,
     with_bucket,
 )
+
+
+def test_the_usage_of_the_space_is_that_of_all_owners() -> None:
+    metadata = Metadata()
+    assert metadata.ask(GetUsage()) == UsageFound(Usage(0, 0), 0)
+    for name, owner in (("a", "x"), ("b", "y"), ("c", "y")):
+        metadata.do(CreateBucket(name, owner, COPIES))
+    for number, (bucket, owner, size) in enumerate((("a", "x", 3), ("b", "y", 4), ("c", "y", 5)), 1):
+        metadata.do(put("k", bytes(size), bucket=bucket, bucket_id=number, owner=owner))
+    assert metadata.ask(GetUsage()) == UsageFound(Usage(12, 3), 3)
+    found = metadata.ask(GetUsage(), rows_max=1)
+    assert isinstance(found, Failed)
+    assert found.code == "TooManyOwners"
 
 
 def test_buckets_are_listed_by_name_in_pages() -> None:

@@ -1,5 +1,6 @@
 """Managed and inline policies, and what applies to an identity."""
 
+import msgspec
 import pytest
 
 from metaraft.protocol.access.commands import (
@@ -8,6 +9,7 @@ from metaraft.protocol.access.commands import (
     ChangePolicyVersion,
     CreatePolicyVersion,
     DeleteEntity,
+    ReplaceSealedSecrets,
     ReportKeyUse,
     SetBoundary,
     SetInlinePolicy,
@@ -195,3 +197,17 @@ def test_the_status_of_an_access_key_changes_and_its_use_is_kept() -> None:
     assert metadata.code(ChangeAccessKey("AKben", policy="x" * 6145)) == "BadUser"
     assert metadata.code(ReportKeyUse({str(number): KeyUse(1) for number in range(1001)})) == "BadCommand"
     assert metadata.code(ReportKeyUse({"AKben": KeyUse(30, service="x" * 65)})) == "BadCommand"
+
+
+def test_a_sealed_secret_is_replaced_if_it_is_the_expected_one() -> None:
+    metadata = with_account()
+    before = identity(metadata)
+    present = before.key.sealed_secret
+    done(metadata, ReplaceSealedSecrets({"AKben": (b"another", b"new"), "none": (present, b"new")}))
+    assert identity(metadata) == before
+    done(metadata, ReplaceSealedSecrets({"AKben": (present, b"new")}))
+    assert identity(metadata).key == msgspec.structs.replace(before.key, sealed_secret=b"new")
+    assert identity(metadata).access_revision == before.access_revision
+    many = {str(number): (b"old", b"new") for number in range(1001)}
+    assert metadata.code(ReplaceSealedSecrets(many)) == "BadCommand"
+    assert metadata.code(ReplaceSealedSecrets({"AKben": (b"new", b"")})) == "BadCommand"

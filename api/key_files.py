@@ -1,0 +1,78 @@
+"""Takes over the root key and the cluster keys when their files are replaced while the process runs.
+
+The root key's access key stays the same, because it identifies root's account, which owns buckets.
+"""
+
+import time
+
+import trio
+
+from api.access.keyring import Keyring
+from api.native.cursors import Cursors
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.identity import Credentials, read_cluster_keys, read_credentials
+from cluster.local.key_files import Versions, note_loaded, read_accepted, versions
+from cluster.log import get_logger
+from cluster.sealing import Sealer
+
+CHECK_S = 2.0
+"""How often the files are checked."""
+
+_log = get_logger("access")
+
+
+class KeyUpdates:
+    """Keeps the keys of an API process up to date."""
+
+    def __init__(self, config: Config, name: str, keyring: Keyring, sealer: Sealer, cursors: Cursors) -> None:
+        self._config = config
+        self._name = name
+        self._keyring = keyring
+        self._sealer = sealer
+        self._cursors = cursors
+        self._cluster_keys: tuple[bytes, ...] = ()
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Follow the files until cancelled; started once they were read. One that is missing or wrong changes
+        nothing."""
+        await self._note(())
+        noted: Versions = ()
+        logged, is_started = "", False
+        while True:
+            try:
+                found, root, accepted, cluster_keys = await trio.to_thread.run_sync(_read, self._config)
+                self._use(root, accepted, cluster_keys)
+                if found != noted:
+                    await self._note(found)
+                noted, logged = found, ""
+            except Refused as error:
+                if error.message != logged:
+                    _log.warning("keys_not_replaced", code=error.code, reason=error.message)
+                logged = error.message
+            if not is_started:
+                task_status.started()
+                is_started = True
+            await trio.sleep(CHECK_S)
+
+    def _use(self, root: Credentials, accepted: tuple[str, ...], cluster_keys: tuple[bytes, ...]) -> None:
+        if self._keyring.replace_root(root, accepted):
+            _log.info("root_key_replaced", accepted=len({root.secret_key, *accepted}))
+        if cluster_keys != self._cluster_keys:
+            self._sealer.replace(*cluster_keys)
+            self._cursors.replace(*cluster_keys)
+            self._cluster_keys = cluster_keys
+            _log.info("cluster_keys_read", keys=len(cluster_keys))
+
+    async def _note(self, used: Versions) -> None:
+        try:
+            await trio.to_thread.run_sync(note_loaded, self._config, self._name, used)
+        except OSError as error:  # the process can serve, but commands that replace keys will wait in vain
+            _log.warning("key_versions_not_noted", reason=str(error))
+
+
+def _read(config: Config) -> tuple[Versions, Credentials, tuple[str, ...], tuple[bytes, ...]]:
+    found = versions(config)  # before the content: a later change is found by the next check
+    root = read_credentials(config.path(config.identity.credentials))
+    accepted = tuple(one.secret_key for one in read_accepted(config, time.time()))
+    return found, root, accepted, read_cluster_keys(config.path(config.identity.cluster_key)).all

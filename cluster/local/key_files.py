@@ -1,0 +1,136 @@
+"""The files of the root key and of the cluster keys on one host, and how commands replace them while API processes run.
+
+Each API process reads the files again when they change, and notes in `run/NAME.keys` which versions it uses. So a
+command can first have a new secret accepted everywhere, and only then let clients or processes use it. While the root
+key's secret is replaced, `credentials.json.accepted` has the secrets that are accepted besides the one in
+`credentials.json`.
+"""
+
+import os
+import time
+from pathlib import Path
+
+import msgspec
+
+from cluster.config import Config
+from cluster.disk import write_file
+from cluster.errors import Refused, Unavailable
+from cluster.identity import Credentials, file_version, read_credentials, write_credentials
+from cluster.local.sections import locked_for_change
+from cluster.process import read_pid, start_time
+
+OVERLAP_S = 2 * 3600
+"""How long the former secret of the root key is accepted: temporary credentials that were made with it last an hour,
+and clients need time to change (chosen)."""
+
+LOAD_S = 60.0
+"""How long a command waits for the API processes, which check the files every 2 s (chosen)."""
+
+_ACCEPTED_MAX = 16
+"""Secrets of the root key that are accepted at once (chosen)."""
+
+type Versions = tuple[tuple[int, int] | None, ...]
+
+
+class AcceptedSecret(msgspec.Struct, frozen=True):
+    """A secret of the root key that is accepted until a time, in Unix seconds."""
+
+    secret_key: str
+    until_s: int
+
+    def __repr__(self) -> str:
+        return f"AcceptedSecret([hidden], {self.until_s})"
+
+
+class _Loaded(msgspec.Struct, frozen=True):
+    """An API process, with its start time, and the versions of the files that it uses."""
+
+    pid: int
+    since: int | None
+    versions: Versions
+
+
+def accepted_file(config: Config) -> Path:
+    """The file with other secrets of the root key."""
+    credentials = config.path(config.identity.credentials)
+    return credentials.with_name(f"{credentials.name}.accepted")
+
+
+def versions(config: Config) -> Versions:
+    """Which versions of the files are there."""
+    files = (config.path(config.identity.credentials), accepted_file(config), config.path(config.identity.cluster_key))
+    return tuple(file_version(file) for file in files)
+
+
+def read_accepted(config: Config, now: float) -> tuple[AcceptedSecret, ...]:
+    """The other secrets of the root key that are accepted now. Raises Refused (NoKeys)."""
+    file = accepted_file(config)
+    try:
+        found = msgspec.json.decode(file.read_bytes(), type=tuple[AcceptedSecret, ...])
+    except FileNotFoundError:
+        return ()
+    except (OSError, ValueError):
+        raise Refused("NoKeys", f"{file} cannot be read") from None
+    return tuple(one for one in found if now < one.until_s)
+
+
+def note_loaded(config: Config, name: str, used: Versions) -> None:
+    """Note which versions this API process uses; empty: it has yet to read them. Raises OSError."""
+    file = _noted(config, name)
+    file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    temporary = file.with_name(f"{file.name}.tmp")
+    temporary.write_bytes(msgspec.json.encode(_Loaded(os.getpid(), start_time(os.getpid()), used)))
+    temporary.replace(file)
+
+
+def wait_until_loaded(config: Config) -> None:
+    """Wait until all API processes of this host use the present files. Raises Unavailable (KeysNotLoaded)."""
+    present, deadline = versions(config), time.monotonic() + LOAD_S
+    while late := [node.name for node in config.api if not _uses(config, node.name, present)]:
+        if time.monotonic() > deadline:
+            logs = ", ".join(str(config.path(config.run) / f"{name}.log") for name in late)
+            message = (
+                f"{', '.join(late)} did not read the new keys within {LOAD_S:.0f} s; see {logs}, then run this again"
+            )
+            raise Unavailable("KeysNotLoaded", message)
+        time.sleep(0.1)
+
+
+def _uses(config: Config, name: str, wanted: Versions) -> bool:
+    """Whether an API process uses these versions, or does not run on this host."""
+    pid = read_pid(config.path(config.run) / f"{name}.pid")
+    try:
+        noted = msgspec.json.decode(_noted(config, name).read_bytes(), type=_Loaded)
+    except (OSError, ValueError):
+        return pid is None
+    if pid is None and start_time(noted.pid) != noted.since:
+        return True
+    return pid in (None, noted.pid) and noted.versions == wanted
+
+
+def _noted(config: Config, name: str) -> Path:
+    return config.path(config.run) / f"{name}.keys"
+
+
+def replace_root_secret(config: Config, secret: str, *, revoke: bool) -> int:
+    """Replace the secret of the root key on this host, without a moment at which one that is in use is refused. Returns
+    until when the former one is accepted, in Unix seconds; with `revoke`, it no longer is.
+
+    Raises Refused (NoKeys, TooManySecrets), Unavailable (ConfigInUse, KeysNotLoaded).
+    """
+    file, accepted = config.path(config.identity.credentials), accepted_file(config)
+    with locked_for_change(file.with_name(f"{file.name}.lock")):
+        present, now = read_credentials(file), int(time.time())
+        others = {one.secret_key: one for one in read_accepted(config, now)}
+        others |= {one: AcceptedSecret(one, now + OVERLAP_S) for one in (present.secret_key, secret)}
+        if len(others) > _ACCEPTED_MAX:
+            message = f"{len(others) - 1} former secrets are still accepted; use --revoke to end them"
+            raise Refused("TooManySecrets", message)
+        write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
+        wait_until_loaded(config)
+        write_credentials(file, Credentials(present.access_key, secret))
+        wait_until_loaded(config)
+        if revoke:
+            accepted.unlink()
+            wait_until_loaded(config)
+    return now + OVERLAP_S

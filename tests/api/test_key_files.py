@@ -1,0 +1,232 @@
+"""The root key's secret and the cluster keys can be replaced while API processes run."""
+
+import time
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+import trio
+from click.testing import CliRunner
+
+from api import cluster_key
+from api.access.keyring import Keyring
+from api.access.sessions import Session, new_credentials, seal_session
+from api.cluster_key import _require_level, encrypt_again
+from api.key_files import KeyUpdates
+from api.native.cursors import Cursors
+from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, dump
+from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.identity import (
+    Credentials,
+    make_cluster_key,
+    make_credentials,
+    read_cluster_keys,
+    read_credentials,
+    write_cluster_keys,
+    write_credentials,
+)
+from cluster.local import key_files
+from cluster.sealing import ClusterKeys, FormerKey, Sealer
+from metaraft.protocol.access.commands import AddUser
+from metaraft.protocol.access.model import AccessKey, User
+from tests.api.local_metadata import FakeMetadata
+
+OLD, NEW = b"o" * 32, b"n" * 32
+
+
+@pytest.fixture(autouse=True)
+def _frequent_checks(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("api.key_files.CHECK_S", 0.05)
+
+
+def configuration(folder: Path) -> Config:
+    """That of a host with key files."""
+    folder.mkdir(exist_ok=True)
+    make_credentials(folder / "credentials.json")
+    make_cluster_key(folder / "cluster.key")
+    return Config(
+        format=1,
+        cluster_id="test-cluster",
+        member=(MemberConfig(name="meta-1", slot=1, incarnation="0" * 32, listen="unix:run/m", directory="m"),),
+        chunkd=(ChunkdConfig(name="chunk-1", disk_id="1" * 32, listen="unix:run/c", directory="c"),),
+        api=(ApiConfig(name="api-1"),),
+        base=str(folder),
+    )
+
+
+class Node:
+    """The keys of an API process on a host of its own."""
+
+    def __init__(self, folder: Path, meta: FakeMetadata) -> None:
+        self.config = configuration(folder)
+        self.root = read_credentials(self.config.path("credentials.json"))
+        write_cluster_keys(self.config.path("cluster.key"), ClusterKeys(OLD))
+        self.sealer, self.cursors = Sealer(OLD), Cursors(OLD)
+        self.keyring = Keyring(meta, self.sealer, self.root, trio.current_time)
+        self.updates = KeyUpdates(self.config, "api-1", self.keyring, self.sealer, self.cursors)
+
+    async def accepts(self, access_key: str, secret: str) -> bool:
+        """Whether a request with this key passes."""
+        found = await self.keyring.match(access_key, secret.__eq__, deadline=trio.current_time() + 5)
+        return found is not None
+
+    async def opens(self, access_key: str, token: str) -> bool:
+        """Whether temporary credentials are accepted."""
+        try:
+            await self.keyring.open_session(access_key, token, deadline=trio.current_time() + 5)
+        except Refused:
+            return False
+        return True
+
+    def session(self, parent: str, secret: str) -> tuple[str, str]:
+        """Temporary credentials: the access key, and the token."""
+        made, now = new_credentials(), int(time.time())
+        session = Session(made.secret_key, now, now + 3600, parent, self.sealer.mark(secret))
+        return made.access_key, seal_session(self.sealer, made.access_key, session)
+
+
+@asynccontextmanager
+async def following(node: Node) -> AsyncIterator[None]:
+    async with trio.open_nursery() as nursery:
+        await nursery.start(node.updates.run)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def test_the_root_secret_is_replaced_without_refusing_either(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    node = Node(tmp_path, FakeMetadata())
+    name, old = node.root.access_key, node.root.secret_key
+    token = node.session(name, old)
+    async with following(node):
+        done = trio.Event()
+
+        async def watch() -> None:
+            while not done.is_set():
+                assert await node.accepts(name, read_credentials(node.config.path("credentials.json")).secret_key)
+                assert await node.accepts(name, old)
+                await trio.sleep(0.02)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(watch)
+            until = await trio.to_thread.run_sync(lambda: change_root(node.config, "a-new-secret"))
+            done.set()
+        assert until >= time.time() + key_files.OVERLAP_S - 600
+        assert await node.opens(*token)
+        await trio.to_thread.run_sync(lambda: change_root(node.config, "another-secret", revoke=True))
+        assert [await node.accepts(name, one) for one in (old, "a-new-secret", "another-secret")] == [
+            False,
+            False,
+            True,
+        ]
+        assert not await node.opens(*token)
+        write_credentials(node.config.path("credentials.json"), Credentials("OTHER", "third-secret"))
+        said = ""
+        with trio.fail_after(60):
+            while "only its secret can change" not in said:
+                await trio.sleep(0.05)
+                said += capsys.readouterr().err
+    assert "secret" not in said.replace("only its secret", "")
+
+
+def change_root(config: Config, secret: str, *, revoke: bool = False) -> int:
+    return key_files.replace_root_secret(config, secret, revoke=revoke)
+
+
+def test_a_process_that_does_not_read_the_keys_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    config = configuration(tmp_path)
+    key_files.wait_until_loaded(config)  # no process runs
+    key_files.note_loaded(config, "api-1", ())
+    monkeypatch.setattr(key_files, "LOAD_S", 0.1)
+    before = read_credentials(config.path("credentials.json"))
+    with pytest.raises(Unavailable, match="api-1 did not read"):
+        change_root(config, "a-new-secret")
+    assert read_credentials(config.path("credentials.json")) == before
+
+
+async def test_hosts_change_the_cluster_key_one_after_the_other(tmp_path: Path) -> None:
+    meta = FakeMetadata()
+    first, second = Node(tmp_path / "1", meta), Node(tmp_path / "2", meta)
+    nodes, steps = (first, second), ClusterKeys(OLD, NEW)
+    tokens: list[tuple[str, str]] = []
+    sealed = {}
+
+    async def check(name: str) -> None:
+        """What any node makes, all accept."""
+        for number, node in enumerate(nodes):
+            user = f"{name}{number}"
+            key = AccessKey(user, user, node.sealer.seal("its-secret", user))
+            meta.state.do(AddUser(User(user, user, "", ""), key))
+            sealed[user] = key.sealed_secret
+            tokens.append(node.session(user, "its-secret"))
+            cursor = node.cursors.seal(("list",), "marker")
+            for other in nodes:
+                assert all([await other.accepts(one, "its-secret") for one in sealed])
+                assert all([await other.opens(*token) for token in tokens])
+                assert other.cursors.open(("list",), cursor) == "marker"
+
+    def load_keys(node: Node, keys: ClusterKeys) -> None:
+        node.sealer.replace(*keys.all)
+        node.cursors.replace(*keys.all)
+        node.keyring.forget()
+
+    await check("old")
+    load_keys(first, steps)
+    await check("added")
+    load_keys(second, steps)
+    steps = steps.switched(datetime.now(UTC))
+    load_keys(first, steps)
+    await check("first")
+    assert await encrypt_again(meta, steps, first.config) == 5
+    await check("between")
+    load_keys(second, steps)
+    await check("second")
+    assert await encrypt_again(meta, steps, first.config) == 1
+    assert await encrypt_again(meta, steps, first.config) == 0
+    await check("all")
+    for node in nodes:
+        load_keys(node, replace(steps, former=()))
+        assert all([await node.accepts(one, "its-secret") for one in sealed])
+        assert not await node.opens(*tokens[0])
+        assert await node.opens(*tokens[-1])
+
+
+async def test_the_cluster_key_cannot_be_replaced_at_feature_level_1(tmp_path: Path) -> None:
+    config = configuration(tmp_path)
+    await _require_level(FakeMetadata(), config)
+    with pytest.raises(Refused, match="trilith level --raise"):
+        await _require_level(FakeMetadata(level=1), config)
+
+
+async def test_replaced_cluster_keys_are_read(tmp_path: Path) -> None:
+    node = Node(tmp_path, FakeMetadata())
+    file = node.config.path("cluster.key")
+    async with following(node):
+        write_cluster_keys(file, ClusterKeys(OLD, NEW).switched(datetime.now(UTC)))
+        await trio.to_thread.run_sync(key_files.wait_until_loaded, node.config)
+        assert node.sealer.unseal(Sealer(OLD).seal("s", "AK"), "AK") == "s"
+        assert Sealer(NEW).unseal(node.sealer.seal("s", "AK"), "AK") == "s"
+        write_cluster_keys(file, replace(read_cluster_keys(file), former=()))
+        await trio.to_thread.run_sync(key_files.wait_until_loaded, node.config)
+        with pytest.raises(Corrupt, match="another cluster key"):
+            node.sealer.unseal(Sealer(OLD).seal("s", "AK"), "AK")
+
+
+def test_an_interrupted_rotation_is_completed_instead_of_another_one(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The first attempt ended after the switch, when three secrets were still encrypted with the former key."""
+    (tmp_path / FILE_NAME).write_text(dump(configuration(tmp_path)))
+    file = tmp_path / "cluster.key"
+    switched = ClusterKeys(bytes(32), None, (FormerKey(bytes([1] * 32), datetime.now(UTC)),)).encode()
+    file.write_bytes(switched)
+    answers = iter([None, 3])  # the level is high enough; secrets that were encrypted again
+    monkeypatch.setattr(cluster_key, "_with_metadata", lambda *_: next(answers))
+    monkeypatch.setattr(cluster_key, "wait_until_loaded", lambda _config: None)
+    done = CliRunner().invoke(cluster_key.main, ["rotate", "--dir", str(tmp_path)])
+    assert (done.exit_code, "3 more secret keys" in done.output) == (0, True), done.output
+    assert file.read_bytes() == switched

@@ -1,0 +1,121 @@
+"""The root key and the cluster key are replaced while clients read and write: no request is refused."""
+
+import json
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import botocore.session
+import pytest
+from botocore.config import Config
+from botocore.exceptions import ClientError
+
+from chaos.harness.local_cluster import LocalCluster
+from cluster.client.access import Access
+from tests.probe.conftest import Http
+
+pytestmark = pytest.mark.probe
+
+AWS = botocore.session.get_session()
+
+
+@pytest.fixture
+def cluster(folder: Path) -> Iterator[LocalCluster]:
+    """Its two API processes share the ports."""
+    with LocalCluster(folder, "--members", "1", "--chunkds", "1", "--apis", "2") as running:
+        yield running
+
+
+def client(access: Access, service: str = "s3", token: str | None = None) -> Any:
+    """A client that does not retry, so that each refusal is seen."""
+    return AWS.create_client(
+        service,
+        endpoint_url=access.endpoint,
+        aws_access_key_id=access.access_key,
+        aws_secret_access_key=access.secret_key,
+        aws_session_token=token,
+        region_name="us-east-1",
+        config=Config(retries={"total_max_attempts": 1}),
+    )
+
+
+def use_session(s3: Any) -> None:
+    """Write and read with temporary credentials."""
+    s3.put_object(Bucket="anns", Key="session", Body=b"by a session")
+    assert s3.get_object(Bucket="anns", Key="session")["Body"].read() == b"by a session"
+
+
+def use_key(access: Access) -> None:
+    """Write and read with a key."""
+    http_to = Http(access)
+    assert http_to.s3("PUT", "/anns/key", b"by a key").status == 200
+    assert http_to.s3("GET", "/anns/key").body == b"by a key"
+
+
+@contextmanager
+def repeated(**actions: Callable[[], object]) -> Iterator[dict[str, int]]:
+    """Run all actions again and again meanwhile; how often each was done. An error of one is raised at the end."""
+    done, counts = threading.Event(), dict.fromkeys(actions, 0)
+
+    def repeat(name: str) -> None:
+        while not done.is_set():
+            actions[name]()
+            counts[name] += 1
+            done.wait(0.05)
+
+    with ThreadPoolExecutor(len(actions)) as threads:
+        running = [threads.submit(repeat, name) for name in actions]
+        try:
+            yield counts
+        finally:
+            done.set()
+        for one in running:
+            one.result()
+
+
+def test_both_keys_are_replaced_without_a_refused_request(cluster: LocalCluster) -> None:
+    directory = ("--dir", str(cluster.folder))
+    old_root = cluster.access()
+    made = json.loads(cluster.command("user", "add", "ann", "--json", *directory).stdout)
+    ann = Access(old_root.endpoint, made["access_key"], made["secret_key"])
+    assert Http(ann).s3("PUT", "/anns").status == 200
+    token_service = client(ann, "sts")
+
+    def session(sts: Any) -> Any:
+        found = sts.get_session_token()["Credentials"]
+        access = Access(ann.endpoint, found["AccessKeyId"], found["SecretAccessKey"])
+        return client(access, token=found["SessionToken"])
+
+    before, root_before = session(token_service), session(client(old_root, "sts"))
+    with repeated(
+        user=lambda: use_key(ann),
+        old_root=lambda: use_key(old_root),
+        present_root=lambda: use_key(cluster.access()),
+        old_session=lambda: use_session(before),
+        new_session=lambda: use_session(session(token_service)),
+    ) as counts:
+        cluster.command("key", "rotate-root", *directory)
+        cluster.command("cluster-key", "rotate", *directory)
+        rotated = dict(counts)
+        cluster.wait_until(lambda: all(counts[name] > rotated[name] + 1 for name in counts))
+    new_root = cluster.access()
+    assert new_root.secret_key != old_root.secret_key
+    use_session(root_before)
+
+    current = session(token_service)
+    refused = cluster.command("cluster-key", "remove", *directory, check=False)
+    assert (refused.returncode, "KeyInUse" in refused.stderr) == (1, True)
+    with repeated(user=lambda: use_key(ann), session=lambda: use_session(current)):
+        cluster.command("cluster-key", "remove", "--end-sessions", *directory)
+        given = "a-secret-for-all-hosts\n"
+        cluster.command("key", "rotate-root", "--revoke", "--secret-key-file", "-", *directory, input=given)
+    assert cluster.access().secret_key == given.strip()
+    use_key(cluster.access())
+    for ended in (before, root_before):
+        with pytest.raises(ClientError, match="InvalidToken"):
+            ended.list_objects_v2(Bucket="anns")
+    for access in (old_root, new_root):
+        assert Http(access).s3("GET", "/anns/key").status == 403
