@@ -5,19 +5,23 @@ that stalls or is too slow ends the request; only the time spent waiting for the
 requests in flight are refused before anything is read.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Container, Iterator, Mapping
 from contextlib import aclosing
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import trio
 from hypercorn.typing import ASGIReceiveCallable, ASGIReceiveEvent, ASGISendCallable, HTTPScope
 
 from api.edge.connection_limits import HAS_BODY_BYTES, LATE_HEADERS, TAKE_BACK, ClientGone, ErrorResponse
 from api.edge.request_log import RequestLog
+from api.http.counters import RequestCounters
 from api.http.messages import Request, Response, Returnable, encode_headers, parse_headers
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from cluster.log import get_logger
+
+if TYPE_CHECKING:
+    from cluster.rpc.span_exporter import SpanExporter
 
 RATE_WINDOW_S = 60.0
 """The window in which the minimum rate of a body is measured."""
@@ -30,11 +34,18 @@ _log = get_logger("http")
 class AsgiBody:
     """A request's body as an async iterator. Raises Refused (RequestTimeout, IncompleteBody)."""
 
-    __slots__ = ("_has_data", "_limits", "_more", "_receive", "_received", "_waited", "total")
+    __slots__ = ("_counters", "_has_data", "_limits", "_more", "_receive", "_received", "_waited", "total")
 
     def __init__(
-        self, receive: ASGIReceiveCallable, limits: Limits, *, empty: bool, has_data: Callable[[], bool] | None = None
+        self,
+        receive: ASGIReceiveCallable,
+        limits: Limits,
+        *,
+        empty: bool,
+        has_data: Callable[[], bool] | None = None,
+        counters: RequestCounters,
     ) -> None:
+        self._counters = counters
         self._has_data = has_data
         self._receive = receive
         self._limits = limits
@@ -74,6 +85,7 @@ class AsgiBody:
             self._more = False
             raise Refused("IncompleteBody", f"the connection ended after {self.total} bytes of the body")
         self._more = message["more_body"]
+        self._counters.received_bytes += len(message["body"])
         return message["body"]
 
     def _measure(self, size: int, waited: float) -> None:
@@ -108,11 +120,15 @@ class ObjectPort:
             peer,
             scheme,
         ),
+        polled: Container[bytes] = (),
+        counters: RequestCounters | None = None,
+        spans: "SpanExporter | None" = None,
     ) -> None:
         """`stalled`: number of requests in progress whose clients do not read, and so cost nothing. `requests_max`: how
         many others there may be at the moment (default: `limits.requests_in_flight_max`). `audit` is called with each
-        request that has ended, its status and its error code. `origin` returns the address of the
-        client and its scheme for those of the connection and the headers."""
+        request that has ended, its status and its error code. `origin` returns the address of the client and its
+        scheme for those of the connection and the headers. `polled`: paths that monitors read constantly, whose
+        successes are not logged. `counters`: those of the process. `spans` gets all requests."""
         self._handler = handler
         self._error_response = error_response
         self._limits = limits
@@ -121,19 +137,22 @@ class ObjectPort:
         self._stalled = stalled
         self._audit = audit
         self._origin = origin
-        self._requests_max = requests_max or (lambda: limits.requests_in_flight_max)
+        self._polled = polled
+        self.requests_max = requests_max or (lambda: limits.requests_in_flight_max)
         self._request_log = RequestLog()
+        self._spans = spans
+        self._counters = counters or RequestCounters()
         self.in_flight = 0
 
     async def __call__(self, scope: HTTPScope, receive: ASGIReceiveCallable, send: ASGISendCallable) -> None:
         """One request."""
         began = trio.current_time()
         request_id = next(self._ids)
-        exchange = _Exchange(scope, send, request_id)
+        exchange = _Exchange(scope, send, request_id, self._counters)
         request: Request | None = None
         self.in_flight += 1
         try:
-            if self.in_flight - self._stalled() > (most := self._requests_max()):
+            if self.in_flight - self._stalled() > (most := self.requests_max()):
                 raise _too_many(most)
             request = self._request(scope, receive, request_id, began)
             await exchange.respond(await self._handler(request))
@@ -147,25 +166,43 @@ class ObjectPort:
             await self._failed(exchange, _internal_error())
         finally:
             self.in_flight -= 1
-            peer = scope["client"]
-            self._request_log.request(
-                request_id,
-                scope["method"],
-                scope["raw_path"],
+            peer, seconds = scope["client"], trio.current_time() - began
+            self._counters.ended(
+                "" if request is None else request.notes.operation,
                 exchange.status,
-                exchange.sent,
-                trio.current_time() - began,
                 exchange.code,
-                client=request.client if request is not None else peer[0] if peer else "",
-                user="" if request is None else request.notes.user,
+                exchange.started_at and exchange.started_at - began,
+                seconds,
             )
+            if exchange.status != 200 or scope["raw_path"] not in self._polled:
+                self._request_log.request(
+                    request_id,
+                    scope["method"],
+                    scope["raw_path"],
+                    exchange.status,
+                    exchange.sent,
+                    seconds,
+                    exchange.code,
+                    client=request.client if request is not None else peer[0] if peer else "",
+                    user="" if request is None else request.notes.user,
+                )
+            if self._spans is not None:
+                operation = "" if request is None else request.notes.operation
+                self._spans.root(
+                    operation or scope["method"],
+                    request_id,
+                    seconds,
+                    scope["method"],
+                    exchange.status,
+                    exchange.code,
+                )
             if request is not None:
                 self._audit(request, exchange.status, exchange.code)
 
     async def _failed(self, exchange: "_Exchange", error: TrilithError) -> None:
         if exchange.started:  # part of the body was sent: only closing the connection can signal the error
             _log.error("download_aborted", request_id=exchange.request_id, code=error.code, reason=error.message)
-            exchange.status = 599
+            exchange.status, exchange.code = 599, error.code
             raise ClientGone(error.code) from error
         await exchange.respond(self._error_response(error, exchange.request_id, exchange.scope))
 
@@ -182,7 +219,13 @@ class ObjectPort:
             path=scope["raw_path"],
             query=scope["query_string"],
             headers=headers,
-            body=AsgiBody(receive, self._limits, empty=length == 0, has_data=extensions.get(HAS_BODY_BYTES)),
+            body=AsgiBody(
+                receive,
+                self._limits,
+                empty=length == 0,
+                has_data=extensions.get(HAS_BODY_BYTES),
+                counters=self._counters,
+            ),
             length=length,
             client=client,
             request_id=request_id,
@@ -194,13 +237,15 @@ class ObjectPort:
 class _Exchange:
     """The response to one request, with what its log line says."""
 
-    __slots__ = ("_send", "code", "request_id", "scope", "sent", "started", "status")
+    __slots__ = ("_counters", "_send", "code", "request_id", "scope", "sent", "started", "started_at", "status")
 
-    def __init__(self, scope: HTTPScope, send: ASGISendCallable, request_id: str) -> None:
+    def __init__(self, scope: HTTPScope, send: ASGISendCallable, request_id: str, counters: RequestCounters) -> None:
+        self._counters = counters
         self.scope = scope
         self._send: Callable[[Any], Awaitable[None]] = send  # our extensions add keys and types
         self.request_id = request_id
         self.started = False
+        self.started_at: float | None = None
         self.status = 0
         self.sent = 0
         self.code = ""
@@ -227,6 +272,7 @@ class _Exchange:
 
     async def _start(self, response: Response, *, late: bool = False) -> None:
         self.status = response.status
+        self.started_at = trio.current_time()
         self.code = response.error_code
         headers = encode_headers(response.headers)
         headers.append((b"x-request-id", self.request_id.encode()))
@@ -252,6 +298,7 @@ class _Exchange:
             message[TAKE_BACK] = take_back
         await self._send(message)
         self.sent += size
+        self._counters.sent_bytes += size
 
 
 def _internal_error() -> Unavailable:

@@ -161,6 +161,7 @@ class Connections:
         self._error_response = error_response
         self.open: set[Closable] = set()
         self._addresses: Counter[str] = Counter()
+        self.refused: Counter[str] = Counter()  # requests, by error code
 
     def refusal(self, address: str) -> TrilithError | None:
         """The error if a new connection from this address would exceed a cap, or None.
@@ -179,6 +180,7 @@ class Connections:
     def refuse(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
         """The whole response to a request that is refused before it reaches the application. `head`: what was
         received."""
+        self.refused[error.code] += 1
         scope = outline(head)
         response = self._error_response(error, request_id, scope)
         _log.info("refused", request_id=request_id, status=response.status, reason=error.message, client=client)

@@ -202,20 +202,26 @@ class EdgeTaskGroup(TaskGroup):
 
         async def receive() -> ASGIReceiveEvent:
             try:
-                return receive_channel.receive_nowait()
-            except trio.WouldBlock:
-                await self.before_receive()
-                return await receive_channel.receive()
+                try:
+                    return receive_channel.receive_nowait()
+                except trio.WouldBlock:
+                    await self.before_receive()
+                    return await receive_channel.receive()
+            except trio.EndOfChannel:
+                return {"type": "http.disconnect"}
 
         async def run() -> None:
             with receive_channel:
                 await _run(app, scope, receive, send)
 
         async def put(event: ASGIReceiveEvent) -> None:
+            if event["type"] == "http.disconnect":  # also the application's own last send ends up here: never wait
+                send_channel.close()
+                return
             try:
                 await send_channel.send(event)
-            except trio.BrokenResourceError:
-                return  # the application has ended: the rest of the body is discarded
+            except (trio.BrokenResourceError, trio.ClosedResourceError):
+                return  # the application has ended or responded: the rest of the body is discarded
 
         self._nursery.start_soon(run)
         return put

@@ -7,7 +7,7 @@ import itertools
 import secrets
 import sys
 import time
-from collections.abc import Iterator, MutableMapping
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any
@@ -35,12 +35,7 @@ class RequestLog:
 
     def __init__(self) -> None:
         self._bound = structlog.contextvars.get_contextvars()
-        self._log = structlog.wrap_logger(
-            LineLogger(sys.stderr),
-            processors=[self._render],
-            wrapper_class=structlog.make_filtering_bound_logger(20),
-            cache_logger_on_first_use=True,
-        ).bind()
+        self._out = LineLogger(sys.stderr)
 
     def request(
         self,
@@ -66,14 +61,12 @@ class RequestLog:
             "ms": round(seconds * 1000, 2),
         }
         facts |= {name: value for name, value in (("client", client), ("user", user), ("code", code)) if value}
-        self._log.info("request", **facts)
-
-    def _render(self, _logger: object, _method: str, event: MutableMapping[str, Any]) -> bytes:
         now = time.time()
         second = int(now)
-        line = {**event, **self._bound, "level": "info", "part": "http"}
-        line["time"] = f"{_second(second)}.{int((now - second) * 1_000_000):06d}Z"
-        return encode(line)
+        when = f"{_second(second)}.{int((now - second) * 1_000_000):06d}Z"
+        self._out.msg(
+            encode({**facts, "event": "request", **self._bound, "level": "info", "part": "http", "time": when})
+        )
 
 
 @lru_cache(maxsize=2)

@@ -86,13 +86,16 @@ class S3Dialect:
         target, bucket = _target(address), _bucket_name(address.bucket or b"")
         call = Call(ANONYMOUS, request.deadline, request.request_id)
         if request.method == "OPTIONS":
+            request.notes.operation = "Preflight"
             return await self._components.cors.preflight(request, bucket, call)
         if request.method == "POST" and target == "bucket" and is_form(request.headers.get("content-type", "")):
+            request.notes.operation = "PostObject"
             return await self._components.posts.handle(request, bucket)
         sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
         query = parse_query(request.query)
         operation = _operation(target, request, query)
+        request.notes.operation = operation.name
         key = "" if address.key is None else decode_key(address.key)
         call = Call(
             sender.principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes

@@ -19,6 +19,11 @@ _CANDIDATES: dict[tuple[str, str], list[Operation]] = {}
 for _operation in sorted(OPERATIONS, key=lambda operation: -operation.weight):
     _CANDIDATES.setdefault((_operation.target, _operation.method), []).append(_operation)
 
+_WITHOUT_QUERY = {
+    place: [operation for operation in candidates if not operation.query and not operation.values]
+    for place, candidates in _CANDIDATES.items()
+}
+
 
 def _subresources(*, served: bool) -> frozenset[str]:
     """Query parameters that select an operation. `id` does not: it selects one of several configurations."""
@@ -41,7 +46,7 @@ _CONFIGURATION = re.compile(r"[A-Za-z][A-Za-z-]*")
 def route(target: Target, method: str, query: Mapping[str, str], headers: Mapping[str, str]) -> Operation | None:
     """The operation of a request, None if no operation in the table matches. It may still be one of S3's newer
     operations: see `unknown_parameter`."""
-    for operation in _CANDIDATES.get((target, method), ()):
+    for operation in (_CANDIDATES if query else _WITHOUT_QUERY).get((target, method), ()):
         if (
             all(name in query for name in operation.query)
             and all(name in headers for name in operation.headers)

@@ -3,6 +3,7 @@
 import base64
 import hashlib
 import json
+import urllib.error
 import urllib.request
 from pathlib import Path
 from typing import Any
@@ -24,7 +25,8 @@ class Aws:
 
     def __init__(self, programs: Programs, program: Path) -> None:
         self._programs = programs
-        self._line = (program, "--endpoint-url", programs.store.access.endpoint)
+        self.endpoint = programs.store.access.endpoint
+        self._line = (program, "--endpoint-url", self.endpoint)
         self.folder = programs.folder
 
     def s3(self, *arguments: str | Path, refused: str = "", given: bytes = b"") -> str:
@@ -33,18 +35,33 @@ class Aws:
 
     def api(self, *arguments: str | Path, refused: str = "", **parameters: object) -> dict[str, Any]:
         """Send one S3 request by its name; parameters that are no text are sent as JSON."""
+        return self.call("s3api", *arguments, refused=refused, **parameters)
+
+    def call(self, service: str, *arguments: str | Path, refused: str = "", **parameters: object) -> dict[str, Any]:
+        """Send one request to a service."""
         named = [
             part
             for name, value in parameters.items()
             for part in (f"--{name.replace('_', '-')}", value if isinstance(value, str) else json.dumps(value))
         ]
-        output = self._programs(*self._line, "s3api", *arguments, *named, "--output", "json", refused=refused)
+        output = self._programs(*self._line, service, *arguments, *named, "--output", "json", refused=refused)
         answer: dict[str, Any] = json.loads(output) if output.strip() and not refused else {}
         return answer
 
     def configure(self, name: str, value: str) -> None:
         """Set a value of the profile."""
         self._programs(self._line[0], "configure", "set", name, value)
+
+    def profile(self, name: str, keys: dict[str, str]) -> None:
+        """Store the keys in a response of IAM or STS as a profile, which `--profile` chooses."""
+        names = {
+            "AccessKeyId": "access_key_id",
+            "SecretAccessKey": "secret_access_key",
+            "SessionToken": "session_token",
+        }
+        for field, setting in names.items():
+            if field in keys:
+                self.configure(f"profile.{name}.aws_{setting}", keys[field])
 
     def bucket(self, purpose: str) -> str:
         """Create a bucket; returns its name."""
@@ -160,6 +177,71 @@ def check_upload_by_hand(aws: Aws, name: str) -> None:
     aws.api("list-parts", upload_id=other, refused="NoSuchUpload", **at)
 
 
+def document(path: Path, *statements: dict[str, object]) -> str:
+    """Write a policy as Windows editors save it, and return the argument that names the file."""
+    text = json.dumps({"Version": "2012-10-17", "Statement": statements}, indent=4).replace("\n", "\r\n")
+    path.write_text(text, encoding="utf-8-sig", newline="")
+    return f"file://{path}"
+
+
+def check_access(aws: Aws) -> None:
+    """Users, keys, a role, bucket policies, ACLs and the public access block; each decides the next request."""
+    name, user, role = aws.bucket("access"), new_name("user"), new_name("role")
+    objects, file = f"arn:aws:s3:::{name}/*", aws.folder / "body"
+    file.write_bytes(b"shared")
+    aws.api("put-object", bucket=name, key="key", body=str(file))
+    arn = aws.call("iam", "create-user", user_name=user)["User"]["Arn"]
+    aws.profile("user", aws.call("iam", "create-access-key", user_name=user)["AccessKey"])
+    read = ("get-object", "--profile", "user", "--bucket", name, "--key", "key", aws.folder / "down")
+    assert aws.call("sts", "get-caller-identity", "--profile", "user")["Arn"] == arn
+    aws.api(*read, refused="AccessDenied")
+
+    by_user = {"Effect": "Allow", "Principal": {"AWS": arn}, "Action": "s3:GetObject", "Resource": objects}
+    aws.api("put-bucket-policy", bucket=name, policy=document(aws.folder / "policy.json", by_user))
+    aws.api(*read)
+    assert json.loads(aws.api("get-bucket-policy", bucket=name)["Policy"])["Statement"] == [by_user]
+    assert aws.api("get-bucket-policy-status", bucket=name)["PolicyStatus"] == {"IsPublic": False}
+    aws.api("delete-bucket-policy", bucket=name)
+    aws.api(*read, refused="AccessDenied")
+
+    own = document(aws.folder / "own.json", {"Effect": "Allow", "Action": "s3:Get*", "Resource": objects})
+    aws.call("iam", "put-user-policy", user_name=user, policy_name="read", policy_document=own)
+    aws.api(*read)
+    trust = {"Effect": "Allow", "Principal": {"AWS": arn}, "Action": "sts:AssumeRole"}
+    trusted = document(aws.folder / "trust.json", trust)
+    role_arn = aws.call("iam", "create-role", role_name=role, assume_role_policy_document=trusted)["Role"]["Arn"]
+    aws.call("iam", "put-role-policy", role_name=role, policy_name="read", policy_document=own)
+    assumed = aws.call("sts", "assume-role", "--profile", "user", role_arn=role_arn, role_session_name="work")
+    aws.profile("role", assumed["Credentials"])
+    aws.api(*(part if part != "user" else "role" for part in read))
+    aws.api("put-object", "--profile", "role", bucket=name, key="key", body=str(file), refused="AccessDenied")
+
+    check_public_access(aws, name)
+
+
+def check_public_access(aws: Aws, name: str) -> None:
+    """An object is public by its ACL, until public ACLs are blocked."""
+    url = f"{aws.endpoint}/{name}/key"
+    owned = {"Rules": [{"ObjectOwnership": "BucketOwnerPreferred"}]}
+    aws.api("put-object-acl", bucket=name, key="key", acl="public-read", refused="AccessControlListNotSupported")
+    aws.api("delete-public-access-block", bucket=name)
+    aws.api("put-bucket-ownership-controls", bucket=name, ownership_controls=owned)
+    aws.api("put-object-acl", bucket=name, key="key", acl="public-read")
+    assert {"READ", "FULL_CONTROL"} == {
+        grant["Permission"] for grant in aws.api("get-object-acl", bucket=name, key="key")["Grants"]
+    }
+    with urllib.request.urlopen(url, timeout=60) as answer:
+        assert answer.read() == b"shared"
+    blocked = dict.fromkeys(("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"), True)
+    aws.api("put-public-access-block", bucket=name, public_access_block_configuration=blocked)
+    assert aws.api("get-public-access-block", bucket=name)["PublicAccessBlockConfiguration"] == blocked
+    with pytest.raises(urllib.error.HTTPError, match="403"):
+        urllib.request.urlopen(url, timeout=60)
+    public = {"Effect": "Allow", "Principal": "*", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::{name}/*"}
+    refused = document(aws.folder / "public.json", public)
+    aws.api("put-bucket-policy", bucket=name, policy=refused, refused="AccessDenied")
+
+
 @pytest.mark.quick
 def test_current_aws_s3_transfers_files(aws: Aws) -> None:
     check_s3(aws)
@@ -171,6 +253,15 @@ def test_current_aws_s3_streams_and_presigns(aws: Aws) -> None:
 
 def test_current_aws_s3api_sends_single_requests(aws: Aws) -> None:
     check_calls(aws)
+
+
+@pytest.mark.quick
+def test_current_aws_manages_users_roles_policies_and_acls(aws: Aws) -> None:
+    check_access(aws)
+
+
+def test_aws_of_debian_manages_users_roles_policies_and_acls(old_aws: Aws) -> None:
+    check_access(old_aws)
 
 
 def test_aws_s3_of_debian_transfers_files_without_checksums(old_aws: Aws) -> None:

@@ -16,6 +16,7 @@ from cluster.errors import Refused
 
 _COPY_SOURCE = "x-amz-copy-source"
 _TAGGING = "x-amz-tagging"
+_TAGGING_DIRECTIVE = "x-amz-tagging-directive"
 
 _PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys", "versionId": "versionid"}
 """Condition key, without `s3:`, by query parameter."""
@@ -47,7 +48,10 @@ def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
 
 
 def _header_tags(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """Those in the header. Invalid ones are refused by the handler."""
+    """Those in the header, which a copy ignores unless it replaces the tags of its source. Invalid ones are refused by
+    the handler."""
+    if _COPY_SOURCE in headers and headers.get(_TAGGING_DIRECTIVE) != "REPLACE":
+        return {}
     try:
         return parse_tagging_header(headers.get(_TAGGING, ""))
     except Refused:

@@ -18,11 +18,14 @@ SIGNATURE_PARAMETER = b"X-Amz-Signature"
 """The only query parameter that a signature does not cover."""
 
 _SPACES = re.compile(r"[ \t]+")
+_PLAIN_PATH = re.compile(rb"[A-Za-z0-9/_.~-]+")
 _VISIBLE = bytes(range(0x21, 0x7F))
 
 
 def canonical_paths(path: bytes) -> tuple[str, ...]:
     """The forms in which clients sign a path; the documented one is first."""
+    if _PLAIN_PATH.fullmatch(path):  # the fast path: nothing is encoded in any form
+        return (path.decode(),)
     return _forms(quote_from_bytes(unquote_to_bytes(path), safe="/-_.~") or "/", as_sent(path) or "/")
 
 

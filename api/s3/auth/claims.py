@@ -1,15 +1,16 @@
 """Claims: the signatures of requests as they were parsed, before they are verified. `token` is the session token of
 temporary credentials."""
 
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal
 
+from api.http.records import record
 from api.s3.auth.payload import Payload
 from api.s3.auth.signing_key import Scope
 from api.s3.protocol.request import Signature
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ClaimV4:
     """Signature Version 4. `timestamp` is the signed text, `signed_at` the same time in Unix seconds.
 
@@ -28,7 +29,7 @@ class ClaimV4:
     token: str = field(default="", repr=False)
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ClaimV2:
     """Signature Version 2. `expires_at` (Unix seconds) is the end of a presigned URL, None for a signature in the
     Authorization header."""

@@ -6,8 +6,8 @@ The value is the last line of the canonical request, so the signature covers it.
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass
 
+from api.http.records import record
 from api.s3.protocol.errors import invalid_argument
 
 HEADER = "x-amz-content-sha256"
@@ -16,19 +16,19 @@ UNSIGNED_PAYLOAD = "UNSIGNED-PAYLOAD"
 _SHA256 = re.compile(r"[0-9a-fA-F]{64}")
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Unsigned:
     """Any bytes."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Whole:
     """Bytes with this SHA-256."""
 
     sha256: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Chunked:
     """Bytes in aws-chunked framing. `signed`: each chunk has a signature. `trailer`: headers may follow the last."""
 

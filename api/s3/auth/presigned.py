@@ -105,7 +105,7 @@ def hoisted_headers(request: Request) -> dict[str, str]:
     For a PUT, the checksum of the body is left out, as S3 does: the signer does not have the body yet, and the AWS SDK
     for JavaScript signs the checksum of an empty one.
     """
-    if b"signature" not in unquote_to_bytes(request.query).lower():  # the fast path: most requests are not presigned
+    if not request.query or b"signature" not in unquote_to_bytes(request.query).lower():  # the fast path
         return {}
     parameters = parse_query(request.query)
     is_v4 = is_presigned(parameters)

@@ -8,10 +8,11 @@ refused, never treated as anonymous. A session token is where the signature is, 
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from urllib.parse import unquote_to_bytes
 
 from api.http.messages import Request, parse_query
+from api.http.records import record
 from api.s3.auth import signature_v2
 from api.s3.auth.canonical_request import canonical_requests
 from api.s3.auth.claims import Claim, ClaimV2, ClaimV4
@@ -47,7 +48,7 @@ _PARTS = ("Credential", "SignedHeaders", "Signature")
 _keys = SigningKeys()
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Verified:
     """A verified claim: the access key, the payload, and the key of its chunks if they are signed."""
 

@@ -10,11 +10,11 @@ import hmac
 import re
 from collections import OrderedDict
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
 from datetime import UTC, datetime
 from functools import lru_cache
 
 from api.http.conditions import parse_date_ms
+from api.http.records import record
 from cluster.errors import Refused
 
 ALGORITHM = "AWS4-HMAC-SHA256"
@@ -31,7 +31,7 @@ _KEYS_MAX = 1024
 _TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Scope:
     """The credential scope: the day (yyyymmdd), region and service for which a key signs."""
 
@@ -43,7 +43,7 @@ class Scope:
         return f"{self.date}/{self.region}/{self.service}/aws4_request"
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ChunkKey:
     """What signs the chunks of a body: the signing key, and in `seed` the signature of the request's headers, which the
     signature of the first chunk covers."""
@@ -82,7 +82,7 @@ class SigningKeys:
 
 
 def _cache_key(secret: str, scope: Scope) -> tuple[bytes, Scope]:
-    return hashlib.sha256(secret.encode()).digest(), scope
+    return hashlib.sha256(secret.encode()).digest(), scope  # no secret outlives its access key here
 
 
 def signing_key(secret: str, scope: Scope) -> bytes:

@@ -15,6 +15,7 @@ from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
 from api.operations.objects import Objects
 from api.operations.values import Source
+from api.s3.access.condition_keys import tag_facts
 from api.s3.access.new_objects import NewObjects
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
 from api.s3.formats.headers import REDIRECT, parse_description, redirect_location, refuse_version_id, version_headers
@@ -65,7 +66,8 @@ class CopyHandler:
                 reading, source.bucket, source.key, request.call, request.context, source.version
             )
         target = (request.bucket, request.key)
-        acl = await self.new_objects.authorize(request.headers, tags, target, request.call, request.context)
+        context = request.context.with_facts(tag_facts(tags))
+        acl = await self.new_objects.authorize(request.headers, tags, target, request.call, context)
         return await self.long_responses.handle(request, lambda: self._copy(source, request, acl))
 
     async def _copy(self, source: Source, request: S3Request, acl: Acl | None) -> Response:

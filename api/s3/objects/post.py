@@ -39,11 +39,14 @@ from api.s3.objects.put import written_headers
 from api.s3.protocol import checksums, xml
 from api.s3.protocol.address import object_url
 from api.s3.protocol.errors import invalid_argument
+from api.s3.protocol.operations import BY_NAME
 from api.s3.protocol.request import Signature
 from api.s3.protocol.unsupported_headers import refuse_header
 from cluster.limits import Limits
 
 _FILENAME = "${filename}"
+_OF_OBJECTS = ("x-amz-", "if-")
+_PUT = BY_NAME["PutObject"]
 _URL = re.compile(r"[!-~]+")
 
 
@@ -74,11 +77,13 @@ class FormPosts:
             policy.check(fields, bucket=bucket, now=self.now())
         call = Call(principal, request.deadline, request.request_id, notes=request.notes)
         as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields
-        given = replace(request, headers={**request.headers, **as_headers})
+        given = replace(request, headers=_effective(request.headers, as_headers))
         facts = partial(request_facts, given, {}, signature, self.now())
         context = Context(request.client, facts).with_facts(tag_facts(_tags(fields)))
         await self.authorizer.require("s3:PutObject", bucket, fields.get("key", ""), call, context)
         await require_owner(self.buckets, bucket, request.headers.get(EXPECTED_OWNER), call)
+        for name, value in (*request.headers.items(), *fields.items()):
+            refuse_header(name, value)
         key, description = _key(fields), self._description(fields)
         granted = await self.new_objects.authorize(as_headers, description.tags, (bucket, key), call, context)
         written = await self.objects.put(
@@ -104,9 +109,7 @@ class FormPosts:
         return signer.principal, parse_policy(fields["policy"]), _signature(claim)
 
     def _description(self, fields: Mapping[str, str]) -> Description:
-        """The metadata and tags of the object. Refuses unsupported fields."""
-        for name, value in fields.items():
-            refuse_header(name, value)
+        """The metadata and tags of the object."""
         if "x-amz-tagging" in fields:
             text = "In a form, the tags of the object are XML in the field 'tagging'."
             raise invalid_argument("x-amz-tagging", fields["x-amz-tagging"], text)
@@ -169,6 +172,14 @@ class _FormReader:
                 raise
             self._events.extend(self._form.feed(piece))
         return self._events.popleft()
+
+
+def _effective(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[str, str]:
+    """The headers of a PutObject that has the same effect, for condition keys. A policy that requires `x-amz-acl`, say,
+    is not met by a header of the form, which is ignored, nor by a field that only copies have."""
+    general = {name: value for name, value in headers.items() if not name.startswith(_OF_OBJECTS)}
+    stored = {name: value for name, value in fields.items() if _PUT.acts_on(name) and not name.startswith("if-")}
+    return general | stored
 
 
 def _tags(fields: Mapping[str, str]) -> dict[str, str]:

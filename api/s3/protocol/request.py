@@ -1,12 +1,13 @@
 """An authenticated S3 request as handlers get it: operation, caller, and the body without its framing."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import field
 from typing import Literal, Protocol
 
 from api.access.call import Call
 from api.access.principal import Context, Principal
 from api.http.messages import Request, RequestBody, Response
+from api.http.records import record
 from api.s3.protocol.operation import Operation
 
 
@@ -33,7 +34,7 @@ class Payload(Protocol):
         """The trailers; empty until the whole body was read."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class S3Request:
     """An authenticated and authorized request. `query` has the decoded parameters; `context` is for further decisions
     about it."""
@@ -56,7 +57,7 @@ class S3Request:
 type Handler = Callable[[S3Request], Awaitable[Response]]
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Signature:
     """How a request was signed, in the words of S3's condition keys. `signed_at`: in Unix seconds, if it is known."""
 
@@ -65,7 +66,7 @@ class Signature:
     signed_at: float | None = None
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Authenticated:
     """The sender and the body of a request, and the request itself with the headers that a presigned URL has as
     parameters. `signature` is None for an anonymous one."""

@@ -45,6 +45,17 @@ async def test_pipelined_requests_are_answered_in_order_and_each_head_is_checked
 
 
 @BOTH
+async def test_a_refusal_ends_although_many_pieces_of_the_body_are_unread(by: Server) -> None:
+    async def refuse(_request: Request) -> Response:
+        await trio.testing.wait_all_tasks_blocked()  # until the server can queue no more pieces
+        raise Refused("Unauthorized", "no key")
+
+    async with edge(refuse, server=by) as server:
+        answer = await server.say(chunked(b"1\r\nx\r\n" * 20 + b"0\r\n\r\n"))
+    assert answer.startswith(b"HTTP/1.1 401")
+
+
+@BOTH
 async def test_a_connection_carries_more_than_a_thousand_requests(by: Server) -> None:
     async with edge(server=by) as server, await server.connect() as stream:
         for _ in range(1_050):

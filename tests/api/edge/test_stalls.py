@@ -28,12 +28,6 @@ ASKING = b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n"
 type Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 
 
-@pytest.fixture
-def clock() -> trio.testing.MockClock:
-    """Runs as time does, and can jump."""
-    return trio.testing.MockClock(rate=1.0)
-
-
 class Client:
     """One that reads only when it is asked to, and whose socket takes little meanwhile."""
 

@@ -11,7 +11,7 @@ from api.access.policies.document import Policy, parse
 from api.iam.protocol.rights import exceeds
 from cluster.errors import Refused
 from tests.api.iam.local_iam import LocalIam, Signer
-from tests.api.iam.sdk import document, trust
+from tests.api.iam.sdk import document, running_sdk, trust
 
 ACTIONS = ("s3:GetObject", "s3:PutObject", "s3:ListBucket", "iam:CreateUser")
 PATTERNS = ("*", "s3:*", "s3:Get*", "s3:*Object", *ACTIONS)
@@ -165,3 +165,20 @@ async def test_a_limited_session_or_key_makes_no_better_key() -> None:
     wide = {"UserName": "new", "PolicyName": "p", "PolicyDocument": document("s3:GetObject")}
     assert (await iam("PutUserPolicy", limited, **wide)).code == "AccessDenied"
     await iam.done("PutUserPolicy", await session(), **wide)
+
+
+async def test_who_may_not_manage_keys_learns_neither_which_users_nor_which_keys_exist() -> None:
+    async with running_sdk() as sdk:
+        own = sdk.client("iam", await sdk.user("ann"))
+        bob, key = (await sdk.user("bob"))["AccessKeyId"], "AKIA" + "A" * 16
+        for user in ("bob", "nobody"):
+            await own.refused("AccessDenied", "create_access_key", 403, UserName=user)
+            await own.refused("AccessDenied", "list_access_keys", 403, UserName=user)
+            for known in (bob, key):
+                await own.refused("AccessDenied", "delete_access_key", 403, UserName=user, AccessKeyId=known)
+        root = sdk.client("iam")
+        await root.refused("NoSuchEntity", "create_access_key", 404, UserName="nobody")
+        await root.refused("NoSuchEntity", "list_access_keys", 404, UserName="nobody")
+        await root.refused("NoSuchEntity", "delete_access_key", 404, UserName="nobody", AccessKeyId=bob)
+        await root.refused("NoSuchEntity", "delete_access_key", 404, UserName="ann", AccessKeyId=bob)
+        assert len((await root.list_access_keys(UserName="bob"))["AccessKeyMetadata"]) == 1

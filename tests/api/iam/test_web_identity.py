@@ -114,7 +114,7 @@ async def test_a_token_of_the_issuer_is_exchanged_for_the_role() -> None:
         (token() + "x", "InvalidIdentityToken"),
     ],
 )
-async def test_all_other_tokens_are_refused(text: str, code: str) -> None:
+async def test_s17_tokens_that_no_trusted_issuer_has_signed_are_refused(text: str, code: str) -> None:
     iam, role = await account(Provider(RSA, EC))
     assert (await assume(iam, role, text)).code == code
 

@@ -1,9 +1,7 @@
-"""Users in a whole cluster: adding and removing them, their permissions, and where secrets must not appear."""
+"""Users in a whole cluster: adding and removing them, and their permissions."""
 
 import base64
-import os
-from collections.abc import AsyncIterator, Iterator
-from pathlib import Path
+from collections.abc import AsyncIterator
 from typing import Any
 
 import msgspec
@@ -14,18 +12,15 @@ from api.access.call import Call
 from api.access.principal import Principal
 from api.http.digests import ExpectedDigests
 from api.operations.values import Description
-from cluster.errors import Corrupt, Unavailable
+from cluster.errors import Unavailable
 from cluster.limits import Limits
-from cluster.sealing import Sealer
 from metaraft.protocol.commands import Condition
-from metaraft.protocol.queries import AccessKeyFound, GetAccessKey
-from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, KEY, SECRET, Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import ACCESS, KEY, SECRET, Answer, WholeCluster, running_cluster
 
 SMALL = b"hello"
 ANN_SECRET, BOB_SECRET = "anns-secret-key-0001", "bobs-secret-key-0002"
 ANN = {"authorization": f"Bearer ANNKEY:{ANN_SECRET}"}
 BOB = {"authorization": f"Bearer BOBKEY:{BOB_SECRET}"}
-EVERYBODY: tuple[dict[str, str] | None, ...] = (KEY, ANN, BOB, None)
 
 
 async def operator(
@@ -53,11 +48,6 @@ async def add_ann_and_bob(cluster: WholeCluster) -> None:
 async def users(cluster: WholeCluster) -> list[dict[str, Any]]:
     listed: list[dict[str, Any]] = (await operator(cluster, "GET", "/users")).json["users"]
     return listed
-
-
-def written(folder: Path) -> bytes:
-    """The content of all files below a folder."""
-    return b"".join(path.read_bytes() for path in folder.rglob("*") if path.is_file())
 
 
 # ---- adding and removing
@@ -174,7 +164,7 @@ BAD_USERS: list[tuple[Any, int, str]] = [
     *((GOOD | {"name": name}, 400, "InvalidArgument") for name in ("", "a b", "a/b", "ü", "a" * 65, "a\n", "\0")),
     *(
         (GOOD | {"access_key": key}, 400, "InvalidArgument")
-        for key in ("", "ab", "a-b", "a b c", "a" * 129, "äöü", "abc\n")
+        for key in ("", "ab", "a/b", "a b c", "a" * 129, "äöü", "abc\n")
     ),
     *(
         (GOOD | {"secret_key": key}, 400, "InvalidArgument")
@@ -367,121 +357,3 @@ async def test_idempotency_keys_are_separate_for_each_user() -> None:
         again = {"idempotency-key": "k1"}
         assert (await cluster.call("PUT", "/buckets/shared", headers=again, key=ANN)).status == 201
         assert (await cluster.call("PUT", "/buckets/shared", headers=again, key=BOB)).status == 409
-
-
-# ---- requests without the right credentials
-
-OPERATOR_ROUTES = [
-    ("GET", "/status"),
-    ("GET", "/users"),
-    ("POST", "/users"),
-    ("DELETE", "/users/ann"),
-    ("POST", "/users/ann/keys"),
-    ("DELETE", "/keys/ANNKEY"),
-    ("PUT", "/users"),
-    ("GET", "/users/nowhere/at/all"),
-    ("GET", "/keys"),
-]
-OBJECT_ROUTES = [
-    ("GET", "/objects"),
-    ("GET", "/objects/k"),
-    ("HEAD", "/objects/k"),
-    ("PUT", "/objects/k"),
-    ("DELETE", "/objects/k"),
-    ("POST", "/objects/k"),
-    ("GET", "/buckets"),
-    ("GET", "/buckets/default"),
-    ("PUT", "/buckets/new"),
-    ("DELETE", "/buckets/default"),
-    ("GET", "/buckets/default/objects"),
-    ("GET", "/buckets/default/objects/k"),
-    ("GET", "/buckets/default/nowhere"),
-]
-NO_ROUTES = [("GET", "/nowhere"), ("POST", "/status")]
-HEALTH_ROUTES = [("GET", f"/minio/health/{name}") for name in ("live", "ready", "cluster")]
-
-
-def routes(cluster: WholeCluster) -> Iterator[tuple[Any, str, str]]:
-    """Every route of both ports."""
-    for method, path in OPERATOR_ROUTES + NO_ROUTES + HEALTH_ROUTES:
-        yield cluster.apps.operator, method, path
-    for method, path in OBJECT_ROUTES + HEALTH_ROUTES:
-        yield cluster.apps.object, method, path
-
-
-async def test_the_routes_of_the_operator_port_need_the_root_key() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
-        for key, status in ((None, 401), (ANN, 403), (BOB, 403)):
-            for method, path in OPERATOR_ROUTES:
-                assert (await operator(cluster, method, path, key=key)).status == status, (method, path)
-            for method, path in NO_ROUTES:
-                assert (await operator(cluster, method, path, key=key)).status == (401 if key is None else 404)
-        assert [user["access_keys"] for user in await users(cluster)] == [["ANNKEY"], ["BOBKEY"]]
-        assert (await operator(cluster, "GET", "/status")).status == 200
-
-
-async def test_without_credentials_no_route_reveals_a_secret_or_changes_anything() -> None:
-    hidden = [SECRET, ACCESS, ANN_SECRET, "ANNKEY", CLUSTER_KEY.hex(), base64.b64encode(CLUSTER_KEY).decode()]
-    hidden += [value for value in os.environ.values() if len(value) > 8]
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
-        for app, method, path in routes(cluster):
-            answer = await cluster.call(method, path, b"{}", key=None, app=app)
-            assert answer.status == (200 if "health" in path else 401), (method, path)
-            text = answer.body.decode() + str(answer.headers)
-            assert not [value for value in hidden if value in text]
-            if "health" in path:
-                assert answer.body == b""
-        assert len(await users(cluster)) == 2
-        assert (await cluster.get("/objects")).json["objects"] == []
-
-
-async def test_a_valid_access_key_with_a_wrong_secret_is_refused() -> None:
-    pairs = [f"ANNKEY:{BOB_SECRET}", f"ANNKEY:{SECRET}", "ANNKEY:", f"{ACCESS}:{ANN_SECRET}", f"NOBODY:{ANN_SECRET}"]
-    headers = [f"Bearer {pair}" for pair in pairs] + [f"Basic {base64.b64encode(p.encode()).decode()}" for p in pairs]
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
-        bodies = set()
-        for app, method, path in routes(cluster):
-            if "health" in path:
-                continue
-            for header in headers:
-                answer = await cluster.call(method, path, b"{}", key={"authorization": header}, app=app)
-                assert answer.status == 401, (method, path, header)
-                bodies.add(answer.body.replace(answer.headers["x-request-id"].encode(), b""))
-        assert len(bodies) == 1
-        assert len(await users(cluster)) == 2
-
-
-async def test_secrets_are_stored_only_encrypted_in_the_metadata() -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
-        found = await cluster.apps.meta.read(GetAccessKey("ANNKEY"), deadline=float("inf"))
-        assert isinstance(found, AccessKeyFound)
-        assert Sealer(CLUSTER_KEY).unseal(found.key.sealed_secret, "ANNKEY") == ANN_SECRET
-        with pytest.raises(Corrupt):
-            Sealer(os.urandom(32)).unseal(found.key.sealed_secret, "ANNKEY")
-        data = written(Path(cluster.config.base))
-        assert b"ANNKEY" in data
-        assert ANN_SECRET.encode() not in data
-        assert BOB_SECRET.encode() not in data
-
-
-async def test_no_secret_reaches_the_log(capfd: pytest.CaptureFixture[str]) -> None:
-    async with running_cluster() as cluster:
-        await add_ann_and_bob(cluster)
-        made = await add(cluster, "eve")
-        given = (await operator(cluster, "POST", "/users/eve/keys", {})).json["secret_key"]
-        for key in (*EVERYBODY, {"authorization": f"Bearer ANNKEY:{BOB_SECRET}"}):
-            for app, method, path in routes(cluster):
-                if method != "DELETE":
-                    await cluster.call(method, path, b"{}", key=key, app=app)
-        for body, _, _ in BAD_USERS:
-            await operator(cluster, "POST", "/users", body)
-        await operator(cluster, "DELETE", "/users/ann")
-    said = capfd.readouterr()
-    text = said.out + said.err
-    assert '"/users"' in text
-    hidden = [SECRET, ANN_SECRET, BOB_SECRET, made["secret_key"], given, "hidden", "the-new-secret", CLUSTER_KEY.hex()]
-    assert not [value for value in hidden if value in text]

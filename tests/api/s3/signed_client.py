@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from api.s3.protocol import xml
 from tests.api.operations.test_users import ANN_SECRET, BOB_SECRET, add_ann_and_bob
@@ -57,12 +57,16 @@ class Signed:
 
 
 class Client:
-    """A client with one access key. Targets are sent as they are."""
+    """A client with one access key, or (with a `token`) temporary credentials. Targets are sent as they are."""
 
-    def __init__(self, cluster: WholeCluster, access: str, secret: str) -> None:
+    def __init__(
+        self, cluster: WholeCluster, access: str, secret: str, token: str = "", *, service: str = "s3"
+    ) -> None:
         self.cluster = cluster
-        self._access = access
-        self._secret = secret
+        self.access = access
+        self.secret = secret
+        self.token = token
+        self._service = service
 
     async def __call__(
         self,
@@ -86,12 +90,13 @@ class Client:
         size: int,
         change: Change | None = None,
         trailer: tuple[str, str] | None = None,
+        method: str = "PUT",
     ) -> Answer:
-        """Send a PUT in signed chunks, which `change` may damage. `trailer` is a name and a value."""
+        """Send a request in signed chunks, which `change` may damage. `trailer` is a name and a value."""
         headers = {"x-amz-decoded-content-length": str(size), "content-encoding": "aws-chunked"}
         if trailer is not None:
             headers["x-amz-trailer"] = trailer[0]
-        signed = self.sign("PUT", target, CHUNKS if trailer is None else CHUNKS_TRAILER, headers, HOST)
+        signed = self.sign(method, target, CHUNKS if trailer is None else CHUNKS_TRAILER, headers, HOST)
         previous, framed = signed.seed, []
         for chunk in (*chunks, b""):
             previous = signed.chunk(previous, chunk)
@@ -103,12 +108,14 @@ class Client:
             framed.append(f"{lines[:-1]}\r\nx-amz-trailer-signature:{signed.trailer(previous, lines)}\r\n".encode())
         framed.append(b"\r\n")
         body = b"".join(framed if change is None else change(framed))
-        return await self.cluster.call("PUT", target, body, signed.headers, key=None)
+        return await self.cluster.call(method, target, body, signed.headers, key=None)
 
     def sign(self, method: str, target: str, payload: str, headers: Mapping[str, str], host: str) -> Signed:
         """Sign a request in the header (Version 4)."""
         timestamp, scope, key = self._day()
         sent = {"host": host, "x-amz-date": timestamp, "x-amz-content-sha256": payload}
+        if self.token:
+            sent["x-amz-security-token"] = self.token
         sent |= {name.lower(): value for name, value in headers.items()}
         names = ";".join(sorted(sent))
         path, _, query = target.partition("?")
@@ -117,7 +124,7 @@ class Client:
         canonical = f"{method}\n{path}\n{'&'.join(items)}\n{lines}\n{names}\n{payload}"
         seed = self._signature(key, timestamp, scope, canonical)
         sent["authorization"] = (
-            f"AWS4-HMAC-SHA256 Credential={self._access}/{scope}, SignedHeaders={names}, Signature={seed}"
+            f"AWS4-HMAC-SHA256 Credential={self.access}/{scope}, SignedHeaders={names}, Signature={seed}"
         )
         return Signed(sent, key, timestamp, scope, seed)
 
@@ -126,10 +133,11 @@ class Client:
         timestamp, scope, key = self._day()
         given = {
             "X-Amz-Algorithm": "AWS4-HMAC-SHA256",
-            "X-Amz-Credential": f"{self._access}/{scope}",
+            "X-Amz-Credential": f"{self.access}/{scope}",
             "X-Amz-Date": timestamp,
             "X-Amz-Expires": str(expires_s),
             "X-Amz-SignedHeaders": "host",
+            **({"X-Amz-Security-Token": self.token} if self.token else {}),
             **(parameters or {}),
         }
         query = "&".join(f"{quote(name, safe='')}={quote(value, safe='')}" for name, value in sorted(given.items()))
@@ -138,8 +146,8 @@ class Client:
 
     def _day(self) -> tuple[str, str, bytes]:
         timestamp = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime())
-        scope = f"{timestamp[:8]}/us-east-1/s3/aws4_request"
-        key = f"AWS4{self._secret}".encode()
+        scope = f"{timestamp[:8]}/us-east-1/{self._service}/aws4_request"
+        key = f"AWS4{self.secret}".encode()
         for part in scope.split("/"):
             key = hmac.digest(key, part.encode(), "sha256")
         return timestamp, scope, key
@@ -174,6 +182,18 @@ class TwoUsers:
         assert (await self.bob("GET", "/bobs/k")).body == BOB_DATA
         listed = xml.parse((await self.bob("GET", "/bobs")).body, "ListBucketResult")
         assert [node.value("Key") for node in listed.all("Contents")] == ["k"]
+
+
+async def session(client: Client, **parameters: str) -> Client:
+    """Temporary credentials of a user, which it gets by GetSessionToken (or another `Action` of STS)."""
+    fields = {"Action": "GetSessionToken", "Version": "2011-06-15", **parameters}
+    sts = Client(client.cluster, client.access, client.secret, service="sts")
+    answer = await sts("POST", "/", urlencode(fields).encode(), {"content-type": "application/x-www-form-urlencoded"})
+    assert answer.status == 200, answer.body
+    found = xml.parse(answer.body, f"{fields['Action']}Response").children[0].find("Credentials")
+    assert found is not None
+    keys = [found.value(name) or "" for name in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
+    return Client(client.cluster, *keys)
 
 
 @asynccontextmanager

@@ -165,7 +165,7 @@ async def each_body(s3: Composed, ask: Example) -> None:
 
 
 @by_method
-async def test_each_operation_responds_to_any_input(tmp_path: Path, method: str) -> None:
+async def test_s24_each_operation_responds_to_any_input(tmp_path: Path, method: str) -> None:
     async with composed(tmp_path) as s3, aclosing(each_of(s3, method)) as operations:
         async for operation, ask in operations:
             await each_parameter(s3, ask, parameters_of(operation), QUERY_STATES)
@@ -173,7 +173,7 @@ async def test_each_operation_responds_to_any_input(tmp_path: Path, method: str)
             await each_body(s3, ask)
 
 
-async def test_each_unimplemented_operation_responds_to_any_input(tmp_path: Path) -> None:
+async def test_s24_each_unimplemented_operation_responds_to_any_input(tmp_path: Path) -> None:
     async with composed(tmp_path) as s3:
         for operation in LESS:
             ask = EXAMPLES[operation.name]
@@ -187,7 +187,7 @@ def understood(operation: Operation) -> list[str]:
 
 
 @pytest.mark.parametrize("name", ["ListBuckets", "PutBucketTagging", "PutObject", "GetObject", "GetBucketPolicy"])
-async def test_common_headers_may_have_any_value(tmp_path: Path, name: str) -> None:
+async def test_s24_common_headers_may_have_any_value(tmp_path: Path, name: str) -> None:
     async with composed(tmp_path) as s3:
         await each_header(s3, EXAMPLES[name], (*COMMON_HEADERS, *REFUSED, *UNKNOWN), STATES)
 
@@ -226,7 +226,7 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
     assert {name for name in read if not operation.acts_on(name)} <= {*COMMON_HEADERS}, operation.name
 
 
-async def test_a_form_may_have_any_fields(tmp_path: Path) -> None:
+async def test_s24_a_form_may_have_any_fields(tmp_path: Path) -> None:
     states = (b"", b"1", LONG.encode(), b"\0", b"\xff\xfe", b"${filename}", b"<a/>", b"\r\n", b"http://[", b"/", b"201")
     form, found = Example("POST", "/bucket", headers={"content-type": CONTENT_TYPE}), set[int]()
     async with composed(tmp_path) as s3:
@@ -244,7 +244,7 @@ async def test_a_form_may_have_any_fields(tmp_path: Path) -> None:
             await answered(s3, form, data)
 
 
-async def test_headers_that_are_not_utf_8_are_refused_before_the_dialect() -> None:
+async def test_s24_headers_that_are_not_utf_8_are_refused_before_the_dialect() -> None:
     async with running_cluster() as cluster:
         for name in (*UNDERSTOOD, *COMMON_HEADERS, *REFUSED):
             answer = await cluster.call("GET", "/default/key", None, {name: "\udcff\udcfe"}, key=None)
@@ -282,7 +282,7 @@ async def test_each_method_responds_on_unusual_paths(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("operation", OPERATIONS, ids=lambda operation: operation.name)
-async def test_each_operation_responds_to_all_headers_with_any_value(tmp_path: Path, operation: Operation) -> None:
+async def test_s24_each_operation_responds_to_all_headers_with_any_value(tmp_path: Path, operation: Operation) -> None:
     names = dict.fromkeys((*UNDERSTOOD, *COMMON_HEADERS, *REFUSED, *UNKNOWN))
     async with composed(tmp_path) as s3:
         ask = EXAMPLES[operation.name].filled(s3.words)

@@ -1,8 +1,9 @@
-"""A page in Chromium uploads to a bucket of another origin: by presigned PUT, and by POST form from script and by hand.
+"""Chromium follows links to objects, and a page uploads to a bucket of another origin: by presigned PUT, and by POST
+form from script and by hand.
 
 test_browser.py runs it in its own environment:
 
-    AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python scenario.py http://127.0.0.1:9000
+    AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python scenario.py http://127.0.0.1:9000 [LINK...]
 
 It needs chromium and chromedriver, and connects only to loopback: the browser resolves no other names.
 """
@@ -37,8 +38,8 @@ SMALL, LARGE = 1000, 9 * 1024 * 1024
 WAIT_S = 60
 
 FLAGS = (
+    *(("--no-sandbox",) if os.geteuid() == 0 else ()),  # Chromium does not start as root with it
     "--headless",
-    "--no-sandbox",
     "--disable-gpu",
     "--disable-quic",
     "--no-first-run",
@@ -234,17 +235,27 @@ class Scenario:
         return {entry["Key"] for entry in self._s3.list_objects_v2(Bucket=self._bucket)["Contents"]}
 
 
+def follow(driver: webdriver.Chrome, link: str) -> None:
+    """A link opened by hand shows the text, without a key; with a changed end it shows an error."""
+    driver.get(link)
+    assert driver.find_element(By.TAG_NAME, "body").text == "for your eyes", driver.page_source
+    driver.get(f"{link}x")
+    assert "<Code>" in driver.page_source, driver.page_source
+
+
 def check(answer: dict[str, Any], **expected: object) -> None:
     """Check some fields of a response."""
     found = {name: answer.get(name) for name in expected}
     assert found == expected, answer
 
 
-def main(endpoint: str) -> None:
-    """Run all steps in path style and in virtual-host style."""
+def main(endpoint: str, *links: str) -> None:
+    """Follow the links, and run all steps in path style and in virtual-host style."""
     port = urlsplit(endpoint).port
     s3 = client(endpoint, "path")
     with site() as own, site() as other, browser() as driver, tempfile.TemporaryDirectory() as folder:
+        for link in links:
+            follow(driver, link)
         for style, at in (("path", endpoint), ("virtual", f"http://s3.localhost:{port}")):
             bucket = f"browser-{uuid.uuid4().hex}"
             s3.create_bucket(Bucket=bucket)
@@ -265,4 +276,4 @@ def main(endpoint: str) -> None:
 
 if __name__ == "__main__":
     os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
-    main(sys.argv[1])
+    main(*sys.argv[1:])

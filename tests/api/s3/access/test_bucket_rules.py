@@ -43,6 +43,12 @@ async def allow_acls(s3: MemoryDialect) -> None:
 # ---- policies
 
 
+async def test_a_policy_is_returned_without_the_byte_order_mark_of_its_file() -> None:
+    s3 = dialect()
+    assert (await s3.call("PUT", "/bucket?policy", "\ufeff" + policy(GET), by=ALICE)).status == 204
+    assert (await s3.call("GET", "/bucket?policy", by=ALICE)).body == policy(GET).encode()
+
+
 async def test_a_policy_is_returned_byte_for_byte_and_applies_at_once() -> None:
     s3 = dialect()
     for query in ("policy", "policyStatus"):

@@ -149,8 +149,10 @@ async def test_a_request_deletes_1000_keys_with_limited_concurrency(tmp_path: Pa
         await s3.put("key-7%26%3C", "x")
         running = most = 0
 
-        async def count(_command: Command | Query) -> None:
+        async def count(command: Command | Query) -> None:
             nonlocal running, most
+            if not isinstance(command, DeleteObject):  # such as a read that looks for new disks
+                return
             running += 1
             most = max(most, running)
             await trio.lowlevel.checkpoint()

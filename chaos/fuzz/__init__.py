@@ -1,0 +1,1 @@
+"""Fuzzing of all that the servers parse: requests, documents, and frames between nodes."""

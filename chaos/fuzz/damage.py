@@ -1,0 +1,46 @@
+"""Damages bytes at random, in the ways that parsers fail on."""
+
+from collections.abc import Iterator, Sequence
+from random import Random
+
+_COUNTS = (1, 1, 1, 2, 5)
+_SIZES = (0, 1, 1, 4, 30)
+_REPEATS = (1, 2, 40)
+
+
+def damage(random: Random, data: bytes, tokens: Sequence[bytes]) -> bytes:
+    """Replace a few places by nothing, a token, random bytes, or copies of what is there; or flip bits."""
+    for _ in range(random.choice(_COUNTS)):
+        at = random.randrange(len(data) + 1)
+        stop = at + random.choice(_SIZES)
+        match random.randrange(6):
+            case 0:
+                middle = b""
+            case 1 | 2:
+                middle = random.choice(tokens)
+            case 3:
+                middle = random.randbytes(random.choice(_SIZES))
+            case 4:
+                middle = data[at:stop] * random.choice(_REPEATS)
+            case _:
+                middle = bytes(byte ^ 1 << random.randrange(8) for byte in data[at:stop])
+        data = data[:at] + middle + data[stop:]
+    return data
+
+
+def cut(random: Random, data: bytes, most: int = 4) -> list[bytes]:
+    """The data in at most so many pieces."""
+    places = sorted(random.randrange(len(data) + 1) for _ in range(random.randrange(most)))
+    pieces = [data[start:stop] for start, stop in zip([0, *places], [*places, len(data)], strict=True)]
+    return [piece for piece in pieces if piece]
+
+
+def shorter(data: bytes) -> Iterator[bytes]:
+    """The data without each half, quarter, and so on, the largest pieces first."""
+    size = len(data)
+    while size > 1:
+        size = -(-size // 2)
+        for start in range(0, len(data), size):
+            yield data[:start] + data[start + size :]
+    if len(data) == 1:
+        yield b""

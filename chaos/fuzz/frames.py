@@ -1,0 +1,264 @@
+"""Fuzzes the port between nodes: handshakes, frames, and the calls and transfers of members and of chunk daemons.
+
+A case is what one frame carries. Bodies are random values of each method's type, so commands and queries of all kinds
+reach the state machine; a part of them, of the frames and of the handshakes is damaged.
+
+Members trust each other: a member that sends a well-formed lie in Raft's messages, about its log or its term, can harm
+the others. So what only members and operators may send is always damaged.
+"""
+
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Any
+
+import msgspec
+import trio
+
+from chaos.fuzz.damage import cut, damage
+from chaos.fuzz.run import ANSWER_S, BATCH, Sent
+from chaos.fuzz.values import Values, encode
+from chunkd.protocol import messages as chunk_messages
+from chunkd.protocol.chunk_format import name_chunk
+from cluster.config import ChunkdConfig, Config, MemberConfig, UnixAddress, address
+from cluster.errors import UNDECODABLE
+from cluster.identity import OPERATOR_NAME
+from cluster.local.create import FOUNDING_LEVEL
+from cluster.rpc import frames
+from cluster.rpc.frames import FrameError, FrameParser, Kind
+from cluster.rpc.handshake import Hello
+from metaraft.protocol import messages
+from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.queries import QueryRequest
+from metaraft.raft.membership import Change
+from metaraft.raft.messages import Message
+
+LONGEST_BYTES = 64 << 20
+"""Of a response (chosen)."""
+
+_REMAINING_MS = (0, 1, 10_000, 10_000, 10_000, 30_000)
+_TOKENS = (
+    b"\0",
+    b"\xff" * 4,
+    b"\x7f\xff\xff\xff",
+    b"\xc0",
+    b"\x90",
+    b"\xdd\xff\xff\xff\xff",
+    b"\xc7\0\1",
+    b"\x81\xa4type",
+)
+
+_MEMBER, _CHUNKD = messages.Method, chunk_messages.Method
+
+_METHODS: dict[str, dict[int, Any]] = {
+    "metaraft": {
+        _MEMBER.COMMIT: Envelope,
+        _MEMBER.READ: QueryRequest,
+        _MEMBER.STATUS: None,
+        _MEMBER.INDEX: None,
+        _MEMBER.MEMBERS: None,
+        _MEMBER.RAFT: tuple[str, Message],
+        _MEMBER.NOTE: messages.LeaderNote,
+        _MEMBER.REPORT: messages.MemberReport,
+        _MEMBER.SNAPSHOT_OFFER: messages.SnapshotRequest,
+        _MEMBER.SNAPSHOT_READ: messages.SnapshotPiece,
+        _MEMBER.SNAPSHOT_DONE: messages.SnapshotPiece,
+        _MEMBER.CHANGE: Change,
+        _MEMBER.MOVE_LEADER: messages.MoveLeader,
+        _MEMBER.BACKUP: messages.BackupRequest,
+    },
+    "chunkd": {
+        _CHUNKD.PUT: chunk_messages.PutRequest,
+        _CHUNKD.GET: chunk_messages.GetRequest,
+        _CHUNKD.HAVE: chunk_messages.HaveRequest,
+        _CHUNKD.STAT: chunk_messages.ChunkRequest,
+        _CHUNKD.RENEW: chunk_messages.RenewRequest,
+        _CHUNKD.DELETE: chunk_messages.DeleteRequest,
+        _CHUNKD.LIST: chunk_messages.ListRequest,
+        _CHUNKD.COPY_FROM: chunk_messages.CopyRequest,
+        _CHUNKD.REPORT: chunk_messages.ChunkRequest,
+        _CHUNKD.STATUS: chunk_messages.StatusRequest,
+        _CHUNKD.PRESENT: chunk_messages.PresentRequest,
+        _CHUNKD.FILES: chunk_messages.FilesRequest,
+    },
+}
+_TRANSFERS: dict[str, tuple[int, ...]] = {"metaraft": (_MEMBER.BACKUP,), "chunkd": (_CHUNKD.PUT, _CHUNKD.GET)}
+_ONE_WAY = (_MEMBER.RAFT, _MEMBER.NOTE, _MEMBER.REPORT)
+_CALLS = {
+    "metaraft": (*([_MEMBER.COMMIT] * 10), *([_MEMBER.READ] * 8), *_METHODS["metaraft"].keys() - {*_ONE_WAY}),
+    "chunkd": tuple(_METHODS["chunkd"].keys() - {*_TRANSFERS["chunkd"]}),
+}
+_TRUSTED = (tuple[str, Message], messages.LeaderNote, messages.MemberReport, Change)
+"""What members believe each other."""
+
+_TRANSFER_SHARE = {"metaraft": 0.01, "chunkd": 0.5}
+_SOUND_SHARE = 0.8
+_BODY_DAMAGE_SHARE = 0.3
+_HELLO_DAMAGE_SHARE = 0.05
+_SPACES = (1, 1, 1, 1, 1, 1, 0, 2, 0xFFFF_FFFF)
+_CHUNK_BYTES = (1, 10, 5000, 70_000, 300_000)
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A frame to a node, with the raw data that follows it. `name`: as whom it is sent. `answered`: the id of a call
+    that must get a response, None for all else."""
+
+    node: MemberConfig | ChunkdConfig
+    name: str
+    is_transfer: bool
+    frame: bytes
+    answered: int | None
+
+
+class FrameFuzzer:
+    """Connects to the members and chunk daemons of a configuration, on Unix sockets."""
+
+    def __init__(self, config: Config, seed: int) -> None:
+        self._config = config
+        self._seed = seed
+        others = (config.member[0].name, config.chunkd[0].name, OPERATOR_NAME, "")
+        self._names = (*["api-1"] * 12, "steward-1", *others)
+
+    async def prepare(self, number: int) -> None:
+        """Nothing is needed."""
+
+    def case(self, number: int) -> Case:
+        """A frame. The cases of one connection are for one node, and all are calls or all transfers. What ends a
+        connection comes last."""
+        connection, random = Random(self._seed << 40 | number // BATCH), Random(self._seed << 40 | 1 << 39 | number)
+        nodes: tuple[MemberConfig | ChunkdConfig, ...] = (*self._config.member * 3, *self._config.chunkd)
+        node = connection.choice(nodes)
+        name = connection.choice(self._names)
+        service = "metaraft" if isinstance(node, MemberConfig) else "chunkd"
+        is_transfer = connection.random() < _TRANSFER_SHARE[service]
+        is_last = number % BATCH >= BATCH - 2
+        methods = _CALLS[service] if not is_transfer else _TRANSFERS[service]
+        method = random.choice(_ONE_WAY if is_last and service == "metaraft" and not is_transfer else methods)
+        kind = _METHODS[service][method]
+        body, data = self._body(random, kind, node)
+        if kind in _TRUSTED:
+            body = _unreadable(random, body, kind)
+        elif random.random() < _BODY_DAMAGE_SHARE:
+            body = damage(random, body, _TOKENS)
+        request_id = number % 2**32
+        frame = frames.encode(
+            Kind.ONE_WAY if method in _ONE_WAY and service == "metaraft" else Kind.REQUEST,
+            method,
+            request_id,
+            body,
+            remaining_ms=random.choice(_REMAINING_MS),
+            space=random.choice(_SPACES),
+        )
+        frame += b"".join(frames.encode_header(Kind.DATA, 0, request_id, len(part)) + part for part in data)
+        if is_last:
+            frame = damage(random, frame, _TOKENS)
+        return Case(node, name, is_transfer, frame, None if is_last or is_transfer else request_id)
+
+    def _body(self, random: Random, kind: Any, node: MemberConfig | ChunkdConfig) -> tuple[bytes, list[bytes]]:
+        """The body of a frame, and the raw data that follow it."""
+        if kind is None:
+            return b"", []
+        value = Values(random).of(kind)
+        if isinstance(value, Envelope) and random.random() < _SOUND_SHARE:
+            value = msgspec.structs.replace(
+                value,
+                version=FOUNDING_LEVEL,
+                space=1,
+                key=random.randbytes(16),
+                not_after_ms=int(time.time() * 1000) + 60_000,
+                buckets=(),
+                access_revision=0,
+            )
+        if isinstance(node, ChunkdConfig) and random.random() < _SOUND_SHARE:
+            content = bytes([random.randrange(4)]) * random.choice(_CHUNK_BYTES)
+            chunk_id, hashes = name_chunk(content)
+            known = {"chunk_id": chunk_id, "hashes": hashes, "length": len(content), "ids": (chunk_id,), "offset": 0}
+            known["disk_id"] = bytes.fromhex(node.disk_id)
+            fields = {name: known[name] for name in value.__struct_fields__ if name in known}
+            value = msgspec.structs.replace(value, **fields)
+            if isinstance(value, chunk_messages.PutRequest):
+                return encode(value), cut(random, content)
+        return encode(value), []
+
+    async def send(self, cases: Sequence[Case]) -> Sent:
+        """Send cases on one connection: first what must be answered, then what may end the connection."""
+        sent, first = Sent(), cases[0]
+        random = Random(first.frame)
+        calls = {case.answered for case in cases if case.answered is not None}
+        where = address(first.node.listen, self._config.base)
+        assert isinstance(where, UnixAddress)
+        try:
+            with trio.fail_after(ANSWER_S):
+                async with await trio.open_unix_socket(where.path) as stream:
+                    await stream.send_all(self._hello(random, first))
+                    async with trio.open_nursery() as nursery:
+                        answered = trio.Event()
+                        nursery.start_soon(_receive, stream, first.is_transfer, calls, answered, sent)
+                        for piece in cut(random, b"".join(case.frame for case in cases if case.answered is not None)):
+                            await stream.send_all(piece)
+                        if calls:
+                            await answered.wait()
+                        for piece in cut(random, b"".join(case.frame for case in cases if case.answered is None)):
+                            await stream.send_all(piece)
+                        await stream.send_eof()
+        except* (OSError, trio.BrokenResourceError):
+            sent.responses["connection closed"] += 1
+        except* trio.TooSlowError:
+            sent.fault = f"{first.node.name} did not answer within {ANSWER_S:g} s"
+        return sent
+
+    def _hello(self, random: Random, case: Case) -> bytes:
+        service = "metaraft" if isinstance(case.node, MemberConfig) else "chunkd"
+        mode: Any = "transfer" if case.is_transfer else "mux"
+        hello = encode(Hello(self._config.cluster_id, service, mode, case.name, case.node.name))
+        if random.random() < _HELLO_DAMAGE_SHARE:
+            return damage(random, frames.encode(Kind.HELLO, body=damage(random, hello, _TOKENS)), _TOKENS)
+        return frames.encode(Kind.HELLO, body=hello)
+
+    def smaller(self, case: Case) -> Iterator[Case]:
+        """Nothing: a shorter frame is another one."""
+        yield from ()
+
+    def show(self, case: Case) -> str:
+        """Node, sender and frame."""
+        return f"to {case.node.name} from {case.name!r}: {case.frame.hex()}"
+
+
+async def _receive(
+    stream: trio.SocketStream, is_transfer: bool, calls: set[int], answered: trio.Event, sent: Sent
+) -> None:
+    """Receive and count responses until the server closes the connection."""
+    parser, tail = FrameParser(LONGEST_BYTES), b""
+    try:
+        async for data in stream:
+            if is_transfer:  # raw data between the frames: only errors can be found
+                tail = tail[-100:] + data
+                sent.fault = sent.fault or ("a transfer had an InternalError" if b"InternalError" in tail else "")
+                continue
+            for frame in parser.feed(data):
+                calls.discard(frame.request_id)
+                if frame.kind == Kind.ERROR:
+                    error = frames.decode_error(frame.body)
+                    sent.responses[error.code] += 1
+                    if error.code == "InternalError":
+                        sent.fault = f"request {frame.request_id}: {error.message}"
+                else:
+                    sent.responses[Kind(frame.kind).name] += 1
+            if not calls:
+                answered.set()
+    except FrameError as error:
+        sent.fault = f"the response is no frame: {error}"
+    finally:
+        answered.set()
+
+
+def _unreadable(random: Random, body: bytes, kind: Any) -> bytes:
+    """A body that cannot be decoded."""
+    while True:
+        body = damage(random, body, _TOKENS)
+        try:
+            msgspec.msgpack.decode(body, type=kind)
+        except UNDECODABLE:
+            return body

@@ -1,0 +1,307 @@
+"""Fuzzes the object port and the operator port with HTTP requests of all dialects.
+
+A valid request is damaged before it is signed, so that most get past the authentication; a part is damaged afterwards.
+Several are sent at once on one connection.
+"""
+
+import hashlib
+import re
+import time
+import zlib
+from base64 import b64encode
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
+from random import Random
+from urllib.parse import quote_from_bytes, urlsplit
+
+import trio
+
+from api.http.messages import parse_headers
+from api.s3.auth.signing_key import iso
+from chaos.fuzz.damage import cut, damage, shorter
+from chaos.fuzz.examples import Example, document_example, encoded_policy, form_fields, random_example
+from chaos.fuzz.run import ANSWER_S, BATCH, Sent
+from chaos.fuzz.signing import CHUNKED, CHUNKED_WITH_TRAILER, UNSIGNED_CHUNKED, Signature
+from chaos.harness.http_client import Connection
+from cluster.client.access import Access
+from cluster.errors import Refused
+
+INTENDED = frozenset({("501", "NotImplemented"), ("501", ""), ("503", "SlowDown")})
+"""Status and code of responses above 499 that are no fault. The response to a HEAD has no code."""
+
+_TOKENS = (
+    *(b"\r\n", b"\n", b"\0", b"%00", b"%", b"%ff%fe", b"\xff", b"\xc3", b" ", b"/", b"//", b"/../", b"?", b"&", b"="),
+    *(b"+", b"-1", b"0", b"9" * 30, b"1e999", b"*", b",", b";", b":", b'"', b"'", b"\\u0000", b"\\ud800", b"x" * 3000),
+    *(b"<", b">", b"</", b"/>", b"&#0;", b"&#xD800;", b"&x;", b"<!DOCTYPE a [<!ENTITY x 'y'>]>", b"<![CDATA["),
+    *(b"<!--", b"{", b"}", b"[" * 200, b"null", b"true", b"chunked", b"versionId=null", b"policy", b"HTTP/1.0"),
+    *(b"Transfer-Encoding: chunked\r\n", b"Content-Length: 3\r\n", b"Expect: 100-continue\r\n"),
+    *(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"),
+)
+_RACE = b"has just been"
+"""In the message of a 503 because another request has changed or deleted the same thing: intended too."""
+
+_VISIBLE = bytes(range(0x21, 0x7F))
+_LINE_ENDS = re.compile(rb"[\0-\x08\n-\x1f\x7f]")
+_STATUS = re.compile(rb"HTTP/1\.1 ([2-5][0-9][0-9]) [A-Za-z -]*\r\n")
+_LEAF = re.compile(rb"<(\w+)>([^<]*)</\1>")
+_OWNER = re.compile(rb"<ID>([^<]+)")
+_UPLOAD = re.compile(rb"<UploadId>([^<]+)")
+_CODE = re.compile(rb"<Code>(\w+)|\"code\": ?\"(\w+)")
+_SIGNED = re.compile("host$|x-amz-|content-(type|md5)$")
+_BOUNDARY = "fuzz"
+_STREAMED = (CHUNKED, CHUNKED_WITH_TRAILER, UNSIGNED_CHUNKED)
+
+
+@dataclass(frozen=True, slots=True)
+class Case:
+    """A request that is signed when it is sent. `payload`: the value of x-amz-content-sha256, or empty for the hash.
+    `chunk_bytes`: the size of its chunks, 0 for a Content-Length. `late_damage`: the seed of the damage after the
+    signature, None for none."""
+
+    example: Example
+    is_operator: bool
+    payload: str = ""
+    chunk_bytes: int = 0
+    late_damage: int | None = None
+
+
+class RequestFuzzer:
+    """Sends requests to both ports of an API process. `documents`: only S3 requests with XML bodies."""
+
+    def __init__(self, ports: Access, operator: Access, seed: int, *, documents: bool = False) -> None:
+        self._ports = {False: ports, True: operator}
+        self._seed = seed
+        self._documents = documents
+        self._words: dict[str, str] = {}
+
+    async def prepare(self, number: int) -> None:
+        """Create a bucket with an object and an upload, so that earlier cases have not changed them."""
+        bucket = f"fuzz-{self._seed}-{number}"
+        client = Connection(self._ports[False], s3=True)
+        await client.request("PUT", f"/{bucket}")
+        etag = (await client.request("PUT", f"/{bucket}/key", body=b"content")).headers["etag"]
+        created = _UPLOAD.search((await client.request("POST", f"/{bucket}/key?uploads=")).body)
+        assert created is not None, "no upload was created"
+        upload = created[1].decode()
+        await client.request("PUT", f"/{bucket}/key?partNumber=1&uploadId={upload}", body=b"content")
+        owner = _OWNER.search((await client.request("GET", "/")).body)
+        assert owner is not None, "the list of buckets has no owner"
+        client.close_nowait()
+        self._words = {"BUCKET": bucket, "KEY": "key", "UPLOAD": upload, "ETAG": etag.replace('"', "")}
+        self._words["OWNER"] = owner[1].decode()
+
+    def case(self, number: int) -> Case:
+        """A request. Those of one connection are for one port, and the last may end it."""
+        connection, random = Random(self._seed << 40 | number // BATCH), Random(self._seed << 40 | 1 << 39 | number)
+        if self._documents:
+            example = document_example(random).filled(self._words)
+            return Case(replace(example, body=_damaged_document(random, example.body)), is_operator=False)
+        is_operator = connection.random() < 0.08
+        if not is_operator and random.random() < 0.04:
+            example = self._form(random)
+        else:
+            example = random_example(random, is_operator=is_operator).filled(self._words)
+            if random.random() < 0.7:
+                example = _damaged(random, example)
+        streamed = example.login == "s3" and example.method == "PUT" and random.random() < 0.2
+        return Case(
+            example,
+            is_operator,
+            payload=random.choice(_STREAMED) if streamed else random.choice(("", "", "", "UNSIGNED-PAYLOAD")),
+            chunk_bytes=random.choice((0, 0, 0, 0, 1, 100, 9000)) if len(example.body) < 1000 else 0,
+            late_damage=random.getrandbits(32) if number % BATCH >= BATCH - 2 else None,
+        )
+
+    def _form(self, random: Random) -> Example:
+        """An upload form whose fields are damaged before the policy is signed."""
+        fields = form_fields(random)
+        name = random.choice(list(fields))
+        if random.random() < 0.5:
+            fields[name] = damage(random, fields[name].encode(), _TOKENS).decode("utf-8", "replace")
+        signing = Signature(self._ports[False], "s3")
+        fields |= {
+            "x-amz-algorithm": "AWS4-HMAC-SHA256",
+            "x-amz-credential": signing.credential,
+            "x-amz-date": signing.timestamp,
+        }
+        policy = encoded_policy(self._words["BUCKET"], fields, iso(time.time() + 600))
+        fields |= {"policy": policy, "x-amz-signature": signing.text(policy)}
+        parts = [f'name="{name}"\r\n\r\n{value}' for name, value in fields.items()]
+        parts.append('name="file"; filename="a.txt"\r\n\r\ncontent')
+        body = "".join(f"--{_BOUNDARY}\r\nContent-Disposition: form-data; {part}\r\n" for part in parts)
+        data = f"{body}--{_BOUNDARY}--\r\n".encode()
+        if random.random() < 0.5:
+            data = damage(random, data, (*_TOKENS, f"\r\n--{_BOUNDARY}".encode(), b"--", b'filename="'))
+        headers = (("content-type", f"multipart/form-data; boundary={_BOUNDARY}"),)
+        return Example("POST", f"/{self._words['BUCKET']}", "", headers, data, "none")
+
+    async def send(self, cases: Sequence[Case]) -> Sent:
+        """Send all at once, and read the responses. What follows a response that closes the connection is sent on
+        another one."""
+        sent, left = Sent(), list(cases)
+        while left and not sent.fault:
+            served = await self._converse(left, sent)
+            if not served:
+                sent.responses["none"] += 1
+            del left[: max(1, served)]
+        return sent
+
+    async def _converse(self, cases: list[Case], sent: Sent) -> int:
+        """The number of responses on one connection."""
+        access = self._ports[cases[0].is_operator]
+        url = urlsplit(access.endpoint)
+        random = Random(len(cases))
+        data = b"".join(self.encoded(case) for case in cases)
+        received = bytearray()
+        may_end = any(case.late_damage is not None for case in cases)
+        try:
+            with trio.fail_after(ANSWER_S):
+                stream = await trio.open_tcp_stream(url.hostname or "", url.port or 80)
+                async with stream, trio.open_nursery() as nursery:
+                    answered = trio.Event()
+                    nursery.start_soon(_receive, stream, received, len(cases), answered)
+                    for piece in cut(random, data):
+                        await stream.send_all(piece)
+                    if not may_end:
+                        await answered.wait()
+                    await stream.send_eof()
+        except* (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+            pass  # it was closed before all was sent
+        except* trio.TooSlowError:
+            sent.fault = f"no response within {ANSWER_S:g} s, after {bytes(received[-300:])!r}"
+        found = [(match.start(), match[1].decode()) for match in _STATUS.finditer(received)]
+        for place, (start, status) in enumerate(found):
+            stop = found[place + 1][0] if place + 1 < len(found) else len(received)
+            code = _CODE.search(received, start, stop)
+            name = (code[1] or code[2]).decode() if code else ""
+            sent.responses[status] += 1
+            if status >= "500" and (status, name) not in INTENDED and received.find(_RACE, start, stop) < 0:
+                sent.fault = f"response {place + 1}: {bytes(received[start:stop])[:1000]!r}"
+        return len(found)
+
+    def encoded(self, case: Case) -> bytes:
+        """The request as it is sent, signed now."""
+        example, access = case.example, self._ports[case.is_operator]
+        target = _raw(example.path) + (b"?" + _raw(example.query) if example.query else b"")
+        path, _, query = target.partition(b"?")
+        host = access.endpoint.partition("//")[2].encode()
+        headers, body = (
+            [(b"Host", host), *((name.encode(), _raw(value)) for name, value in example.headers)],
+            example.body,
+        )
+        if example.login == "bearer":
+            headers.append((b"Authorization", f"Bearer {access.access_key}:{access.secret_key}".encode()))
+        elif example.login != "none":
+            signing = Signature(access, example.login)
+            payload = case.payload or hashlib.sha256(body).hexdigest()
+            headers.append((b"x-amz-date", signing.timestamp.encode()))
+            if example.login == "s3":
+                headers.append((b"x-amz-content-sha256", payload.encode()))
+            if case.payload in _STREAMED:
+                headers.append((b"x-amz-decoded-content-length", b"%d" % len(body)))
+            if case.payload in _STREAMED[1:]:
+                headers.append((b"x-amz-trailer", b"x-amz-checksum-crc32"))
+            signed = {name: value for name, value in _parsed(headers).items() if _SIGNED.match(name)}
+            authorization = signing.authorization(example.method, path, query, signed, payload)
+            headers.append((b"Authorization", authorization.encode()))
+            if case.payload in _STREAMED:
+                crc = b64encode(zlib.crc32(body).to_bytes(4)).decode()
+                body = signing.chunked(body, payload, 8192, f"x-amz-checksum-crc32:{crc}")
+        if case.chunk_bytes:
+            headers.append((b"Transfer-Encoding", b"chunked"))
+            parts = [body[start : start + case.chunk_bytes] for start in range(0, len(body), case.chunk_bytes)]
+            body = b"".join(b"%x\r\n%b\r\n" % (len(part), part) for part in (*parts, b""))
+        else:
+            headers.append((b"Content-Length", b"%d" % len(body)))
+        lines = b"".join(b"%b: %b\r\n" % header for header in headers)
+        data = b"%b %b HTTP/1.1\r\n%b\r\n%b" % (example.method.encode(), target, lines, body)
+        return data if case.late_damage is None else damage(Random(case.late_damage), data, _TOKENS)
+
+    def smaller(self, case: Case) -> Iterator[Case]:
+        """Cases with a part left out."""
+        example = case.example
+        for body in shorter(example.body):
+            yield replace(case, example=replace(example, body=body))
+        for left_out in example.headers:
+            headers = tuple(header for header in example.headers if header is not left_out)
+            yield replace(case, example=replace(example, headers=headers))
+        for query in shorter(_raw(example.query)):
+            yield replace(case, example=replace(example, query=_text(query)))
+        if case.payload or case.chunk_bytes:
+            yield replace(case, payload="", chunk_bytes=0)
+
+    def show(self, case: Case) -> str:
+        """Port and bytes."""
+        return f"to the {'operator' if case.is_operator else 'object'} port: {self.encoded(case)!r}"
+
+
+async def _receive(stream: trio.SocketStream, received: bytearray, count: int, answered: trio.Event) -> None:
+    """Receive until the server closes the connection. `answered` is set after so many responses."""
+    try:
+        async for data in stream:
+            received += data
+            if not answered.is_set() and len(_STATUS.findall(received)) >= count:
+                answered.set()
+    finally:
+        answered.set()
+
+
+def _damaged(random: Random, example: Example) -> Example:
+    """The request with one or two parts damaged, and mostly still valid HTTP."""
+
+    def changed(text: str) -> bytes:
+        return damage(random, _raw(text), _TOKENS)
+
+    for _ in range(random.choice((1, 1, 2))):
+        match random.randrange(7):
+            case 0:
+                path = "/" + quote_from_bytes(changed(example.path[1:]), safe=_VISIBLE)
+                example = replace(example, path=path)
+            case 1 | 2 if example.query:
+                example = replace(example, query=quote_from_bytes(changed(example.query), safe=_VISIBLE))
+            case 3 if example.headers:
+                place = random.randrange(len(example.headers))
+                name, value = example.headers[place]
+                header = (name, _text(_LINE_ENDS.sub(b"", changed(value))))
+                example = replace(example, headers=(*example.headers[:place], header, *example.headers[place + 1 :]))
+            case 4:
+                example = replace(
+                    example, method=random.choice(("GET", "PUT", "POST", "DELETE", "HEAD", "OPTIONS", "X"))
+                )
+            case _:
+                example = replace(example, body=_damaged_document(random, example.body))
+    return example
+
+
+def _damaged_document(random: Random, body: bytes) -> bytes:
+    """The body of a request; if it is XML, often still well-formed, with other elements or texts."""
+    leaves = list(_LEAF.finditer(body))
+    if not leaves or random.random() < 0.3:
+        return damage(random, body, _TOKENS)
+    leaf = random.choice(leaves)
+    name, text = leaf[1], leaf[2]
+    match random.randrange(4):
+        case 0:
+            middle = leaf[0] * random.choice((0, 2, 1100))
+        case 1:
+            other = random.choice(leaves)
+            middle = b"<%b>%b</%b>" % (other[1], text, other[1])
+        case _:
+            middle = b"<%b>%b</%b>" % (name, _LINE_ENDS.sub(b"", damage(random, text, _TOKENS)), name)
+    return body[: leaf.start()] + middle + body[leaf.end() :]
+
+
+def _raw(text: str) -> bytes:
+    return text.encode("utf-8", "surrogateescape")
+
+
+def _text(data: bytes) -> str:
+    return data.decode("utf-8", "surrogateescape")
+
+
+def _parsed(headers: Sequence[tuple[bytes, bytes]]) -> dict[str, str]:
+    """The headers as the server reads them; none if it refuses them."""
+    try:
+        return parse_headers((name.lower(), value.strip(b" \t")) for name, value in headers)
+    except Refused:
+        return {}

@@ -1,0 +1,74 @@
+"""Signs fuzzed requests, so that they reach what is behind the authentication.
+
+The canonical form is the product's: a client has no way to sign a damaged path as the server will read it.
+"""
+
+import hashlib
+import time
+from collections.abc import Mapping
+from functools import lru_cache
+
+from api.s3.auth.canonical_request import canonical_headers, canonical_paths, canonical_queries
+from api.s3.auth.signing_key import (
+    ALGORITHM,
+    EMPTY_SHA256,
+    Scope,
+    format_timestamp,
+    signature,
+    signing_key,
+    string_to_sign,
+)
+from cluster.client.access import Access
+
+CHUNKED = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
+CHUNKED_WITH_TRAILER = f"{CHUNKED}-TRAILER"
+UNSIGNED_CHUNKED = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
+
+_key = lru_cache(signing_key)
+
+
+class Signature:
+    """Signs one request, now, for the service `s3`, `iam` or `sts`."""
+
+    def __init__(self, access: Access, service: str) -> None:
+        now = time.time()
+        self.timestamp = format_timestamp(now)
+        self._scope = Scope(self.timestamp[:8], "us-east-1", service)
+        self._key = _key(access.secret_key, self._scope)
+        self.credential = f"{access.access_key}/{self._scope}"
+        self._last = ""
+
+    def authorization(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str], payload: str) -> str:
+        """The Authorization header, which covers all the headers."""
+        names = sorted(headers)
+        canonical = (
+            f"{method}\n{canonical_paths(path)[0]}\n{canonical_queries(query)[0]}\n"
+            f"{canonical_headers(headers, names)}\n{';'.join(names)}\n{payload}"
+        )
+        self._last = signature(self._key, string_to_sign(self.timestamp, self._scope, canonical))
+        return f"{ALGORITHM} Credential={self.credential}, SignedHeaders={';'.join(names)}, Signature={self._last}"
+
+    def text(self, text: str) -> str:
+        """The signature of a text, such as the policy of a form."""
+        return signature(self._key, text)
+
+    def chunked(self, body: bytes, payload: str, size: int, trailer: str) -> bytes:
+        """The body in aws-chunked framing, in chunks of `size` bytes, after the Authorization header was made."""
+        found = bytearray()
+        for start in (*range(0, len(body), size), len(body)):
+            chunk = body[start : start + size]
+            signed = ""
+            if payload != UNSIGNED_CHUNKED:
+                signed = f";chunk-signature={self._next('PAYLOAD', EMPTY_SHA256, chunk)}"
+            found += f"{len(chunk):x}{signed}\r\n".encode() + chunk + (b"\r\n" if chunk else b"")
+        if payload != CHUNKED:
+            found += f"{trailer}\r\n".encode()
+        if payload == CHUNKED_WITH_TRAILER:
+            found += f"x-amz-trailer-signature:{self._next('TRAILER', '', f'{trailer}\n'.encode())}\r\n".encode()
+        return bytes(found + b"\r\n")
+
+    def _next(self, kind: str, first: str, data: bytes) -> str:
+        digests = f"{first}\n{hashlib.sha256(data).hexdigest()}".lstrip("\n")
+        text = f"{ALGORITHM}-{kind}\n{self.timestamp}\n{self._scope}\n{self._last}\n{digests}"
+        self._last = signature(self._key, text)
+        return self._last

@@ -1,0 +1,87 @@
+"""Random values of the types in which nodes encode their messages, so that every command and query is covered."""
+
+from collections.abc import Sequence
+from functools import cache
+from random import Random
+from typing import Any
+
+import msgspec
+from msgspec import inspect
+
+_INTEGERS = (0, 0, 1, 1, 2, 3, 7, 100, 1 << 16, 1 << 31, 1 << 32, (1 << 63) - 1, 1 << 63, (1 << 64) - 1, -1, -(1 << 63))
+_TEXTS = (
+    *("bucket", "bucket", "other", "key", "key", "key/a", "root", "amy", "Enabled", "chunk-1", "chunk-2", "meta-1"),
+    *("", "/", "\0", "é\U0001f600", "x" * 1024, "0" * 32, "{}", "text/plain", "us-east-1"),
+)
+_NAMED: dict[str, Sequence[Any]] = {
+    "bucket": ("bucket",),
+    "canonical_id": ("id-1", "id-2"),
+    "content_type": ("text/plain",),
+    "key": ("key", "key/a"),
+    "owner": ("root", "amy"),
+    "name": ("bucket", "amy"),
+    "user": ("amy",),
+}
+"""Values of fields with these names, so that commands refer to the same few things."""
+
+_IDS = tuple(bytes([number]) * 32 for number in range(4))
+_LENGTHS = (0, 1, 1, 2, 3)
+_SIMPLE: dict[type[inspect.Type], Sequence[Any]] = {
+    inspect.BoolType: (False, True),
+    inspect.FloatType: (0.0, -1.5, 1e300, float("nan"), float("inf")),
+    inspect.NoneType: (None,),
+    inspect.StrType: _TEXTS,
+}
+
+
+class Values:
+    """Random values. A nested value ends at some depth."""
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+
+    def of(self, kind: Any) -> Any:
+        """A value of a type, which `msgspec` encodes as that type."""
+        return self._value(_known(kind), 0)
+
+    def _value(self, kind: inspect.Type, depth: int) -> Any:
+        random = self._random
+        match kind:
+            case inspect.StructType():
+                fields = [field for field in kind.fields if field.required or random.random() < 0.5]
+                return kind.cls(**{field.name: self._field(field, depth + 1) for field in fields})
+            case inspect.UnionType():
+                return self._value(random.choice(kind.types), depth)
+            case inspect.IntType():
+                low = kind.ge if kind.ge is not None else -(1 << 63)
+                high = kind.le if kind.le is not None else (1 << 64) - 1
+                return min(max(random.choice(_INTEGERS), low), high)
+            case inspect.BytesType():
+                size = kind.min_length
+                return random.choice(_IDS)[:size] if size else random.choice((*_IDS, b"", b"\1" * 16, b"{}"))
+            case inspect.LiteralType():
+                return random.choice(kind.values)
+            case inspect.VarTupleType() | inspect.ListType():
+                return tuple(self._value(kind.item_type, depth + 1) for _ in range(self._length(depth)))
+            case inspect.TupleType():
+                return tuple(self._value(item, depth + 1) for item in kind.item_types)
+            case inspect.DictType():
+                keys, values = kind.key_type, kind.value_type
+                return {self._value(keys, depth): self._value(values, depth + 1) for _ in range(self._length(depth))}
+            case _:
+                return random.choice(_SIMPLE[type(kind)])
+
+    def _field(self, field: inspect.Field, depth: int) -> Any:
+        named = _NAMED.get(field.name, ()) if isinstance(field.type, inspect.StrType) else ()
+        return self._random.choice(named) if named and self._random.random() < 0.8 else self._value(field.type, depth)
+
+    def _length(self, depth: int) -> int:
+        return 0 if depth > 6 else self._random.choice(_LENGTHS)
+
+
+@cache
+def _known(kind: Any) -> inspect.Type:
+    return inspect.type_info(kind)
+
+
+encode = msgspec.msgpack.Encoder().encode

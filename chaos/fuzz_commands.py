@@ -1,0 +1,96 @@
+"""Commands that send damaged input to servers of their own, and watch their responses, logs and memory."""
+
+import functools
+import secrets
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+import trio
+
+from chaos.fuzz.frames import FrameFuzzer
+from chaos.fuzz.requests import RequestFuzzer
+from chaos.fuzz.run import DEADLINE_S, Fuzzer, run
+from chaos.fuzz.servers import RoleServers
+from chaos.harness.processes import Roles
+from cluster.cli.output import unwrap_interrupt
+from cluster.local.create import Shape
+
+CONNECTIONS = 8
+"""Enough to keep the servers busy while some wait for the disk (chosen)."""
+
+_say = functools.partial(click.echo, err=True)
+
+
+@click.group("fuzz")
+def fuzz() -> None:
+    """Send damaged input to servers, and watch their responses, logs and memory.
+
+    Each command starts its own servers, and exits with 1 on a fault: a process that ends or hangs, a traceback, or an
+    unintended 5xx. It prints the smallest input that shows it.
+    """
+
+
+def _options[F: Callable[..., object]](command: F) -> F:
+    """A decorator that adds the options of all commands."""
+    for option in (
+        click.option(
+            "--cases", type=click.IntRange(min=1), default=100_000, show_default=True, help="Number of inputs."
+        ),
+        click.option("--seed", type=int, help="Repeats the inputs of a run (default: random, and printed)."),
+    ):
+        command = option(command)
+    return command
+
+
+@fuzz.command("requests")
+@_options
+def fuzz_requests(cases: int, seed: int | None) -> None:
+    """HTTP requests of all dialects, to the object port and the operator port."""
+    _fuzz(_requests, cases, seed, with_api=True)
+
+
+@fuzz.command("documents")
+@_options
+def fuzz_documents(cases: int, seed: int | None) -> None:
+    """S3 requests with damaged XML."""
+    _fuzz(functools.partial(_requests, documents=True), cases, seed, with_api=True)
+
+
+@fuzz.command("frames")
+@_options
+def fuzz_frames(cases: int, seed: int | None) -> None:
+    """Frames to a metadata member and to chunk daemons."""
+    _fuzz(lambda roles, seed: FrameFuzzer(roles.config, seed), cases, seed, with_api=False)
+
+
+def _requests(roles: Roles, seed: int, *, documents: bool = False) -> RequestFuzzer:
+    return RequestFuzzer(roles.access(), roles.access(operator=True), seed, documents=documents)
+
+
+def _fuzz(make: Callable[[Roles, int], Fuzzer[Any]], cases: int, seed: int | None, *, with_api: bool) -> None:
+    drawn = secrets.randbits(32) if seed is None else seed
+    _say(f"seed {drawn}")
+    with tempfile.TemporaryDirectory(prefix="trilith-fuzz-") as name, unwrap_interrupt():
+        roles = Roles(Path(name, "c"), Shape(members=1, chunkds=2))
+        timings = msgspec.structs.replace(roles.config.timings, metadata_deadline_s=DEADLINE_S)
+        roles.configure(msgspec.structs.replace(roles.config, timings=timings))
+        servers = RoleServers(roles, ["meta-1", "chunk-1", "chunk-2", *(["api-1"] if with_api else [])])
+        try:
+            servers.start()
+            if with_api:
+                roles.wait_cluster_ready()
+            fuzzer = make(roles, drawn)
+            start = functools.partial(run, fuzzer, servers, cases=cases, seed=drawn, connections=CONNECTIONS, say=_say)
+            report = trio.run(start)
+        finally:
+            roles.end()
+    click.echo(report.text())
+    sys.exit(1 if report.fault else 0)
+
+
+COMMANDS: tuple[click.Command, ...] = (fuzz,)

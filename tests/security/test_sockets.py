@@ -1,0 +1,128 @@
+"""Clients that connect and do nothing cost a server nothing that it does not get back (S26)."""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import pytest
+import trio
+import trio.testing
+
+from api.edge.connection_limits import HEAD_S, LINGER_S
+from cluster.limits import Limits
+from cluster.process import allow_open_files
+from tests.api.edge_server import GET, Edge, edge, read_answer
+from tests.api.test_process import configuration, running, status
+from tests.polling import wait_while
+
+BEGUN = (
+    b"",
+    b"GET /minio/he",
+    b"GET /minio/health/live HTTP/1.1\r\nHost: x\r\n\r\n",
+    b"PUT /anns/k HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhel",
+    b"PUT /anns/k HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhel",
+)
+"""What a client sends before it does nothing more."""
+
+
+def descriptors(process: int) -> int:
+    """The number of open descriptors of a process."""
+    return len(os.listdir(f"/proc/{process}/fd"))
+
+
+def threads(process: int) -> int:
+    """The number of threads of a process."""
+    return len(os.listdir(f"/proc/{process}/task"))
+
+
+async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: trio.testing.MockClock) -> None:
+    """The server ends all of them, and serves others meanwhile."""
+    limits = Limits()
+    async with edge() as server:
+        await serves(server)
+        await wait_while(lambda: server.connections.open)
+        tasks, files = await in_use()
+        sockets = [await server.connect() for _ in range(500)]
+        for number, stream in enumerate(sockets):
+            await stream.send_all(BEGUN[number % len(BEGUN)])
+        await wait_while(lambda: len(server.connections.open) < len(sockets))
+        await serves(server)
+        for step_s in (HEAD_S, limits.body_idle_s, limits.keep_alive_s, LINGER_S, LINGER_S):
+            await trio.testing.wait_all_tasks_blocked(0.01)
+            clock.jump(step_s)
+        with trio.fail_after(20):
+            await wait_while(lambda: server.connections.open)
+        await serves(server)
+        for stream in sockets:
+            await stream.aclose()
+        with trio.fail_after(20):
+            await wait_while(lambda: server.connections.open)
+        tasks_after, files_after = await in_use()
+        assert tasks_after == tasks
+        assert not files_after - files
+
+
+async def in_use() -> tuple[int, set[str]]:
+    """Living tasks, and what this process has open, after those that are ending have ended.
+
+    Earlier tests may close something meanwhile, so a number of descriptors could hide one that was left.
+    """
+    await trio.testing.wait_all_tasks_blocked(0.05)
+    files = set()
+    for entry in os.scandir("/proc/self/fd"):
+        with suppress(FileNotFoundError):  # that of the scan, or closed meanwhile
+            files.add(os.readlink(entry.path))
+    return trio.lowlevel.current_statistics().tasks_living, files
+
+
+async def serves(server: Edge) -> None:
+    """Check that a request is answered."""
+    async with await server.connect() as stream:
+        await stream.send_all(GET + b"\r\n")
+        assert (await read_answer(stream))[0] == 200
+
+
+SOCKETS, MINUTES = 5000, 10
+WEIGHTS = (9, 1, 9, 1, 1)
+"""How many clients begin with each of BEGUN: the server ends most of them within seconds, but the first and the third
+only after `keep_alive_s`."""
+
+
+@pytest.mark.long
+@pytest.mark.probe
+async def test_s26_5000_idle_sockets_for_10_minutes_leave_no_descriptor_and_no_thread(tmp_path: Path) -> None:
+    """In an API process. Clients come again when it ends their connection; there are more of them than it accepts."""
+    allow_open_files()
+    with running(configuration(tmp_path)) as (process, ready, _):
+        port, url = int(ready["object"].rpartition(":")[2]), ready["object"] + "/minio/health/live"
+        assert await trio.to_thread.run_sync(status, url) == 200
+        await trio.sleep(2)
+        files, workers, most = descriptors(process.pid), threads(process.pid), 0
+
+        async def be_idle(number: int) -> None:
+            [begun] = Random(number).choices(BEGUN, WEIGHTS)
+            while True:
+                with suppress(OSError, trio.BrokenResourceError):  # refused, ended or not accepted in time
+                    async with trio.SocketStream(trio.socket.socket()) as stream:
+                        await stream.socket.bind((f"127.0.0.{1 + number % 5}", 0))
+                        await stream.socket.connect(("127.0.0.1", port))
+                        await stream.send_all(begun)
+                        while await stream.receive_some(1000):
+                            pass
+                await trio.sleep(1)
+
+        with trio.move_on_after(MINUTES * 60):
+            async with trio.open_nursery() as nursery:
+                for number in range(SOCKETS):
+                    nursery.start_soon(be_idle, number)
+                while True:
+                    await trio.sleep(1)
+                    assert process.poll() is None
+                    most = max(most, descriptors(process.pid))
+        assert most > 4000, "they were connected"
+        with trio.move_on_after(30):
+            await wait_while(lambda: descriptors(process.pid) > files or threads(process.pid) > workers)
+        more = descriptors(process.pid) - files, threads(process.pid) - workers
+        assert max(more) <= 0, more
+        assert await trio.to_thread.run_sync(status, url) == 200
