@@ -11,6 +11,7 @@ import re
 import time
 from collections.abc import Mapping
 from email.utils import formatdate
+from functools import lru_cache
 from typing import Literal
 
 from api.http.timestamps import parse_iso_ms
@@ -91,7 +92,12 @@ def parse_shown_ms(text: str) -> int | None:
 
 def http_date(time_ms: int) -> str:
     """A time as IMF-fixdate, whatever the locale."""
-    return formatdate(time_ms // 1000, usegmt=True)
+    return _imf_fixdate(time_ms // 1000)
+
+
+@lru_cache(maxsize=1024)
+def _imf_fixdate(seconds: int) -> str:
+    return formatdate(seconds, usegmt=True)
 
 
 def decide_read(condition: Condition, etag: str, created_ms: int) -> Verdict:

@@ -20,12 +20,13 @@ from awscrt.checksums import combine_crc32, combine_crc32c, combine_crc64nvme, c
 from blake3 import blake3
 from xxhash import xxh3_64, xxh3_128, xxh64
 
+from api.http.records import record
 from cluster.errors import Refused
 from cluster.limits import KIB
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType
 
-INLINE_BYTES = 32 * KIB
-"""Digesting so much takes about 65 us, as long as a hop to a thread."""
+INLINE_BYTES = 64 * KIB
+"""Digesting so much takes about 130 us, as long as a hop to a thread and the task that waits for it."""
 
 NATIVE: tuple[ChecksumAlgorithm, ...] = ("CRC64NVME", "SHA256", "BLAKE3")
 """The checksums kept by default; S3 clients see the first one."""
@@ -91,7 +92,7 @@ DIGESTS: dict[ChecksumAlgorithm, Algorithm] = {
 """All supported algorithms: the headers, trailers, elements and refusals of S3 are derived from this table."""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ExpectedDigests:
     """The digests that the client declares for its content, as raw bytes by algorithm, and those to keep.
 
@@ -110,7 +111,7 @@ class ExpectedDigests:
         return tuple(dict.fromkeys((*self.algorithms, *self.values)))
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class ContentDigests:
     """The digests of a whole content by algorithm, as raw bytes. MD5 and BLAKE3 are always among them."""
 

@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
 from urllib.parse import unquote_to_bytes
 
+from api.http.records import record
 from cluster.errors import Refused
 
 type Buffer = bytes | bytearray | memoryview
@@ -70,8 +71,8 @@ class Returnable(Protocol):
 
 @dataclass(slots=True)
 class Notes:
-    """What the logs say about the caller of a request and the last decision about it; noted while it is handled.
-    `decision` is only converted to text for a log."""
+    """What logs and metrics say about a request, its caller and the last decision about it; noted while it is handled.
+    `operation` is one of the program's constants. `decision` is only converted to text for a log."""
 
     user: str = ""
     access_key: str = ""
@@ -79,9 +80,10 @@ class Notes:
     action: str = ""
     resource: str = ""
     decision: object = None
+    operation: str = ""
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Request:
     """One request. `path` and `query` are raw; header names are in lower case; `scheme` is `http` or `https`.
 
@@ -101,7 +103,7 @@ class Request:
     notes: Notes = field(default_factory=Notes, compare=False)
 
 
-@dataclass(frozen=True, slots=True)
+@record
 class Response:
     """One response. `length` is the size of `stream`, None if unknown.
 

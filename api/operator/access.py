@@ -13,21 +13,20 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from api.access.authorizer import Authorizer, Check
-from api.access.bearer import Authenticator
 from api.access.call import Call
 from api.access.identities import identity_of
 from api.access.policies.actions import ACTIONS, action_of, matching_actions
 from api.access.policies.decision import Caller
 from api.access.policies.document import Policy, parse
 from api.access.policies.faults import PolicyFault
-from api.access.principal import ANONYMOUS, Context, Facts, common_facts
+from api.access.principal import ANONYMOUS, Context, Facts, Principal, common_facts
 from api.http.messages import Request, Response, parse_query
 from api.native.bodies import json_response, read_whole
-from api.native.errors import error_response, no_route
+from api.native.errors import no_route
 from api.native.headers import known_parameters
 from api.operations.access.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operations.commits import read
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused
 from metaraft.protocol.access.model import AccessKey, Entity
 from metaraft.protocol.access.queries import GetIdentity, ListAccessKeys
 from metaraft.protocol.client import Metadata
@@ -37,25 +36,15 @@ PREFIX = b"/access/"
 
 
 class AccessHandlers:
-    """Handles requests about access rules. TrilithErrors become responses."""
+    """Handles requests about access rules."""
 
-    def __init__(
-        self, authenticator: Authenticator, authorizer: Authorizer, access: BucketAccess, meta: Metadata
-    ) -> None:
-        self._authenticator = authenticator
+    def __init__(self, authorizer: Authorizer, access: BucketAccess, meta: Metadata) -> None:
         self._authorizer = authorizer
         self._access = access
         self._meta = meta
 
-    async def handle(self, request: Request) -> Response:
-        """The response to a request."""
-        try:
-            return await self._answer(request)
-        except TrilithError as error:
-            return error_response(error, request.request_id)
-
-    async def _answer(self, request: Request) -> Response:
-        principal = await self._authenticator.operator(request, "check access rules")
+    async def handle(self, request: Request, principal: Principal) -> Response:
+        """The response to a request of root. Raises TrilithErrors."""
         handlers = {b"check": self._check, b"explain": self._explain}
         handler = handlers.get(request.path.removeprefix(PREFIX))
         if handler is None or request.method != "POST":

@@ -11,11 +11,12 @@ from collections.abc import Callable
 import msgspec
 import trio
 
-from api.access.bearer import Authenticator
+from api.access.principal import Principal
 from api.data.nodes import Nodes, NodeState
 from api.data.space import is_absent
 from api.http.messages import Request, Response
 from api.native.bodies import json_response
+from api.native.errors import no_route
 from chunkd.protocol.client import NodeStatus
 from cluster.config import Config
 from cluster.errors import TrilithError
@@ -23,6 +24,8 @@ from cluster.local.hints import check, replace_disk
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import RepairProgress, SpaceInfo
+
+PATH = b"/status"
 
 
 class MemberFacts(msgspec.Struct):
@@ -156,24 +159,27 @@ class Process:
 class StatusHandler:
     """The handler of `GET /status`."""
 
-    def __init__(
-        self, config: Config, meta: MetaClient, nodes: Nodes, authenticator: Authenticator, process: Process
-    ) -> None:
+    def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process) -> None:
         self._config = config
         self._meta = meta
         self._nodes = nodes
-        self._authenticator = authenticator
         self._process = process
 
-    async def get(self, request: Request) -> Response:
-        """The response. Raises Refused (Unauthorized, InvalidCredentials, AccessDenied)."""
-        await self._authenticator.operator(request, "read the status")
+    async def handle(self, request: Request, _principal: Principal) -> Response:
+        """The response to a request of root. Raises Refused (NoSuchPath, MethodNotAllowed)."""
+        methods = ("GET", "HEAD") if request.path == PATH else ()
+        if request.method not in methods:
+            raise no_route(request, methods, (PATH,))
+        return json_response(200, await self.read(), ("cache-control", "no-store"))
+
+    async def read(self) -> StatusFacts:
+        """The state of the cluster."""
         members = await self._meta.status()
         space = None
         if any(member.role == "leader" for member in members):
             with contextlib.suppress(TrilithError):  # a leader without a majority
                 space = await self._nodes.space.read(since=trio.current_time())
-        return json_response(200, self._facts(members, space), ("cache-control", "no-store"))
+        return self._facts(members, space)
 
     def _facts(self, members: list[MemberStatus], space: SpaceInfo | None) -> StatusFacts:
         """`space` is None if the metadata is unavailable."""

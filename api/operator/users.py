@@ -4,31 +4,33 @@
     POST /users                        {name, id?, display_name?, email?, and the fields of a key}: 201
     PUT /users/{name}                  {buckets, rights}: 204; replaces the rights of a user that was added with some
     DELETE /users/{name}               204; also deletes its keys, but not its buckets
-    POST /users/{name}/keys            {access_key?, secret_key?, expires?, description?, buckets?, rights?}: 201
-    PUT /keys/{access_key}             {active?, expires?}: 204; expires null: never
+    POST /users/{name}/keys            {access_key?, secret_key?, expires?, description?, buckets?, rights?, policy?}:
+    201 PUT /keys/{access_key}             {active?, expires?}: 204; expires null: never
     DELETE /keys/{access_key}          204
 
 Keys and ids that are not given are generated. Only the response to that request has the generated secret. A user with
-`buckets` and `rights` may do that and nothing else, and a key with them may do that part of what its user may.
+`buckets` and `rights` may do that and nothing else, and a key with them, or with the policy document `policy`, may do
+that part of what its user may.
 """
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
 from urllib.parse import unquote_to_bytes
 
 import msgspec
 
-from api.access.bearer import Authenticator
 from api.access.call import Call
+from api.access.principal import Principal
 from api.access.rights import Right, Rights, rights_on
 from api.http.messages import Request, Response, parse_query
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.native.bodies import json_response, read_whole
-from api.native.errors import error_response, no_route
+from api.native.errors import no_route
 from api.native.headers import idempotency_key, known_parameters, page_limit
 from api.operations.users import NewKey, NewUser, Users
 from api.operator.user_details import KEYS_MAX, KeyDetails, read_details
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.limits import LIST_LIMIT_MAX, Limits
 from cluster.text import decode_json
@@ -49,6 +51,7 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     description: str = ""
     buckets: tuple[str, ...] = ()
     rights: tuple[Right, ...] = ()
+    policy: dict[str, Any] | None = None
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({self.access_key!r}, [hidden])"
@@ -103,24 +106,16 @@ class UserPage(msgspec.Struct):
 
 
 class UserHandlers:
-    """Handles requests on users. TrilithErrors become responses."""
+    """Handles requests on users."""
 
-    def __init__(self, authenticator: Authenticator, users: Users, meta: AccessMetadata, limits: Limits) -> None:
-        self._authenticator = authenticator
+    def __init__(self, users: Users, meta: AccessMetadata, limits: Limits) -> None:
         self._users = users
         self._meta = meta
         self._limits = limits
 
-    async def handle(self, request: Request) -> Response:
-        """The response to a request."""
-        try:
-            return await self._answer(request)
-        except TrilithError as error:
-            return error_response(error, request.request_id)
-
-    async def _answer(self, request: Request) -> Response:
+    async def handle(self, request: Request, principal: Principal) -> Response:
+        """The response to a request of root. Raises TrilithErrors."""
         headers = request.headers
-        principal = await self._authenticator.operator(request, "manage users")
         methods, raw_name = self._route(request.path)
         if request.method not in methods:
             raise no_route(request, methods, PREFIXES)
@@ -216,7 +211,10 @@ def _rights(body: KeyBody) -> Rights | None:
 
 
 def _new_key(body: KeyBody, rights: Rights | None) -> NewKey:
-    return NewKey(body.access_key, body.secret_key, _expires_ms(body.expires), body.description, rights)
+    if body.policy is not None and rights is not None:
+        raise Refused("InvalidArgument", "a key has either buckets and rights, or a policy")
+    policy = "" if body.policy is None else msgspec.json.encode(body.policy).decode()
+    return NewKey(body.access_key, body.secret_key, _expires_ms(body.expires), body.description, rights, policy)
 
 
 def _expires_ms(text: str | None) -> int:

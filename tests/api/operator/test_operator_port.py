@@ -31,9 +31,12 @@ async def test_errors_on_the_operator_port_are_logged_with_their_request_id(capf
             await operator(cluster, "GET", "/nowhere"),
             await operator(cluster, "GET", "/users/nobody"),
         ]
+        polled = await operator(cluster, "GET", "/status")
     assert [answer.status for answer in responses] == [401, 401, 404, 405]
     lines = [line for line in capfd.readouterr().err.splitlines() if line.startswith('{"request_id"')]
     logged = {line["request_id"]: line for line in map(msgspec.json.decode, lines)}
     for answer in responses:
         line = logged[answer.json["request_id"]]
         assert (line["status"], line["code"]) == (answer.status, answer.json["code"])
+    assert polled.status == 200
+    assert polled.headers["x-request-id"] not in logged

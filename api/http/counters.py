@@ -1,0 +1,57 @@
+"""Counts requests and their durations for the metrics (`api.operator.metrics`).
+
+Counting is on the path of every request, so these are plain dictionaries and lists, converted when they are read.
+"""
+
+from bisect import bisect_left
+
+DURATIONS_S = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 300.0)
+"""Upper bounds of a histogram's buckets, without the last, infinite one."""
+
+UNKNOWN = "unknown"
+"""Operation of a request that was refused before its operation was known."""
+
+
+class Histogram:
+    """Durations: `counts` per bucket (not cumulative), and their sum."""
+
+    __slots__ = ("counts", "seconds")
+
+    def __init__(self) -> None:
+        self.counts = [0] * (len(DURATIONS_S) + 1)
+        self.seconds = 0.0
+
+    def add(self, seconds: float) -> None:
+        """Count one duration."""
+        self.counts[bisect_left(DURATIONS_S, seconds)] += 1
+        self.seconds += seconds
+
+
+class RequestCounters:
+    """The counters of one process. `requests` is by operation, status and error code; the histograms are by operation.
+
+    Operations and codes are constants of the program, never text of a client, so their number is bounded.
+    """
+
+    __slots__ = ("durations", "first_bytes", "received_bytes", "requests", "sent_bytes")
+
+    def __init__(self) -> None:
+        self.requests: dict[tuple[str, int, str], int] = {}
+        self.durations: dict[str, Histogram] = {}
+        self.first_bytes: dict[str, Histogram] = {}
+        self.received_bytes = 0
+        self.sent_bytes = 0
+
+    def ended(self, operation: str, status: int, code: str, first_byte_s: float | None, seconds: float) -> None:
+        """Count a request: the time to the first byte of its response, if there was one, and to its end. A `status` of
+        0 means that the server ended it without a response."""
+        operation = operation or UNKNOWN
+        key = (operation, status or 599, code)
+        self.requests[key] = self.requests.get(key, 0) + 1
+        durations = self.durations.get(operation)
+        if durations is None:
+            durations = self.durations[operation] = Histogram()
+            self.first_bytes[operation] = Histogram()
+        durations.add(seconds)
+        if first_byte_s is not None:
+            self.first_bytes[operation].add(first_byte_s)

@@ -1,0 +1,120 @@
+"""Converts the state of the cluster, as `GET /status` has it, to metric families."""
+
+from collections.abc import Iterator, Mapping
+from typing import get_args
+
+from prometheus_client.core import Metric
+
+from api.operator.metrics.families import Row, gauges, states
+from api.operator.status import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from metaraft.protocol.messages import Role
+from metaraft.protocol.queries import UsageFound
+
+
+def _leader_term(facts: StatusFacts) -> int | None:
+    return next((member.term for member in facts.members if member.name == facts.leader), None)
+
+
+_CLUSTER: tuple[Row[StatusFacts], ...] = (
+    ("trilith_feature_level", "Feature level.", lambda facts: facts.level),
+    ("trilith_feature_level_max", "Feature level that it can be raised to.", lambda facts: facts.level_max or None),
+    ("trilith_leader_term", "Term of the leader: each new leader has a higher one.", _leader_term),
+    (
+        "trilith_under_replicated_chunks",
+        "Chunks with too few replicas.",
+        lambda facts: 0 if facts.under_replicated is None else facts.under_replicated.chunks,
+    ),
+    (
+        "trilith_lost_chunks",
+        "Chunks without any replica.",
+        lambda facts: 0 if facts.under_replicated is None else facts.under_replicated.lost,
+    ),
+)
+
+_MEMBERS: tuple[Row[MemberFacts], ...] = (
+    ("trilith_member_up", "Whether the member responds.", lambda member: member.up),
+    (
+        "trilith_member_healthy",
+        "Whether it responds, its rows are equal to the others', and it refuses no commands.",
+        lambda member: member.up and not member.error and not member.refusal,
+    ),
+)
+
+_RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
+    ("trilith_member_term", "Raft term.", lambda member: member.term),
+    ("trilith_member_commit_index", "Newest committed log index.", lambda member: member.commit),
+    ("trilith_member_applied_index", "Newest applied log index.", lambda member: member.applied),
+    ("trilith_member_log_bytes", "Size of the log.", lambda member: member.log_bytes),
+    ("trilith_member_free_bytes", "Free space on its disk.", lambda member: member.bytes_free),
+    ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
+    (
+        "trilith_member_clock_skew_seconds",
+        "At the leader: the largest difference between its wall clock and another member's.",
+        lambda member: member.skew_ms / 1000 if member.role == "leader" else None,
+    ),
+)
+
+_DISK_STATES = ("ok", "starting", "down", "new_disk", "full", "failed", "read_only")
+
+_DISKS: tuple[Row[ChunkdFacts], ...] = (
+    ("trilith_disk_up", "Whether the chunk daemon responds.", lambda disk: disk.up),
+    ("trilith_disk_draining", "Whether its chunks are moved to other disks.", lambda disk: disk.is_draining),
+)
+
+_RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
+    ("trilith_disk_size_bytes", "Size of the disk.", lambda disk: disk.bytes_total),
+    ("trilith_disk_free_bytes", "Free space on the disk.", lambda disk: disk.bytes_free),
+    ("trilith_disk_chunks", "Replicas on the disk.", lambda disk: disk.chunks),
+    ("trilith_disk_corrupt_replicas", "Corrupt replicas that are not restored yet.", lambda disk: disk.bad),
+    ("trilith_disk_scrub_progress_ratio", "Share of the present scrub.", lambda disk: disk.scrub_percent / 100),
+    (
+        "trilith_disk_scrubbed_timestamp_seconds",
+        "End of the last complete scrub, Unix time.",
+        lambda disk: disk.scrubbed_ms / 1000 or None,
+    ),
+)
+
+_REPAIR: tuple[Row[RepairFacts], ...] = (
+    ("trilith_repair_active", "Whether replicas are being counted, restored or moved.", lambda one: one.step != "done"),
+    ("trilith_repair_made_replicas", "Replicas made since the repair began.", lambda repair: repair.made),
+    ("trilith_repair_made_bytes", "Bytes of these replicas.", lambda repair: repair.made_bytes),
+    ("trilith_repair_left_replicas", "Replicas still to be made.", lambda repair: repair.left),
+    ("trilith_repair_left_bytes", "Bytes of these replicas.", lambda repair: repair.left_bytes),
+    ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
+)
+
+_USAGE: tuple[Row[UsageFound], ...] = (
+    ("trilith_buckets", "Buckets.", lambda found: found.buckets),
+    ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
+    ("trilith_object_bytes", "Bytes of the objects, each counted once.", lambda found: found.usage.bytes),
+)
+
+_BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
+    ("trilith_bucket_objects", "Objects of a bucket named in [metrics].", lambda found: found.usage.objects),
+    ("trilith_bucket_object_bytes", "Bytes of these objects.", lambda found: found.usage.bytes),
+)
+
+
+def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
+    """The metrics of members, disks and repair. Values that are not known are missing."""
+    possible = ("ok", "degraded", "unavailable")
+    yield states("trilith_cluster_state", "State as in `trilith status`.", ("state",), possible, [((), facts.state)])
+    yield from gauges((), _CLUSTER, [((), facts)])
+    members = [((member.name,), member) for member in facts.members]
+    roles = [((member.name,), member.role) for member in facts.members]
+    yield states("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)
+    yield from gauges(("member",), _MEMBERS, members)
+    yield from gauges(("member",), _RUNNING_MEMBERS, [one for one in members if one[1].up])
+    disks = [((disk.name,), disk) for disk in facts.chunkds]
+    present = [((disk.name,), disk.state) for disk in facts.chunkds]
+    text = "State of the chunk daemon and its disk."
+    yield states("trilith_disk_state", text, ("disk", "state"), _DISK_STATES, present)
+    yield from gauges(("disk",), _DISKS, disks)
+    yield from gauges(("disk",), _RUNNING_DISKS, [one for one in disks if one[1].bytes_total])
+    yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])
+
+
+def of_usage(found: Mapping[str, UsageFound]) -> Iterator[Metric]:
+    """The metrics of buckets by name; that of all has an empty name."""
+    yield from gauges((), _USAGE, [((), found[""])] if "" in found else [])
+    yield from gauges(("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in found.items() if name])

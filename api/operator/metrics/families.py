@@ -1,0 +1,142 @@
+"""Converts what is known about API processes and their host to metric families.
+
+Names follow https://prometheus.io/docs/practices/naming/. Labels have names of nodes, operations and error codes,
+never text of clients.
+"""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from itertools import accumulate
+
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
+
+from api.http.counters import DURATIONS_S
+from api.operator.metrics.host import ProcessFacts
+from api.operator.metrics.process import Durations, Port, ProcessMetrics
+
+_BOUNDS = (*map(str, DURATIONS_S), "+Inf")
+
+type Row[T] = tuple[str, str, Callable[[T], float | None]]
+"""A metric of things of one kind: its name, its help, and the value of one, None if it has none."""
+
+_PORTS: tuple[Row[Port], ...] = (
+    ("trilith_http_requests_in_progress", "Requests in progress.", lambda port: port.requests),
+    ("trilith_http_requests_in_progress_max", "Above it requests get SlowDown.", lambda port: port.requests_max),
+    ("trilith_http_connections", "Open connections of clients.", lambda port: port.connections),
+    ("trilith_http_connections_max", "Above it connections are refused.", lambda port: port.connections_max),
+    ("trilith_http_stalled_connections", "Connections whose clients do not read.", lambda port: port.stalled),
+)
+
+_BUFFERS: tuple[Row[ProcessMetrics], ...] = (
+    ("trilith_buffer_bytes", "Transfer memory in use.", lambda process: process.buffers.lent_bytes),
+    ("trilith_buffer_bytes_max", "Transfer memory that may be used.", lambda process: process.buffers.bytes_max),
+    ("trilith_buffer_waiting_tasks", "Transfers that wait for memory.", lambda process: process.buffers.waiting),
+)
+
+_RESOURCES: tuple[Row[ProcessFacts], ...] = (
+    ("trilith_process_resident_memory_bytes", "Resident memory.", lambda process: process.resident_bytes),
+    ("trilith_process_open_fds", "Open file descriptors.", lambda process: process.open_files),
+    ("trilith_process_max_fds", "File descriptors that may be open.", lambda process: process.open_files_max),
+    ("trilith_process_start_time_seconds", "Start of the process, Unix time.", lambda process: process.started_s),
+)
+
+
+def gauges[T](
+    labels: tuple[str, ...], table: Iterable[Row[T]], items: Collection[tuple[tuple[str, ...], T]]
+) -> Iterator[Metric]:
+    """The gauges of a table for these items, each with the values of its labels."""
+    for name, text, value_of in table:
+        family = GaugeMetricFamily(name, text, labels=labels)
+        for values, item in items:
+            value = value_of(item)
+            if value is not None:
+                family.add_metric(values, value)
+        yield family
+
+
+def states(
+    name: str,
+    text: str,
+    labels: tuple[str, ...],
+    possible: Iterable[str],
+    present: Iterable[tuple[tuple[str, ...], str]],
+) -> Metric:
+    """Whether each item is in each possible state, which is the last label."""
+    family = GaugeMetricFamily(name, text, labels=labels)
+    for item, state in present:
+        for one in dict.fromkeys((*possible, state)):
+            family.add_metric((*item, one), one == state)
+    return family
+
+
+def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]:
+    """The metrics of the API processes; None: one does not respond."""
+    responds: Row[ProcessMetrics | None] = (
+        "trilith_api_up",
+        "Whether the API process responds; without that its metrics are missing.",
+        lambda process: process is not None,
+    )
+    yield from gauges(("process",), (responds,), [((name,), process) for name, process in found.items()])
+    processes = [process for process in found.values() if process is not None]
+    build = GaugeMetricFamily("trilith_build_info", "Version of the program.", labels=("process", "version"))
+    for process in processes:
+        build.add_metric((process.name, process.version), 1)
+    yield build
+    yield from _requests(processes)
+    ports = [((process.name, name), port) for process in processes for name, port in process.ports.items()]
+    yield from gauges(("process", "port"), _PORTS, ports)
+    refused = CounterMetricFamily(
+        "trilith_http_refused", "Requests and connections refused unread.", labels=("process", "port", "error")
+    )
+    for labels, port in ports:
+        for error, count in port.refused.items():
+            refused.add_metric((*labels, error), count)
+    yield refused
+    yield from gauges(("process",), _BUFFERS, [((process.name,), process) for process in processes])
+    latency: Row[float] = ("trilith_disk_latency_seconds", "Average time to the first byte of recent reads.", float)
+    latencies = [((process.name, disk), value) for process in processes for disk, value in process.latencies_s.items()]
+    yield from gauges(("process", "disk"), (latency,), latencies)
+
+
+def _requests(processes: list[ProcessMetrics]) -> Iterator[Metric]:
+    ended = CounterMetricFamily(
+        "trilith_http_requests",
+        "Requests that have ended, by HTTP status and error code.",
+        labels=("process", "operation", "status", "error"),
+    )
+    received = CounterMetricFamily("trilith_http_received_bytes", "Bytes of request bodies.", labels=("process",))
+    sent = CounterMetricFamily("trilith_http_sent_bytes", "Bytes of response bodies.", labels=("process",))
+    durations = HistogramMetricFamily(
+        "trilith_http_request_duration_seconds",
+        "Time to the end of the response, with the transfers.",
+        labels=("process", "operation"),
+    )
+    first_bytes = HistogramMetricFamily(
+        "trilith_http_first_byte_seconds", "Time to the first byte of the response.", labels=("process", "operation")
+    )
+    for process in processes:
+        requests = process.requests
+        for operation, status, error, count in requests.ended:
+            ended.add_metric((process.name, operation, str(status), error), count)
+        received.add_metric((process.name,), requests.received_bytes)
+        sent.add_metric((process.name,), requests.sent_bytes)
+        _add_histograms(durations, process.name, requests.durations)
+        _add_histograms(first_bytes, process.name, requests.first_bytes)
+    yield from (ended, received, sent, durations, first_bytes)
+
+
+def _add_histograms(family: HistogramMetricFamily, process: str, found: Mapping[str, Durations]) -> None:
+    for operation, histogram in found.items():
+        buckets = list(zip(_BOUNDS, accumulate(histogram.counts), strict=True))
+        family.add_metric((process, operation), buckets, histogram.seconds)
+
+
+def of_host(processes: Iterable[ProcessFacts], certificates: Iterable[tuple[str, float]]) -> Iterator[Metric]:
+    """The metrics of this host."""
+    by_name = [((process.name,), process) for process in processes]
+    yield from gauges(("process",), _RESOURCES, by_name)
+    cpu = CounterMetricFamily("trilith_process_cpu_seconds", "CPU time of user and system.", labels=("process",))
+    for labels, process in by_name:
+        cpu.add_metric(labels, process.cpu_s)
+    yield cpu
+    expiry: Row[float] = ("trilith_certificate_expiry_timestamp_seconds", "When it expires, Unix time.", float)
+    yield from gauges(("certificate",), (expiry,), [((name,), at) for name, at in certificates])

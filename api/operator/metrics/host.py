@@ -1,0 +1,83 @@
+"""What the metrics say about this host: its processes by their pid files, and when its certificates expire.
+
+Source: proc(5). Blocking: for a thread.
+"""
+
+import os
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+
+from cryptography import x509
+
+from cluster.config import Config
+from cluster.process import read_pid
+
+_TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+_PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
+_OPEN_FILES = "Max open files"
+
+
+@dataclass(frozen=True, slots=True)
+class ProcessFacts:
+    """The resources of a process."""
+
+    name: str
+    cpu_s: float
+    resident_bytes: int
+    open_files: int
+    open_files_max: int
+    started_s: float
+
+
+def processes(config: Config, own_name: str) -> Iterator[ProcessFacts]:
+    """The processes of the cluster on this host. Those that are not run by `trilith up` have no pid file, except for
+    this one they are left out."""
+    run = config.path(config.run)
+    for node in config.nodes:
+        pid = os.getpid() if node.name == own_name else read_pid(run / f"{node.name}.pid")
+        if pid is not None:
+            try:
+                yield _process(node.name, Path("/proc", str(pid)))
+            except (OSError, ValueError):
+                continue  # it has just ended
+
+
+@cache
+def _booted_s() -> int:
+    """When the machine was started. The kernel counts all interrupts for this file."""
+    return int(Path("/proc/stat").read_bytes().partition(b"\nbtime ")[2].split()[0])
+
+
+def _process(name: str, folder: Path) -> ProcessFacts:
+    fields = (folder / "stat").read_bytes().rpartition(b")")[2].split()
+    limits = (folder / "limits").read_text().splitlines()
+    limit = next(line.removeprefix(_OPEN_FILES).split()[0] for line in limits if line.startswith(_OPEN_FILES))
+    return ProcessFacts(
+        name=name,
+        cpu_s=(int(fields[11]) + int(fields[12])) / _TICKS_PER_S,
+        resident_bytes=int(fields[21]) * _PAGE_BYTES,
+        open_files=len(os.listdir(folder / "fd")),
+        open_files_max=int(limit),
+        started_s=_booted_s() + int(fields[19]) / _TICKS_PER_S,
+    )
+
+
+def certificates(config: Config) -> Iterator[tuple[str, float]]:
+    """The certificates on this host, and when each expires (Unix time): `https` those of the API processes, and those
+    with which the nodes know each other."""
+    for node in config.api:
+        if node.tls_cert:
+            yield from _expiry(f"{node.name} https", config.path(node.tls_cert))
+    folder = config.path(config.identity.tls)
+    for name in ("ca", *(node.name for node in config.nodes)):
+        yield from _expiry(name, folder / f"{name}.pem")
+
+
+def _expiry(name: str, file: Path) -> Iterator[tuple[str, float]]:
+    try:
+        found = x509.load_pem_x509_certificate(file.read_bytes())
+    except (OSError, ValueError):
+        return  # not on this host, or being replaced
+    yield name, found.not_valid_after_utc.timestamp()

@@ -1,0 +1,124 @@
+"""The metrics of all API processes that share an operator port.
+
+The kernel gives each connection to one of them, so a scrape meets only one, and another one the next time. Therefore
+each serves its metrics to the others on a Unix socket, and a response has those of all, labelled by process: sums are
+right, and no counter seems to decrease. A process that does not respond is reported as down, and its series are
+missing until it does; then they begin with its own counts.
+"""
+
+import socket
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.operator.metrics.process import ProcessMetrics
+from cluster.config import Config, UnixAddress, address
+from cluster.errors import UNDECODABLE, TrilithError
+from cluster.identity import NodeIdentity
+from cluster.limits import MIB
+from cluster.local.hosts import local_nodes_only
+from cluster.log import get_logger
+from cluster.rpc.sockets import Listener, dial, open_listener
+
+TIMEOUT_S = 2.0
+"""A sibling that takes longer counts as down (chosen: Prometheus waits for ten seconds)."""
+
+BYTES_MAX = 4 * MIB
+"""Of the response of a sibling, which has some ten kilobytes."""
+
+_ACCEPT_PAUSE_S = 0.1
+"""Pause after the process ran out of file descriptors."""
+
+_log = get_logger("metrics")
+_encode = msgspec.msgpack.Encoder().encode
+_decode = msgspec.msgpack.Decoder(ProcessMetrics).decode
+
+
+class Siblings:
+    """The processes that share the operator port with this one. `read` returns the metrics of this one."""
+
+    def __init__(self, config: Config, me: NodeIdentity, read: Callable[[], ProcessMetrics]) -> None:
+        self._config = config
+        self._me = me
+        self.read = read
+        self._names: tuple[str, ...] | None = None
+
+    async def run(self) -> None:
+        """Serve the metrics of this process to the others until cancelled. Without others it does nothing."""
+        if not await self._others():
+            return
+        try:
+            async with (
+                open_listener(self._address(self._me.name), self._me) as listener,
+                trio.open_nursery() as nursery,
+            ):
+                while True:
+                    try:
+                        sock = await listener.accept()
+                    except OSError:
+                        await trio.sleep(_ACCEPT_PAUSE_S)
+                        continue
+                    nursery.start_soon(self._serve, listener, sock)
+        except (TrilithError, OSError) as error:
+            reason = error.message if isinstance(error, TrilithError) else str(error)
+            _log.warning("metrics_not_shared", reason=reason)
+
+    async def _serve(self, listener: Listener, sock: socket.socket) -> None:
+        with trio.move_on_after(TIMEOUT_S):
+            try:
+                connection = await listener.authenticate(sock)
+            except TrilithError:
+                return
+            try:
+                await connection.send_all(_encode(self.read()))
+            except trio.BrokenResourceError:
+                return
+            finally:
+                connection.close()
+
+    async def all(self) -> dict[str, ProcessMetrics | None]:
+        """The metrics of all processes by name, this one first; None for those that do not respond."""
+        found: dict[str, ProcessMetrics | None] = {self._me.name: self.read()}
+        async with trio.open_nursery() as nursery:
+            for name in await self._others():
+                found[name] = None
+                nursery.start_soon(self._fetch, name, found)
+        return found
+
+    async def _fetch(self, name: str, found: dict[str, ProcessMetrics | None]) -> None:
+        body = bytearray()
+        with trio.move_on_after(TIMEOUT_S):
+            try:
+                connection = await dial(self._address(name), name, self._me)
+                try:
+                    while len(body) <= BYTES_MAX and (piece := bytes(await connection.receive())):
+                        body += piece
+                finally:
+                    connection.close()
+                found[name] = _decode(body)
+            except (TrilithError, trio.BrokenResourceError, *UNDECODABLE) as error:
+                _log.info("sibling_without_metrics", sibling=name, reason=str(error))
+
+    def _address(self, name: str) -> UnixAddress:
+        """The socket of a process, beside those of the members. Raises Refused (BadAddress) if its path is too long."""
+        member = address(self._config.member[0].listen, self._config.base)
+        folder = Path(member.path).parent if isinstance(member, UnixAddress) else self._config.path(self._config.run)
+        found = address(f"unix:{folder}/{name}.metrics")
+        assert isinstance(found, UnixAddress)
+        return found
+
+    async def _others(self) -> tuple[str, ...]:
+        if self._names is None:
+            self._names = await trio.to_thread.run_sync(self._find_others)
+        return self._names
+
+    def _find_others(self) -> tuple[str, ...]:
+        """The other API processes of this host with the same listener. They may have to be looked up in the DNS."""
+        listens = {node.name: node.operator_listen for node in self._config.api}
+        same = [name for name, listen in listens.items() if listen == listens[self._me.name] and name != self._me.name]
+        if not same:
+            return ()
+        here = {node.name for node in local_nodes_only(self._config).api}
+        return tuple(name for name in same if name in here)

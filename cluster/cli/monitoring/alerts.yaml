@@ -1,0 +1,136 @@
+# Alert rules for a Trilith cluster. Each link names the page that says what to do.
+groups:
+  - name: trilith
+    rules:
+      - alert: TrilithUnavailable
+        expr: max without (instance) (trilith_cluster_state{state="unavailable"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: The cluster serves no writes. Start the members or chunk daemons that `trilith status` names.
+          runbook_url: docs/runbook.md#the-quorum-is-lost
+      - alert: TrilithApiDown
+        expr: up{job=~"trilith.*"} == 0 or trilith_api_up == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. See its log, and start it with `trilith up`.
+          runbook_url: docs/troubleshooting.md#common-problems
+      - alert: TrilithChunksLost
+        expr: max without (instance) (trilith_lost_chunks) > 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} chunks have no replica. Mount the disks that had them, or list the affected objects with `trilith check`."
+          runbook_url: docs/disks.md#check-replicas-and-disks
+      - alert: TrilithMemberDown
+        expr: max without (instance) (trilith_member_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The metadata member {{ $labels.member }} is down. Start it, or replace it with `trilith member replace`.
+          runbook_url: docs/runbook.md#a-member-is-corrupt-or-its-disk-is-lost
+      - alert: TrilithMemberUnhealthy
+        expr: min without (instance) (trilith_member_healthy) == 0 and max without (instance) (trilith_member_up) == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: The member {{ $labels.member }} refuses commands or is corrupt. `trilith status` says why; free space on its disk, or replace it.
+          runbook_url: docs/disks.md#full-disks
+      - alert: TrilithLeaderChanges
+        expr: max without (instance) (changes(trilith_leader_term[1h])) > 5
+        labels: {severity: warning}
+        annotations:
+          summary: The members elected {{ $value }} leaders within an hour. Look for slow disks, an unstable network or overloaded hosts.
+          runbook_url: docs/runbook.md#a-node-is-slow
+      - alert: TrilithClocksDiffer
+        expr: max without (instance, member) (trilith_member_clock_skew_seconds) > 2
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The clocks of the members differ by {{ $value }} seconds. Synchronise them, for example with chrony.
+          runbook_url: docs/troubleshooting.md#log-events
+      - alert: TrilithDiskDown
+        expr: max without (instance) (trilith_disk_state{state=~"down|failed|read_only|new_disk"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The disk of {{ $labels.disk }} cannot be used ({{ $labels.state }}). Start the daemon, or replace the disk."
+          runbook_url: docs/runbook.md#a-disk-is-lost
+      - alert: TrilithDiskFull
+        expr: min without (instance) (trilith_disk_free_bytes / trilith_disk_size_bytes) < 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.disk }} has {{ $value | humanizePercentage }} free. Delete objects, or add a disk with `trilith node add`."
+          runbook_url: docs/runbook.md#a-disk-is-full
+      - alert: TrilithSpaceRunsOut
+        expr: min without (instance) (predict_linear(trilith_disk_free_bytes[6h], 4 * 86400)) < 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.disk }} will be full within four days. Add a disk with `trilith node add`."
+          runbook_url: docs/disks.md#add-and-remove-disks
+      - alert: TrilithMemberSpaceRunsOut
+        expr: min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)) < 2147483648
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: The disk of member {{ $labels.member }} will be full within four days, and writes will be refused. Free space on it, or move the member.
+          runbook_url: docs/disks.md#full-disks
+      - alert: TrilithRepairStalls
+        expr: >-
+          max without (instance) (trilith_under_replicated_chunks) > 0
+          and min without (instance) (delta(trilith_under_replicated_chunks[30m])) >= 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} chunks lack replicas, and do not get fewer. Start the disks and the steward that `trilith status` names, or add a disk."
+          runbook_url: docs/disks.md#lost-and-corrupt-replicas
+      - alert: TrilithCorruptReplicas
+        expr: max without (instance) (trilith_disk_corrupt_replicas) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.disk }} has {{ $value }} corrupt replicas that are not restored. Check the disk, and replace it if it has errors."
+          runbook_url: docs/disks.md#lost-and-corrupt-replicas
+      - alert: TrilithErrors
+        expr: >-
+          sum without (instance, process, operation, status, error) (rate(trilith_http_requests_total{status=~"5.."}[5m]))
+          / sum without (instance, process, operation, status, error) (rate(trilith_http_requests_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the requests fail. The dashboard shows their error codes, and the page what to do for each."
+          runbook_url: docs/troubleshooting.md#common-problems
+      - alert: TrilithSlow
+        expr: >-
+          histogram_quantile(0.99, sum without (instance, process, operation) (
+          rate(trilith_http_first_byte_seconds_bucket{operation=~"(Get|Head)Object|rest:(GET|HEAD) object"}[10m]))) > 2
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One of a hundred reads waits {{ $value | humanizeDuration }} for its first byte. Look for a slow disk on the dashboard, and drain it."
+          runbook_url: docs/runbook.md#a-node-is-slow
+      - alert: TrilithOverloaded
+        expr: >-
+          sum without (instance, process, operation, status, error) (rate(trilith_http_requests_total{error="SlowDown"}[5m])) > 0
+          or sum without (instance, process, port, error) (rate(trilith_http_refused_total{error="SlowDown"}[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Requests are refused because there are too many. Add API processes, or raise the limit that the responses name.
+          runbook_url: docs/troubleshooting.md#common-problems
+      - alert: TrilithOpenFiles
+        expr: max without (instance) (trilith_process_open_fds / trilith_process_max_fds) > 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.process }} uses {{ $value | humanizePercentage }} of its file descriptors. Raise the limit of open files, and restart it."
+          runbook_url: docs/monitoring.md#alerts
+      - alert: TrilithCertificateExpires
+        expr: min without (instance) (trilith_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "The certificate {{ $labels.certificate }} expires in {{ $value | humanizeDuration }}. Renew it; processes read the new one by themselves."
+          runbook_url: docs/network.md#certificates

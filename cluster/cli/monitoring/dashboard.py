@@ -1,0 +1,250 @@
+"""The Grafana dashboard, as a table of its panels: their titles, units and expressions.
+
+`max by` removes the copies of a cluster's metrics, which each API host reports; the requests are of one process each,
+and added. Format:
+https://grafana.com/docs/grafana/latest/visualizations/dashboards/build-dashboards/view-dashboard-json-model/
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+_COLUMNS = 24
+_HEIGHT = 7
+_METRIC = re.compile(r"\b(trilith_\w+)\b(\{?)")
+_SOURCE = {"type": "prometheus", "uid": "${datasource}"}
+
+
+class Panel(NamedTuple):
+    """One panel. `queries` are pairs of an expression and the legend of its series. `kind`: a Grafana panel type.
+    `colours` begin at a value, the first one below all."""
+
+    title: str
+    unit: str
+    queries: tuple[tuple[str, str], ...]
+    kind: str = "timeseries"
+    colours: tuple[tuple[str, float | None], ...] = (("green", None),)
+
+
+_NONE_EXPECTED = (("green", None), ("red", 1))
+_A_WEEK_EXPECTED = (("red", None), ("green", 7 * 86_400))
+_STATES = {"ok": "green", "degraded": "orange", "unavailable": "red"}
+
+
+def _number(title: str, expression: str, unit: str = "short", legend: str = "", **given: Any) -> Panel:
+    return Panel(title, unit, ((expression, legend),), "stat", **given)
+
+
+def _graph(title: str, unit: str, *queries: tuple[str, str]) -> Panel:
+    return Panel(title, unit, queries)
+
+
+_RATE = "[$__rate_interval]"
+_READS = '{operation=~"(Get|Head)Object|rest:(GET|HEAD) object"}'
+_FIRST_BYTES = f"sum by (le) (rate(trilith_http_first_byte_seconds_bucket{_READS}{_RATE}))"
+
+ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
+    (
+        "Health",
+        (
+            _number("State", "max by (state) (trilith_cluster_state) == 1", legend="{{state}}"),
+            _number("Members up", "sum(max by (member) (trilith_member_up))"),
+            _number("Disks in use", 'sum(max by (disk) (trilith_disk_state{state="ok"}))'),
+            _number("Chunks that lack replicas", "max(trilith_under_replicated_chunks)", colours=_NONE_EXPECTED),
+            _number("Lost chunks", "max(trilith_lost_chunks)", colours=_NONE_EXPECTED),
+            _number("Buckets", "max(trilith_buckets)"),
+            _number("Objects", "max(trilith_objects)"),
+            _number("Size of the objects", "max(trilith_object_bytes)", "bytes"),
+        ),
+    ),
+    (
+        "Requests",
+        (
+            _graph(
+                "By operation",
+                "reqps",
+                (f"sum by (operation) (rate(trilith_http_requests_total{_RATE}))", "{{operation}}"),
+            ),
+            _graph(
+                "By error code",
+                "reqps",
+                (
+                    f'sum by (status, error) (rate(trilith_http_requests_total{{status=~"[45].."}}{_RATE}))',
+                    "{{status}} {{error}}",
+                ),
+            ),
+            _graph(
+                "In progress",
+                "short",
+                ("sum by (process) (trilith_http_requests_in_progress)", "{{process}}"),
+                ('sum by (process) (trilith_http_requests_in_progress_max{port="object"})', "limit of {{process}}"),
+            ),
+        ),
+    ),
+    (
+        "Latency and throughput",
+        (
+            _graph(
+                "First byte of reads",
+                "s",
+                (f"histogram_quantile(0.5, {_FIRST_BYTES})", "half"),
+                (f"histogram_quantile(0.99, {_FIRST_BYTES})", "99 %"),
+            ),
+            _graph(
+                "Whole requests, 99 %",
+                "s",
+                (
+                    "histogram_quantile(0.99, "
+                    f"sum by (le, operation) (rate(trilith_http_request_duration_seconds_bucket{_RATE})))",
+                    "{{operation}}",
+                ),
+            ),
+            _graph(
+                "Bytes",
+                "Bps",
+                (f"sum(rate(trilith_http_received_bytes_total{_RATE}))", "received"),
+                (f"sum(rate(trilith_http_sent_bytes_total{_RATE}))", "sent"),
+            ),
+        ),
+    ),
+    (
+        "Space",
+        (
+            _graph("Free per disk", "bytes", ("max by (disk) (trilith_disk_free_bytes)", "{{disk}}")),
+            _graph(
+                "All disks",
+                "bytes",
+                ("sum(max by (disk) (trilith_disk_size_bytes))", "size"),
+                ("sum(max by (disk) (trilith_disk_free_bytes))", "free"),
+                ("sum(max by (disk) (predict_linear(trilith_disk_free_bytes[1d], 7 * 86400)))", "free in a week"),
+                ("max(trilith_garbage_bytes)", "of deleted objects"),
+            ),
+            _number(
+                "Time until the disks are full (10 years: never)",
+                "clamp_max(sum(max by (disk) (trilith_disk_free_bytes))"
+                " / clamp_min(-sum(max by (disk) (deriv(trilith_disk_free_bytes[1d]))), 1), 10 * 365 * 86400)",
+                "s",
+                colours=_A_WEEK_EXPECTED,
+            ),
+        ),
+    ),
+    (
+        "Repair",
+        (
+            _graph(
+                "Chunks",
+                "short",
+                ("max(trilith_under_replicated_chunks)", "lack replicas"),
+                ("max(trilith_repair_left_replicas)", "replicas to be made"),
+            ),
+            _graph("Bytes to be copied", "bytes", ("max(trilith_repair_left_bytes)", "left")),
+            _graph("Corrupt replicas", "short", ("max by (disk) (trilith_disk_corrupt_replicas)", "{{disk}}")),
+        ),
+    ),
+    (
+        "Members",
+        (
+            _graph(
+                "Commands per second",
+                "ops",
+                (f"max by (member) (deriv(trilith_member_applied_index{_RATE}))", "{{member}}"),
+            ),
+            _graph(
+                "Entries behind the leader",
+                "short",
+                (
+                    "scalar(max(trilith_member_commit_index)) - max by (member) (trilith_member_applied_index)",
+                    "{{member}}",
+                ),
+            ),
+            _graph("Leader changes per hour", "short", ("max(changes(trilith_leader_term[1h]))", "changes")),
+            _graph(
+                "Log and free space",
+                "bytes",
+                ("max by (member) (trilith_member_log_bytes)", "log of {{member}}"),
+                ("max by (member) (trilith_member_free_bytes)", "free at {{member}}"),
+            ),
+        ),
+    ),
+    (
+        "Disks and processes",
+        (
+            _graph("Latency of disks", "s", ("max by (disk) (trilith_disk_latency_seconds)", "{{disk}}")),
+            _graph("Scrub", "percentunit", ("max by (disk) (trilith_disk_scrub_progress_ratio)", "{{disk}}")),
+            _graph(
+                "CPU",
+                "percentunit",
+                (f"max by (process) (rate(trilith_process_cpu_seconds_total{_RATE}))", "{{process}}"),
+            ),
+            _graph("Memory", "bytes", ("max by (process) (trilith_process_resident_memory_bytes)", "{{process}}")),
+        ),
+    ),
+)
+
+
+def dashboard() -> dict[str, Any]:
+    """The dashboard for an import into Grafana."""
+    return {
+        "title": "Trilith",
+        "uid": "trilith",
+        "tags": ["trilith"],
+        "schemaVersion": 39,
+        "refresh": "30s",
+        "time": {"from": "now-6h", "to": "now"},
+        "templating": {
+            "list": [
+                {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus"},
+                {
+                    "name": "job",
+                    "label": "Cluster",
+                    "type": "query",
+                    "datasource": _SOURCE,
+                    "query": "label_values(trilith_cluster_state, job)",
+                    "refresh": 2,
+                },
+            ]
+        },
+        "panels": [{"id": number, **panel} for number, panel in enumerate(_panels(), 1)],
+    }
+
+
+def _panels() -> Iterator[dict[str, Any]]:
+    top = 0
+    for title, panels in ROWS:
+        yield {"type": "row", "title": title, "gridPos": {"x": 0, "y": top, "w": _COLUMNS, "h": 1}}
+        top += 1
+        width = _COLUMNS // len(panels)
+        height = _HEIGHT if any(panel.kind == "timeseries" for panel in panels) else _HEIGHT // 2
+        for number, panel in enumerate(panels):
+            yield _panel(panel) | {"gridPos": {"x": number * width, "y": top, "w": width, "h": height}}
+        top += height
+
+
+def _panel(panel: Panel) -> dict[str, Any]:
+    shown = {"textMode": "name" if panel.queries[0][1] else "auto"} if panel.kind == "stat" else {}
+    overrides = [_coloured(*state) for state in _STATES.items()] if panel.queries[0][1] == "{{state}}" else []
+    steps = [{"color": colour, "value": value} for colour, value in panel.colours]
+    defaults: dict[str, Any] = {"unit": panel.unit, "min": 0}
+    if panel.kind == "stat":
+        defaults |= {"color": {"mode": "thresholds"}, "thresholds": {"mode": "absolute", "steps": steps}}
+    return {
+        "type": panel.kind,
+        "title": panel.title,
+        "datasource": _SOURCE,
+        "fieldConfig": {"defaults": defaults, "overrides": overrides},
+        "options": shown,
+        "targets": [
+            {"refId": chr(ord("A") + number), "expr": of_job(expression), "legendFormat": legend}
+            for number, (expression, legend) in enumerate(panel.queries)
+        ],
+    }
+
+
+def _coloured(series: str, colour: str) -> dict[str, Any]:
+    colours = {"id": "color", "value": {"mode": "fixed", "fixedColor": colour}}
+    return {"matcher": {"id": "byName", "options": series}, "properties": [colours]}
+
+
+def of_job(expression: str) -> str:
+    """The expression for the chosen cluster only."""
+    return _METRIC.sub(lambda found: f'{found[1]}{{job="$job"{"," if found[2] else "}"}', expression)

@@ -1,0 +1,250 @@
+"""`GET /metrics`: what it counts, in which formats, and who may read it."""
+
+import base64
+import re
+from pathlib import Path
+
+import pytest
+import trio
+from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
+from prometheus_client.parser import text_string_to_metric_families as parse_text
+
+from api.http.counters import DURATIONS_S, RequestCounters
+from api.operator.metrics.process import ProcessMetrics
+from api.operator.metrics.siblings import Siblings
+from cluster.config import MetricsConfig
+from cluster.identity import NodeIdentity, make_ca, make_token
+from tests.api.native.test_native import LARGE, SMALL
+from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
+from tests.api.whole_cluster import Answer, WholeCluster, refused, running_cluster
+
+type Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
+
+
+def samples(answer: Answer) -> Samples:
+    """The value of each series."""
+    assert answer.status == 200, answer.body
+    families = parse_text(answer.body.decode())
+    found = [
+        (sample.name, frozenset(sample.labels.items()), sample.value) for one in families for sample in one.samples
+    ]
+    assert len({(name, labels) for name, labels, _ in found}) == len(found)
+    return {(name, labels): value for name, labels, value in found}
+
+
+def value(found: Samples, name: str, **labels: str) -> float:
+    """The value of the one series with these labels, among others."""
+    [one] = [
+        value for (other, having), value in found.items() if other == name and labels.items() <= dict(having).items()
+    ]
+    return one
+
+
+async def scrape(cluster: WholeCluster) -> Samples:
+    """The metrics, read with the root key."""
+    return samples(await operator(cluster, "GET", "/metrics"))
+
+
+def token_file(cluster: WholeCluster, content: str | None = None, mode: int = 0o600) -> str:
+    """Write the file of the scrapers' token, by default with a random one; returns its content."""
+    file = Path(cluster.config.base, cluster.config.metrics.token_file)
+    make_token(file)
+    if content is not None:
+        file.write_text(content)
+        file.chmod(mode)
+    return file.read_text().strip()
+
+
+async def test_requests_are_counted_by_operation_status_and_error() -> None:
+    async with running_cluster() as cluster:
+        await cluster.put("/objects/a", SMALL)
+        await cluster.put("/objects/b", LARGE)
+        for _ in range(3):
+            await cluster.get("/objects/b")
+        await cluster.get("/objects/none")
+        await cluster.call("GET", "/default/a", key=None, headers={"host": "s3.localhost"})
+        found = await scrape(cluster)
+        process = {"process": "api-1"}
+        ended = "trilith_http_requests_total"
+        assert value(found, ended, operation="rest:GET object", status="200", error="", **process) == 3
+        assert value(found, ended, operation="rest:GET object", status="404", error="NoSuchKey") == 1
+        assert value(found, ended, operation="rest:PUT object", status="201") == 2
+        assert value(found, ended, operation="GetObject", status="403", error="AccessDenied") == 1
+        for histogram in ("trilith_http_request_duration_seconds", "trilith_http_first_byte_seconds"):
+            assert value(found, f"{histogram}_bucket", operation="rest:GET object", le="+Inf") == 4
+            assert value(found, f"{histogram}_count", operation="rest:GET object") == 4
+            assert value(found, f"{histogram}_sum", operation="rest:GET object") > 0
+        assert value(found, "trilith_http_received_bytes_total", **process) == len(SMALL) + len(LARGE)
+        assert value(found, "trilith_http_sent_bytes_total", **process) >= 3 * len(LARGE)
+        assert value(found, "trilith_http_requests_in_progress", port="operator") == 1
+        assert value(found, "trilith_http_requests_in_progress_max", port="object") == 512
+        assert value(found, "trilith_buffer_bytes", **process) == 0
+        again = await scrape(cluster)
+        assert value(again, ended, operation="operator:metrics", status="200") == 1
+        assert all(again[series] >= count for series, count in found.items() if series[0].endswith("_total"))
+
+
+async def test_the_cluster_its_objects_and_this_host_are_described() -> None:
+    async with running_cluster(members=1, chunkds=3) as cluster:
+        await cluster.put("/objects/b", LARGE)
+        found = await scrape(cluster)
+        assert value(found, "trilith_cluster_state", state="ok") == 1
+        assert value(found, "trilith_cluster_state", state="degraded") == 0
+        assert value(found, "trilith_member_role", member="meta-1", role="leader") == 1
+        assert value(found, "trilith_member_applied_index", member="meta-1") > 0
+        assert value(found, "trilith_leader_term") >= 1
+        assert value(found, "trilith_disk_state", disk="chunk-2", state="ok") == 1
+        assert (
+            0
+            < value(found, "trilith_disk_free_bytes", disk="chunk-2")
+            < value(found, "trilith_disk_size_bytes", disk="chunk-2")
+        )
+        assert value(found, "trilith_objects") == 1
+        assert value(found, "trilith_object_bytes") == len(LARGE)
+        assert value(found, "trilith_buckets") == 1
+        assert value(found, "trilith_process_resident_memory_bytes", process="api-1") > 1 << 20
+        assert value(found, "trilith_process_cpu_seconds_total", process="api-1") > 0
+        assert 0 < value(found, "trilith_process_open_fds") < value(found, "trilith_process_max_fds")
+        assert value(found, "trilith_build_info", process="api-1") == 1
+        await cluster.stop("chunk-2")
+        with trio.fail_after(30):
+            while value(found, "trilith_disk_up", disk="chunk-2"):
+                found = await scrape(cluster)
+        assert value(found, "trilith_disk_state", disk="chunk-2", state="down") == 1
+        assert value(found, "trilith_cluster_state", state="degraded") == 1
+
+
+async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
+    page = (Path(__file__).parents[3] / "docs" / "monitoring.md").read_text("utf-8")
+    table = page.partition("## Metrics\n")[2].partition("\n## ")[0]
+    rows = re.findall(r"^\| (`.+?`) \| (.*?) \|", table, re.MULTILINE)
+    described = {
+        f"trilith_{name.strip('`')}": set(re.findall(r"`(\w+)`", labels))
+        for names, labels in rows
+        for name in names.split(", ")
+    }
+    async with running_cluster(metrics=MetricsConfig(buckets=("default",)), stewards=1) as cluster:
+        await cluster.get("/objects/none")
+        make_ca(Path(cluster.config.base, "tls"), "test")
+        await cluster.start("steward-1")
+        found: dict[str, set[str]] = {}
+        with trio.fail_after(60):
+            while "trilith_repair_active" not in found:
+                text = (await operator(cluster, "GET", "/metrics")).body.decode()
+                found = {}
+                for family in parse_text(text):
+                    name = f"{family.name}_total" if family.type == "counter" else family.name
+                    for sample in family.samples:
+                        found.setdefault(name, set()).update(sample.labels.keys() - {"le"})
+    unseen = {"trilith_http_refused_total", "trilith_disk_scrubbed_timestamp_seconds"}  # there was nothing to count
+    assert found.keys() | unseen == described.keys()
+    assert {name: labels for name, labels in found.items() if labels - {"version"} != described[name]} == {}
+
+
+async def test_without_a_leader_the_other_metrics_are_there() -> None:
+    async with running_cluster(metadata_deadline_s=0.5) as cluster:
+        await cluster.stop("meta-1")
+        found = await scrape(cluster)
+        assert value(found, "trilith_cluster_state", state="unavailable") == 1
+        assert value(found, "trilith_member_up", member="meta-1") == 0
+        assert not {name for name, _ in found} & {"trilith_objects", "trilith_member_term", "trilith_leader_term"}
+
+
+async def test_the_accept_header_chooses_the_format() -> None:
+    async with running_cluster() as cluster:
+        plain = await operator(cluster, "GET", "/metrics")
+        assert plain.headers["content-type"].startswith("text/plain; version=0.0.4")
+        accept = {"accept": "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5"}
+        modern = await operator(cluster, "GET", "/metrics", **accept)
+        assert modern.headers["content-type"].startswith("application/openmetrics-text; version=1.0.0")
+        names = {family.name for family in parse_openmetrics(modern.body.decode())}
+        assert names == {family.name for family in parse_text(plain.body.decode())} | {"trilith_http_requests"}
+
+
+async def test_only_buckets_named_in_the_configuration_are_reported() -> None:
+    async with running_cluster(metrics=MetricsConfig(buckets=("default", "missing"))) as cluster:
+        await cluster.put("/objects/a", SMALL)
+        await cluster.call("PUT", "/buckets/other")
+        found = await scrape(cluster)
+        assert value(found, "trilith_bucket_object_bytes") == len(SMALL)
+        assert value(found, "trilith_bucket_objects", bucket="default") == 1
+        assert "other" not in str(found)
+
+
+async def test_the_token_reads_the_metrics_and_nothing_else() -> None:
+    async with running_cluster() as cluster:
+        token = token_file(cluster)
+        bearer = {"authorization": f"Bearer {token}"}
+        basic = {"authorization": "Basic " + base64.b64encode(f"prometheus:{token}".encode()).decode()}
+        for key in (bearer, basic):
+            samples(await operator(cluster, "GET", "/metrics", key=key))
+            refused(await operator(cluster, "GET", "/status", key=key), 401, "InvalidCredentials")
+            refused(await operator(cluster, "GET", "/users", key=key), 401, "InvalidCredentials")
+            refused(await cluster.call("GET", "/buckets", key=key), 401, "InvalidCredentials")
+        token_file(cluster)  # the old one is void at once
+        refused(await operator(cluster, "GET", "/metrics", key=bearer), 401, "InvalidCredentials")
+
+
+@pytest.mark.parametrize(("content", "mode"), [("", 0o600), ("short", 0o600), ("x" * 40, 0o604), ("é" * 40, 0o600)])
+async def test_an_unsafe_token_permits_nothing(content: str, mode: int) -> None:
+    async with running_cluster(ready=False) as cluster:
+        token_file(cluster, content, mode)
+        for text in (content, f":{content}"):
+            given = {"authorization": "Basic " + base64.b64encode(text.encode()).decode()}
+            answer = await operator(cluster, "GET", "/metrics", key=given)
+            assert answer.status in (401, 503), answer.body
+
+
+async def test_the_log_names_who_was_refused_or_changed_something(capfd: pytest.CaptureFixture[str]) -> None:
+    async with running_cluster() as cluster:
+        await operator(cluster, "POST", "/metrics")
+        await operator(cluster, "GET", "/metrics")
+    lines = [line for line in capfd.readouterr().err.splitlines() if '"path":"/metrics"' in line]
+    assert len(lines) == 1  # successful scrapes are not logged
+    assert '"client":"127.0.0.1","user":"root","code":"MethodNotAllowed"' in lines[0]
+
+
+async def test_others_are_refused() -> None:
+    async with running_cluster() as cluster:
+        await add_ann_and_bob(cluster)
+        refused(await operator(cluster, "GET", "/metrics", key=None), 401, "Unauthorized")
+        refused(await operator(cluster, "GET", "/metrics", key=ANN), 403, "AccessDenied")
+        refused(await operator(cluster, "GET", "/metrics/x", key=None), 401, "Unauthorized")
+        refused(await operator(cluster, "GET", "/metrics/x"), 404, "NoSuchPath")
+        refused(await operator(cluster, "POST", "/metrics"), 405, "MethodNotAllowed")
+
+
+async def test_processes_that_share_the_port_report_each_other() -> None:
+    async with running_cluster(apis=2) as cluster:
+        await cluster.get("/objects/none")
+        before = await scrape(cluster)
+        assert value(before, "trilith_api_up", process="api-1") == 1
+        assert value(before, "trilith_api_up", process="api-2") == 0
+        own = cluster.apps.siblings
+
+        def read() -> ProcessMetrics:
+            found = own.read()
+            found.name = "api-2"
+            return found
+
+        other = Siblings(cluster.config, NodeIdentity(cluster.config.cluster_id, "api-2"), read)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(other.run)
+            with trio.fail_after(30):
+                while not value(found := await scrape(cluster), "trilith_api_up", process="api-2"):
+                    pass
+            for process in ("api-1", "api-2"):
+                labels = {"process": process, "operation": "rest:GET object", "error": "NoSuchKey"}
+                assert value(found, "trilith_http_requests_total", **labels) == 1
+            nursery.cancel_scope.cancel()
+
+
+def test_a_duration_is_counted_in_the_bucket_of_its_upper_bound() -> None:
+    counters = RequestCounters()
+    for seconds in (0.001, 0.0011, 1000.0):
+        counters.ended("", 0, "", None, seconds)
+    histogram = counters.durations["unknown"]
+    assert (histogram.counts[0], histogram.counts[1], histogram.counts[-1]) == (1, 1, 1)
+    assert len(histogram.counts) == len(DURATIONS_S) + 1
+    assert counters.requests == {("unknown", 599, ""): 3}
+    assert sum(counters.first_bytes["unknown"].counts) == 0

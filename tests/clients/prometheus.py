@@ -1,0 +1,84 @@
+"""A Prometheus server that scrapes a cluster every four seconds, configured by `trilith metrics`."""
+
+import json
+import subprocess
+import time
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+from chaos.harness.local_cluster import LocalCluster
+from cluster.ports import free_ports
+from tests.clients.environments import program
+
+type Sample = tuple[dict[str, str], float]
+
+
+class Prometheus:
+    """The HTTP API of the server."""
+
+    def __init__(self, url: str) -> None:
+        self._url = url
+
+    def get(self, path: str, **parameters: str) -> Any:
+        """The `data` of a response."""
+        with urllib.request.urlopen(f"{self._url}/api/v1/{path}?{urllib.parse.urlencode(parameters)}") as response:
+            return json.load(response)["data"]
+
+    def query(self, expression: str) -> list[Sample]:
+        """The present value of an expression: labels and values, without those that are no number."""
+        found = self.get("query", query=expression)
+        results = [{"metric": {}, "value": found["result"]}] if found["resultType"] == "scalar" else found["result"]
+        return [(one["metric"], float(one["value"][1])) for one in results if one["value"][1] != "NaN"]
+
+    def wait_for(self, expression: str, timeout_s: float = 90) -> list[Sample]:
+        """The first value that is not empty."""
+        deadline = time.monotonic() + timeout_s
+        while not (found := self.query(expression)):
+            assert time.monotonic() < deadline, f"no data for {expression}"
+            time.sleep(0.5)
+        return found
+
+
+@contextmanager
+def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
+    """Prometheus with the printed scrape configuration and alert rules. It listens on loopback. A second job, `root`,
+    uses the root key."""
+    [port] = free_ports(1)
+    scrape = cluster.command("metrics", "scrape-config", "--dir", str(cluster.folder)).stdout
+    (folder / "alerts.yaml").write_text(cluster.command("metrics", "alerts").stdout)
+    every = "global: {scrape_interval: 4s, evaluation_interval: 4s}\nrule_files: [alerts.yaml]\n"
+    key = cluster.access(operator=True)
+    job = {
+        "job_name": "root",
+        "basic_auth": {"username": key.access_key, "password": key.secret_key},
+        "static_configs": [{"targets": [key.endpoint.removeprefix("http://")]}],
+    }
+    (folder / "prometheus.yaml").write_text(f"{every}{scrape}  - {json.dumps(job)}\n")
+    line = (
+        program("prometheus"),
+        f"--config.file={folder / 'prometheus.yaml'}",
+        f"--storage.tsdb.path={folder / 'data'}",
+        f"--web.listen-address=127.0.0.1:{port}",
+        "--log.level=warn",
+    )
+    with open(folder / "log", "wb") as log, subprocess.Popen(line, cwd=folder, stdout=log, stderr=log) as process:
+        server = Prometheus(f"http://127.0.0.1:{port}")
+        try:
+            deadline = time.monotonic() + 60
+            while True:
+                assert process.poll() is None, (folder / "log").read_text()
+                try:
+                    server.get("status/buildinfo")
+                except urllib.error.URLError:
+                    assert time.monotonic() < deadline, (folder / "log").read_text()
+                    time.sleep(0.2)
+                else:
+                    break
+            yield server
+        finally:
+            process.terminate()

@@ -1,0 +1,180 @@
+"""The dashboard and the alert rules, evaluated by Prometheus on the metrics of a cluster and on recorded samples."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from chaos.harness.local_cluster import LocalCluster
+from cluster.cli.monitoring.commands import ALERTS
+from cluster.process import read_pid
+from tests.clients.environments import program
+from tests.clients.prometheus import Prometheus, scraping
+from tests.folders import short_folder
+from tests.probe.conftest import Http
+
+pytestmark = pytest.mark.clients
+
+_DAY = 86_400
+
+
+@pytest.fixture(scope="module")
+def cluster() -> Iterator[LocalCluster]:
+    """Two API processes share both ports."""
+    with short_folder() as folder, LocalCluster(folder / "c", "--apis", "2", "--members", "1") as running:
+        yield running
+
+
+@pytest.fixture(scope="module")
+def prometheus(cluster: LocalCluster) -> Iterator[Prometheus]:
+    """A server that has scraped both processes."""
+    with short_folder() as folder, scraping(cluster, folder) as server:
+        server.wait_for("sum(trilith_api_up) == 4")  # two processes in each of the two jobs
+        yield server
+
+
+def expressions(cluster: LocalCluster) -> dict[str, str]:
+    """The expressions of the dashboard by panel and legend, for this cluster."""
+    panels = json.loads(cluster.command("metrics", "dashboard").stdout)["panels"]
+    return {
+        f"{panel['title']}: {target['legendFormat']}": target["expr"]
+        .replace("$job", "trilith")
+        .replace("$__rate_interval", "30s")
+        for panel in panels
+        for target in panel.get("targets", [])
+    }
+
+
+def test_each_panel_shows_data(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    http = Http(cluster.access())
+    waiting = expressions(cluster)
+    assert len(waiting) > 30
+    deadline = time.monotonic() + 150
+    while waiting:
+        http("PUT", "/objects/a", os.urandom(100_000))
+        assert http("GET", "/objects/a").status == 200
+        assert http("GET", "/objects/none").status == 404
+        assert http.s3("GET", "/default/a").status == 200
+        waiting = {name: expression for name, expression in waiting.items() if not prometheus.query(expression)}
+        assert time.monotonic() < deadline, f"no data for {waiting}"
+
+
+def test_the_requests_of_all_processes_are_counted_once(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    http, count = Http(cluster.access()), 'sum(trilith_http_requests_total{job="trilith",operation="HeadBucket"})'
+    with ThreadPoolExecutor(4) as pool:  # each request has a connection of its own
+        replies = list(pool.map(lambda _: http.s3("HEAD", "/default"), range(40)))
+    assert {reply.status for reply in replies} == {200}
+    prometheus.wait_for(f"{count} == 40")
+    scrapes = 'count_over_time(up{job="trilith"}[1h])'
+    [(_, scraped)] = prometheus.query(scrapes)
+    prometheus.wait_for(f"{scrapes} >= {scraped + 3}")  # they meet either process
+    assert prometheus.query(count) == [({}, 40.0)]
+    assert len(prometheus.query('trilith_http_requests_total{job="trilith",operation="HeadBucket"} > 0')) == 2
+    counters = [
+        name for name in prometheus.get("label/__name__/values") if name.endswith(("_total", "_count", "_bucket"))
+    ]
+    resets = {name: prometheus.query(f"max(resets({name}[10m]))")[0][1] for name in counters}
+    assert resets == dict.fromkeys(counters, 0.0)
+    assert "trilith_http_sent_bytes_total" in resets
+
+
+def test_all_rules_can_be_evaluated_and_a_stopped_daemon_raises_an_alert(
+    cluster: LocalCluster, prometheus: Prometheus
+) -> None:
+    pid = read_pid(cluster.folder / "run" / "chunk-2.pid")
+    assert pid is not None
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        prometheus.wait_for('ALERTS{alertname="TrilithDiskDown", disk="chunk-2", state="down"}')
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    [group] = prometheus.get("rules")["groups"]
+    assert [rule["name"] for rule in group["rules"] if rule["health"] != "ok" or rule.get("lastError")] == []
+    assert prometheus.query('ALERTS{severity="critical"}') == []  # two disks are enough
+
+
+HEALTHY = {
+    'up{job="trilith"}': "1",
+    'trilith_api_up{process="api-1"}': "1",
+    'trilith_cluster_state{state="unavailable"}': "0",
+    "trilith_lost_chunks": "0",
+    'trilith_member_up{member="meta-1"}': "1",
+    'trilith_member_healthy{member="meta-1"}': "1",
+    "trilith_leader_term": "3",
+    'trilith_member_clock_skew_seconds{member="meta-1"}': "0.01",
+    'trilith_disk_state{disk="chunk-1",state="down"}': "0",
+    'trilith_disk_free_bytes{disk="chunk-1"}': "500000000000",
+    'trilith_disk_size_bytes{disk="chunk-1"}': "1000000000000",
+    'trilith_member_free_bytes{member="meta-1"}': "500000000000",
+    "trilith_under_replicated_chunks": "0",
+    'trilith_disk_corrupt_replicas{disk="chunk-1"}': "0",
+    'trilith_http_requests_total{operation="GetObject",status="200",error=""}': "0+600x{minutes}",
+    'trilith_http_requests_total{operation="GetObject",status="503",error="NoQuorum"}': "0",
+    'trilith_http_requests_total{operation="GetObject",status="503",error="SlowDown"}': "0",
+    'trilith_http_first_byte_seconds_bucket{operation="GetObject",le="1.0"}': "0+600x{minutes}",
+    'trilith_http_first_byte_seconds_bucket{operation="GetObject",le="5.0"}': "0+600x{minutes}",
+    'trilith_http_first_byte_seconds_bucket{operation="GetObject",le="+Inf"}': "0+600x{minutes}",
+    'trilith_process_open_fds{process="api-1"}': "100",
+    'trilith_process_max_fds{process="api-1"}': "1000",
+    'trilith_certificate_expiry_timestamp_seconds{certificate="api-1"}': str(300 * _DAY),
+}
+"""Series without a problem."""
+
+CAUSES = {
+    "TrilithUnavailable": {'trilith_cluster_state{state="unavailable"}': "1"},
+    "TrilithApiDown": {'trilith_api_up{process="api-1"}': "0"},
+    "TrilithChunksLost": {"trilith_lost_chunks": "2"},
+    "TrilithMemberDown": {'trilith_member_up{member="meta-1"}': "0"},
+    "TrilithMemberUnhealthy": {'trilith_member_healthy{member="meta-1"}': "0"},
+    "TrilithLeaderChanges": {"trilith_leader_term": "3+1x{minutes}"},
+    "TrilithClocksDiffer": {'trilith_member_clock_skew_seconds{member="meta-1"}': "5"},
+    "TrilithDiskDown": {'trilith_disk_state{disk="chunk-1",state="down"}': "1"},
+    "TrilithDiskFull": {'trilith_disk_free_bytes{disk="chunk-1"}': "50000000000"},
+    "TrilithSpaceRunsOut": {'trilith_disk_free_bytes{disk="chunk-1"}': "500000000000-200000000x{minutes}"},
+    "TrilithMemberSpaceRunsOut": {'trilith_member_free_bytes{member="meta-1"}': "500000000000-200000000x{minutes}"},
+    "TrilithRepairStalls": {"trilith_under_replicated_chunks": "7"},
+    "TrilithCorruptReplicas": {'trilith_disk_corrupt_replicas{disk="chunk-1"}': "1"},
+    "TrilithErrors": {
+        'trilith_http_requests_total{operation="GetObject",status="503",error="NoQuorum"}': "0+60x{minutes}"
+    },
+    "TrilithSlow": {'trilith_http_first_byte_seconds_bucket{operation="GetObject",le="1.0"}': "0+500x{minutes}"},
+    "TrilithOverloaded": {
+        'trilith_http_requests_total{operation="GetObject",status="503",error="SlowDown"}': "0+6x{minutes}"
+    },
+    "TrilithOpenFiles": {'trilith_process_open_fds{process="api-1"}': "900"},
+    "TrilithCertificateExpires": {'trilith_certificate_expiry_timestamp_seconds{certificate="api-1"}': str(10 * _DAY)},
+}
+"""What raises each alert, and no other one."""
+
+MINUTES = 180
+
+
+def rule_test(changed: dict[str, str], firing: list[str]) -> dict[str, object]:
+    """A test for promtool: the healthy series with some changes, and the alerts that fire after three hours."""
+    series = [
+        {"series": name, "values": values.format(minutes=MINUTES) if "x" in values else f"{values}x{MINUTES}"}
+        for name, values in (HEALTHY | changed).items()
+    ]
+    expected = [{"labels": f'{{alertname="{name}"}}', "value": 1} for name in firing]
+    query = 'count by (alertname) (ALERTS{alertstate="firing"})'
+    return {
+        "interval": "1m",
+        "input_series": series,
+        "promql_expr_test": [{"expr": query, "eval_time": f"{MINUTES}m", "exp_samples": expected}],
+    }
+
+
+def test_each_alert_fires_for_its_cause_only(tmp_path: Path) -> None:
+    rules = [line.split()[-1] for line in ALERTS.read_text().splitlines() if "- alert:" in line]
+    assert rules == list(CAUSES)
+    tests = [rule_test({}, []), *(rule_test(changed, [name]) for name, changed in CAUSES.items())]
+    file = tmp_path / "tests.yaml"
+    file.write_text(json.dumps({"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": tests}))
+    done = subprocess.run([program("promtool"), "test", "rules", file], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
