@@ -1,12 +1,12 @@
 """Composes one API process: operations over the data path, dialects over the operations, and two ASGI apps.
 
-Requests for objects and buckets bypass Quart (`api.edge.asgi`), because it buffers request bodies without a limit and
-its response timeout cuts long downloads; so do operator requests with a body. All others are Quart routes: health on
-both ports, status on the operator port.
+Health checks are Quart routes. All other requests bypass Quart (`api.edge.asgi`), because it buffers request bodies
+without a limit and its response timeout cuts long downloads.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import quart
@@ -19,6 +19,9 @@ from api.access.bearer import Authenticator
 from api.access.key_uses import KeyUses
 from api.access.keyring import Keyring
 from api.audit_log import AuditLog
+from api.console.console import Console, compose_console, console_errors
+from api.console.gate import Apis
+from api.console.traffic import Traffic, TrafficHandler
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.reader import Reader
@@ -29,8 +32,11 @@ from api.edge.connection_limits import Connections
 from api.edge.request_log import RequestLog, request_ids
 from api.failed_logins import FailedLogins
 from api.forwarded import TrustedProxies
+from api.http.counters import RequestCounters
 from api.http.messages import Request, Response, parse_headers
 from api.iam.composition import compose_iam
+from api.key_files import KeyUpdates
+from api.metrics import metrics_reader
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response
@@ -39,26 +45,32 @@ from api.operations.access.bucket_access import BucketAccess
 from api.operations.names import may_exist
 from api.operations.operations import Operations
 from api.operations.users import Users
-from api.operator import access as operator_access
-from api.operator import users as operator_users
+from api.operator import status
+from api.operator.access import AccessHandlers
 from api.operator.health import HealthHandlers
+from api.operator.metrics.handler import PATH as METRICS
+from api.operator.metrics.handler import MetricsHandler
+from api.operator.metrics.siblings import Siblings
+from api.operator.routes import OperatorRoutes
 from api.operator.status import Process, StatusHandler
+from api.operator.users import UserHandlers
 from api.request_limit import RequestLimit
 from api.router import Router
 from api.s3.composition import S3, compose_s3
 from cluster.config import Config
-from cluster.errors import Refused, TrilithError
+from cluster.errors import TrilithError
 from cluster.identity import Credentials, NodeIdentity
+from cluster.rpc.tracing import open_exporter
 from cluster.sealing import Sealer
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
 
 _HEALTH_PATHS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster")
 
+_HEALTH_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
+
 SERVER = b"*"
 """The target of an OPTIONS request to the server as a whole (RFC 9110 9.3.7)."""
-
-_OPERATOR_PATHS = (SERVER, operator_access.PREFIX, *operator_users.PREFIXES)
 
 _METHODS = (("allow", "DELETE, GET, HEAD, OPTIONS, POST, PUT"),)
 
@@ -69,34 +81,36 @@ type Handler = Callable[[Request], Awaitable[Response]]
 class Apps:
     """What one API process serves, and the services that must run for it."""
 
-    object: "ObjectApp"
-    operator: QuartTrio
+    object: "PortApp"
+    operator: "PortApp"
     meta: MetaClient
     nodes: Nodes
     writer: Writer
     reader: Reader
     operations: Operations
     s3: S3
+    router: Router
     process: Process
     key_uses: KeyUses
-    keyring: Keyring
+    key_updates: KeyUpdates
     request_limit: RequestLimit
     audit: AuditLog
     connections: Connections
     operator_connections: Connections
+    siblings: Siblings
     ids: Iterator[str]
+    console: Console
 
     async def read_revision(self) -> None:
         """Read the newest revision, which uploads store their chunks under."""
         await self.nodes.space.read(since=trio.current_time())
 
 
-class ObjectApp(QuartTrio):
-    """The app of the object port: Quart serves health, `port` all else. In an S3 request the paths of health are
-    keys."""
+class PortApp(QuartTrio):
+    """The app of one port: Quart serves health checks, `port` all else. `is_s3`: whether a path of them is a key."""
 
     port: ObjectPort
-    router: Router
+    is_s3: Callable[[HTTPScope], bool]
 
     async def asgi_app(self, scope: Any, receive: Any, send: Any) -> None:
         """One ASGI connection."""
@@ -106,20 +120,7 @@ class ObjectApp(QuartTrio):
             await super().asgi_app(scope, receive, send)
 
     def _is_health(self, scope: HTTPScope) -> bool:
-        return scope["raw_path"] in _HEALTH_PATHS and not self.router.is_s3(scope)
-
-
-class OperatorApp(QuartTrio):
-    """The app of the operator port: `port` serves users, keys and access rules, Quart all else."""
-
-    port: ObjectPort
-
-    async def asgi_app(self, scope: Any, receive: Any, send: Any) -> None:
-        """One ASGI connection."""
-        if scope["type"] == "http" and scope["raw_path"].startswith(_OPERATOR_PATHS):
-            await self.port(scope, receive, send)
-        else:
-            await super().asgi_app(scope, receive, send)
+        return scope["raw_path"] in _HEALTH_PATHS and scope["method"] in _HEALTH_METHODS and not self.is_s3(scope)
 
 
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
@@ -146,52 +147,64 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
     iam = compose_iam(meta, keyring, sealer, config.oidc)
     router = Router(native, s3.dialect, iam, config.s3.domains)
     connections, operator_connections = Connections(limits, router.error), Connections(limits, _native_error)
-    stalls = connections.stalls
     request_limit = RequestLimit(limits, timings)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)
     logins, proxies = FailedLogins(timings.failed_login_s), TrustedProxies(config.s3.trusted_proxies)
-    port = ObjectPort(
-        _with_server(logins.slowed(router.handle)),
-        router.error,
-        limits,
-        ids,
+    counters = RequestCounters()
+    traffic = Traffic(counters, nodes)
+    new_port = partial(
+        ObjectPort,
+        limits=limits,
+        ids=ids,
         deadline_s=deadline_s,
-        stalled=stalls.__len__,
-        requests_max=lambda: request_limit.requests_max,
         audit=audit.note,
         origin=proxies.origin,
+        counters=counters,
+        spans=open_exporter("api", name),
+    )
+    port = new_port(
+        _with_server(logins.slowed(router.handle)),
+        router.error,
+        stalled=connections.stalls.__len__,
+        requests_max=lambda: request_limit.requests_max,
     )
     process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
     health = HealthHandlers(meta, nodes, process, scheme.write_quorum, clock)
-    status = StatusHandler(config, meta, nodes, authenticator, process)
-    object_app = ObjectApp("api.object")
+    object_app = PortApp("api.object")
     object_app.port = port
-    object_app.router = router
-    users = operator_users.UserHandlers(authenticator, Users(meta, keyring, sealer, root.access_key), meta, limits)
-    access_rules = operator_access.AccessHandlers(authenticator, authorizer, access, meta)
-
-    async def handle_operator(request: Request) -> Response:
-        is_about_rules = request.path.startswith(operator_access.PREFIX)
-        return await (access_rules.handle if is_about_rules else users.handle)(request)
-
-    operator_app = OperatorApp("api.operator")
-    operator_app.port = ObjectPort(
-        _with_server(logins.slowed(handle_operator)),
-        _native_error,
-        limits,
-        ids,
-        deadline_s=deadline_s,
-        audit=audit.note,
-        origin=proxies.origin,
+    object_app.is_s3 = router.is_s3
+    users = UserHandlers(Users(meta, keyring, sealer, root.access_key), meta, limits).handle
+    state = StatusHandler(config, meta, nodes, process)
+    ports = {"object": (port, connections)}
+    siblings = Siblings(config, me, metrics_reader(name, counters, ports, buffers, nodes))
+    metrics = MetricsHandler(config, name, meta, state, siblings)
+    handlers = {
+        b"access": AccessHandlers(authorizer, access, meta).handle,
+        b"keys": users,
+        b"metrics": metrics.handle,
+        b"status": state.handle,
+        b"users": users,
+    }
+    apis = Apis(
+        rest=native.handle,
+        operator=OperatorRoutes(authenticator, {**handlers, b"traffic": TrafficHandler(traffic, name).handle}).handle,
+        s3=s3.dialect.handle,
+        iam=iam.handle,
     )
+    console = compose_console(config, name, keyring, sealer, apis, traffic)
+    operator_app = PortApp("api.operator")
+    operator_app.is_s3 = lambda _scope: False
+    operator_app.port = new_port(
+        _with_server(logins.slowed(metrics.with_token(console.before(OperatorRoutes(authenticator, handlers).handle)))),
+        console_errors(_native_error),
+        polled=(status.PATH, METRICS),
+    )
+    ports["operator"] = operator_app.port, operator_connections
     request_log = RequestLog()
     for app in (object_app, operator_app):
         app.config["MAX_CONTENT_LENGTH"] = limits.json_body_bytes_max
         for path, answer in zip(_HEALTH_PATHS, (health.live, health.ready, health.cluster), strict=True):
             _route(app, path.decode(), answer, ids, deadline_s, request_log)
-        app.register_error_handler(404, _missing(authenticator, ids, deadline_s, request_log))
-        app.register_error_handler(405, _missing(authenticator, ids, deadline_s, request_log))
-    _route(operator_app, "/status", status.get, ids, deadline_s, request_log)
     return Apps(
         object_app,
         operator_app,
@@ -201,14 +214,17 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
         reader,
         operations,
         s3,
+        router,
         process,
         key_uses,
-        keyring,
+        KeyUpdates(config, name, keyring, sealer, cursors),
         request_limit,
         audit,
         connections,
         operator_connections,
+        siblings,
         ids,
+        console,
     )
 
 
@@ -239,31 +255,6 @@ def _route(
         return _quart_response(response, request_id)
 
     app.add_url_rule(path, endpoint=path, view_func=view, methods=["GET"])
-
-
-def _missing(
-    authenticator: Authenticator, ids: Iterator[str], deadline_s: float, request_log: RequestLog
-) -> Callable[[Exception], Awaitable[quart.Response]]:
-    """The handler of unknown paths and methods: 401 without a key, as everywhere."""
-
-    async def handle(_error: Exception) -> quart.Response:
-        request_id, began = next(ids), trio.current_time()
-        try:
-            principal = await authenticator.authenticate(
-                quart.request.headers.get("authorization"),
-                deadline=trio.current_time() + deadline_s,
-                trace_id=request_id,
-            )
-            if principal.kind == "anonymous":
-                raise Refused("Unauthorized", "this needs a key: Authorization: Bearer ACCESS:SECRET, or HTTP Basic")
-            path = quart.request.path[:200]
-            raise Refused("NoSuchPath", f"there is nothing for {quart.request.method} at {path!r}")
-        except TrilithError as error:
-            response = error_response(error, request_id)
-            _log_request(request_log, request_id, response, trio.current_time() - began)
-            return _quart_response(response, request_id)
-
-    return handle
 
 
 class _NoBody:

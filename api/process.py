@@ -22,7 +22,6 @@ from api.edge.connection_limits import Connections, Listener
 from api.edge.server import Server, serve
 from api.edge.sockets import address_of, bind
 from api.operations.buckets import Buckets
-from api.root_key import follow_root_key
 from cluster.config import ApiConfig, Config
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import RoleExit
@@ -111,16 +110,19 @@ async def run_api(
         plain = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
         return [plain] if tls is None else [trio.SSLListener(plain, tls, https_compatible=True)]
 
+    apps.console.links.port = ports.object.getsockname()[1]
     async with trio.open_nursery() as services:
+        await services.start(apps.key_updates.run)
         await services.start(apps.meta.run)
         await services.start(apps.nodes.run)
         await services.start(apps.writer.run)
         await services.start(apps.reader.run)
         await services.start(apps.s3.long_responses.run)
         services.start_soon(apps.audit.run)
-        services.start_soon(follow_root_key, config.path(config.identity.credentials), apps.keyring)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
         services.start_soon(apps.key_uses.run)
+        services.start_soon(apps.console.traffic.run)
+        services.start_soon(apps.siblings.run)
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)
         async with trio.open_nursery() as serving:
             served: tuple[tuple[Server, QuartTrio, socket.socket, Connections], ...] = (

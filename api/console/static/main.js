@@ -1,0 +1,99 @@
+// The frame of the console: sign-in, navigation, and the page that the URL names.
+
+import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
+import { Buckets } from "./pages/buckets.js";
+import { Objects } from "./pages/objects.js";
+import { Overview } from "./pages/overview.js";
+import { Policies } from "./pages/policies.js";
+import { Settings } from "./pages/settings.js";
+import { SignIn } from "./pages/sign_in.js";
+import { Users } from "./pages/users.js";
+import { call, onEnd } from "./parts/api.js";
+import { Problem, useLoaded } from "./parts/fields.js";
+import { Icon, Logo } from "./parts/icons.js";
+import { Notices, failed } from "./parts/notices.js";
+import { to, useRoute } from "./parts/route.js";
+import { Uploads } from "./uploads/panel.js";
+
+const STATUS_MS = 10000;
+
+// By the first name in the URL. `root`: only the root key may see it.
+const PAGES = {
+  overview: { title: "Overview", icon: "overview", view: Overview, root: true },
+  buckets: { title: "Buckets", icon: "bucket", view: (given) => (given.route.name ? html`<${Objects} ...${given} />` : html`<${Buckets} ...${given} />`) },
+  settings: { title: "Settings", view: Settings },
+  users: { title: "Users", icon: "users", view: Users, root: true },
+  policies: { title: "Policies", icon: "policy", view: Policies, root: true },
+};
+
+const NoPage = () => html`
+  <main><div class="empty"><strong>There is no such page</strong><a href=${to(["buckets"])}>Go to the buckets</a></div></main>
+`;
+
+function Frame({ session, onSignOut }) {
+  const route = useRoute();
+  const current = route.page || (session.root ? "overview" : "buckets");
+  const page = PAGES[current];
+  const content = useRef();
+  const status = useLoaded((signal) => (session.root ? call("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_MS);
+  const state = status.error ? "unavailable" : status.data?.state;
+  const place = `${route.page}/${route.name}`;
+
+  useEffect(() => {
+    document.title = `${route.name || page?.title || "Trilith"} – Trilith`;
+  }, [place]);
+  const isFirst = useRef(true);
+  useEffect(() => { // so that screen readers and Tab begin at the new page
+    if (!isFirst.current) content.current.focus({ preventScroll: true });
+    isFirst.current = false;
+  }, [place]);
+
+  const shown = Object.entries(PAGES).filter(([, { icon, root }]) => icon && (!root || session.root));
+  const View = page && (!page.root || session.root) ? page.view : NoPage;
+  const isCurrent = (name) => name === current || (name === "buckets" && current === "settings");
+  return html`
+    <div class="frame">
+      <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to the content</a>
+      <header class="top"><a class="brand" href="#/"><${Logo} /> Trilith</a></header>
+      <nav aria-label="Pages">
+        <ul>
+          ${shown.map(([name, { title, icon }]) => html`
+            <li><a href=${to([name])} aria-current=${isCurrent(name) ? "page" : undefined}>
+              <${Icon} name=${icon} /><span>${title}</span>
+              ${name === "overview" && state && state !== "ok" && html`<span class="dot ${state}" title="Needs attention"><span class="hidden">, needs attention</span></span>`}
+            </a></li>
+          `)}
+        </ul>
+      </nav>
+      <div class="account">
+        <span title=${`Access key ${session.access_key}`}>${session.name}</span>
+        <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${onSignOut}><${Icon} name="out" /></button>
+      </div>
+      <div class="content" id="content" tabindex="0" ref=${content}>
+        <${View} key=${current === "buckets" ? current : place} session=${session} route=${route} status=${status} />
+      </div>
+      <${Uploads} />
+      <${Notices} />
+    </div>
+  `;
+}
+
+function Console() {
+  const [session, setSession] = useState();
+  const [error, setError] = useState();
+  const load = () => {
+    setError(undefined);
+    call("GET", "/session").then(setSession, (reason) => (reason.status === 401 ? setSession(null) : setError(reason)));
+  };
+  useEffect(() => {
+    onEnd(() => setSession(null));
+    load();
+  }, []);
+  const signOut = () => call("DELETE", "/session").then(() => setSession(null), failed);
+  if (error) return html`<main class="alone"><${Problem} error=${error} retry=${load} /></main>`;
+  if (session === undefined) return null;
+  if (session === null) return html`<${SignIn} onSession=${setSession} />`;
+  return html`<${Frame} key=${session.access_key} session=${session} onSignOut=${signOut} />`;
+}
+
+render(html`<${Console} />`, document.getElementById("app"));

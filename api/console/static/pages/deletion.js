@@ -1,0 +1,87 @@
+// Deletes objects and whole folders, a thousand at a time, with progress.
+
+import { html, useRef, useState } from "../vendor/preact.js";
+import { bucketPath, call, query, s3Path } from "../parts/api.js";
+import { Dialog } from "../parts/dialog.js";
+import { lastName, plural } from "../parts/format.js";
+import { Icon } from "../parts/icons.js";
+import { notify } from "../parts/notices.js";
+
+const BATCH = 1000;
+
+async function deleteKeys(bucket, keys, signal) {
+  const objects = { Quiet: true, Object: keys.map((Key) => ({ Key })) };
+  const answer = await call("POST", s3Path(bucket, "", "delete"), objects, { signal });
+  return answer?.Error ?? [];
+}
+
+// All keys below a prefix, in batches.
+async function* below(bucket, prefix, signal) {
+  let cursor;
+  do {
+    const path = bucketPath(bucket, `/objects${query({ prefix, limit: BATCH, cursor })}`);
+    const page = await call("GET", path, undefined, { signal });
+    yield page.objects.map(({ key }) => key);
+    cursor = page.cursor;
+  } while (cursor);
+}
+
+async function* batches(bucket, { keys, prefixes }, signal) {
+  for (let at = 0; at < keys.length; at += BATCH) yield keys.slice(at, at + BATCH);
+  for (const prefix of prefixes) yield* below(bucket, prefix, signal);
+}
+
+// `chosen`: { keys, prefixes }. `versioned`: the bucket keeps former versions.
+export function Deletion({ bucket, chosen, versioned, onDone, onClose }) {
+  const [state, setState] = useState({ deleted: 0 });
+  const aborter = useRef(new AbortController());
+  const { keys, prefixes } = chosen;
+  const names = [
+    keys.length === 1 ? lastName(keys[0]) : keys.length && plural(keys.length, "object"),
+    prefixes.length === 1 ? `everything in ${lastName(prefixes[0]) || bucket}` : prefixes.length && `everything in ${plural(prefixes.length, "folder")}`,
+  ].filter(Boolean).join(" and ");
+
+  async function run(event) {
+    event.preventDefault();
+    const { signal } = aborter.current;
+    let deleted = 0;
+    const refused = [];
+    setState({ deleted, busy: true });
+    try {
+      for await (const batch of batches(bucket, chosen, signal)) {
+        if (batch.length) refused.push(...(await deleteKeys(bucket, batch, signal)));
+        deleted += batch.length;
+        setState({ deleted, busy: true });
+      }
+    } catch (error) {
+      onDone();
+      if (!signal.aborted) setState({ deleted, error: error.message });
+      return;
+    }
+    onDone();
+    if (refused.length) {
+      setState({ deleted: deleted - refused.length, error: `${plural(refused.length, "object")} could not be deleted: ${refused[0].Message}` });
+    } else {
+      notify(`${plural(deleted, "object")} deleted.`);
+      onClose();
+    }
+  }
+  const close = () => {
+    aborter.current.abort();
+    onClose();
+  };
+  return html`
+    <${Dialog} title="Delete" onClose=${close}>
+      <form onSubmit=${run}>
+        <p>Delete <strong class="break">${names}</strong>?
+          ${versioned ? " Former versions stay, and can be restored." : " This cannot be undone."}</p>
+        ${state.busy && html`<progress aria-label="Deleting" /><p role="status">${plural(state.deleted, "object")} deleted</p>`}
+        ${state.error && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${state.error}</p>`}
+        <footer>
+          <button type="button" class="secondary" onClick=${close}>${state.busy ? "Stop" : "Cancel"}</button>
+          <button type="submit" class="danger" disabled=${state.busy}>${state.error ? "Try again" : "Delete"}</button>
+        </footer>
+      </form>
+    <//>
+  `;
+}

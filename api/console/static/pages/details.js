@@ -1,0 +1,165 @@
+// The panel of one object: preview, what is known about it, tags, versions, and what can be done with it.
+
+import { html, useState } from "../vendor/preact.js";
+import { Failure, bucketPath, call, download, link, objectPath, query, s3Path } from "../parts/api.js";
+import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
+import { Badge, Copied, Waiting, useLoaded } from "../parts/fields.js";
+import { fullTime, lastName, plural, size } from "../parts/format.js";
+import { Icon } from "../parts/icons.js";
+import { failed, notify } from "../parts/notices.js";
+import { Deletion } from "./deletion.js";
+import { Preview } from "./preview.js";
+
+const VERSIONS_MAX = 1000;
+
+const LIFETIMES = [["1 hour", 3600], ["1 day", 86400], ["7 days", 604800]];
+
+function Share({ bucket, objectKey, version, onClose }) {
+  const [lifetime, setLifetime] = useState(86400);
+  const made = useLoaded(() => link(bucket, objectKey, { version, expires_s: lifetime }), [lifetime]);
+  return html`
+    <${Dialog} title="Share a link" onClose=${onClose}>
+      <fieldset>
+        <legend>The link works for</legend>
+        <div class="choices">
+          ${LIFETIMES.map(([text, seconds]) => html`
+            <label><input type="radio" name="lifetime" checked=${seconds === lifetime} onChange=${() => setLifetime(seconds)} /> ${text}</label>
+          `)}
+        </div>
+      </fieldset>
+      <${Waiting} loaded=${made}>${(url) => html`<${Copied} label="Link" text=${url} />`}<//>
+      <p class="soft">Everybody who has the link can read this object until then. It ends earlier if your access key is removed.</p>
+    <//>
+  `;
+}
+
+function Tags({ bucket, objectKey }) {
+  const path = s3Path(bucket, objectKey, "tagging");
+  const [isEditing, setEditing] = useState(false);
+  const tags = useLoaded(async (signal) => (await call("GET", path, undefined, { signal }))?.TagSet?.Tag ?? [], [path]);
+  if (tags.error) return null; // the key has no right to see them
+  const text = (tags.data ?? []).map(({ Key, Value }) => (Value ? `${Key}=${Value}` : Key)).join("\n");
+  async function save(form) {
+    const lines = form.get("tags").split("\n").map((line) => line.trim()).filter(Boolean);
+    const Tag = lines.map((line) => {
+      const [Key, ...value] = line.split("=");
+      return { Key: Key.trim(), Value: value.join("=").trim() };
+    });
+    await call("PUT", path, { TagSet: { Tag } });
+    tags.reload();
+  }
+  return html`
+    <section>
+      <h3>Tags <button class="link" onClick=${() => setEditing(true)}>Edit</button></h3>
+      ${tags.data?.length ? html`<p class="badges">${tags.data.map(({ Key, Value }) => html`<${Badge}>${Key}${Value && `: ${Value}`}<//>`)}</p>` : html`<p class="soft">None</p>`}
+      ${isEditing && html`
+        <${FormDialog} title="Tags" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
+          <label>One tag per line, up to ten
+            <textarea name="tags" rows="6" placeholder="project=website" spellcheck="false" autofocus>${text}</textarea>
+          </label>
+        <//>
+      `}
+    </section>
+  `;
+}
+
+function Versions({ bucket, objectKey, onChange }) {
+  const [chosen, setChosen] = useState(null);
+  const versions = useLoaded(async (signal) => {
+    const path = bucketPath(bucket, `/versions${query({ prefix: objectKey, limit: VERSIONS_MAX })}`);
+    return (await call("GET", path, undefined, { signal })).versions.filter(({ key }) => key === objectKey);
+  }, [bucket, objectKey]);
+  const changed = () => {
+    versions.reload();
+    onChange();
+  };
+  async function restore(entry) {
+    try { // a copy of the version becomes the newest one
+      const headers = { "x-copy-source": `${encodeURIComponent(bucket)}/${encodeURIComponent(objectKey)}`, "x-copy-source-version": entry.version_id };
+      await call("PUT", objectPath(bucket, objectKey), undefined, { headers });
+      notify(`The version of ${fullTime(entry.created)} is the current one again.`);
+      changed();
+    } catch (error) {
+      failed(error);
+    }
+  }
+  const remove = async () => {
+    await call("DELETE", objectPath(bucket, objectKey) + query({ version: chosen.version_id }));
+    changed();
+  };
+  return html`
+    <section>
+      <h3>Versions</h3>
+      <${Waiting} loaded=${versions}>${(found) => html`
+        <ul class="versions">
+          ${found.map((entry) => html`
+            <li key=${entry.version_id}>
+              <span>${fullTime(entry.created)}
+                <small>${entry.delete_marker ? "Deleted" : size(entry.size)}${entry.latest && !entry.delete_marker ? ", current" : ""}</small></span>
+              ${!entry.delete_marker && html`
+                <button class="quiet" aria-label=${`Download the version of ${fullTime(entry.created)}`} title="Download" onClick=${() => download(bucket, objectKey, entry.version_id).catch(failed)}><${Icon} name="download" /></button>
+                ${!entry.latest && html`<button class="quiet" aria-label=${`Restore the version of ${fullTime(entry.created)}`} title="Restore" onClick=${() => restore(entry)}><${Icon} name="restore" /></button>`}
+              `}
+              <button class="quiet" aria-label=${`Delete the version of ${fullTime(entry.created)} for good`} title="Delete for good" onClick=${() => setChosen(entry)}><${Icon} name="trash" /></button>
+            </li>
+          `)}
+        </ul>
+      `}<//>
+      ${chosen && html`
+        <${Confirm} title="Delete a version" action="Delete for good" onSubmit=${remove} onClose=${() => setChosen(null)}>
+          The version of ${fullTime(chosen.created)} will be gone for good.
+        <//>
+      `}
+    </section>
+  `;
+}
+
+const FACTS = [
+  ["Size", ({ size: bytes }) => size(bytes) + (bytes >= 1024 ? ` (${plural(bytes, "byte")})` : "")],
+  ["Type", ({ content_type }) => content_type],
+  ["Changed", ({ created }) => fullTime(created)],
+  ["SHA-256", ({ sha256 }) => sha256],
+  ["ETag", ({ etag, sha256 }) => (sha256 ? "" : etag)],
+];
+
+function Facts({ about }) {
+  const own = Object.entries({ ...about.headers, ...about.metadata });
+  const shown = [...FACTS.map(([name, of]) => [name, of(about)]), ...own].filter(([, value]) => value);
+  return html`<dl class="facts">${shown.map(([name, value]) => html`<div><dt>${name}</dt><dd>${value}</dd></div>`)}</dl>`;
+}
+
+export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
+  const [dialog, setDialog] = useState(null);
+  const about = useLoaded(async (signal) => {
+    try {
+      return await call("GET", `${objectPath(bucket, objectKey)}?metadata`, undefined, { signal });
+    } catch (error) {
+      if (error instanceof Failure && error.status === 404) return null; // deleted; former versions may be left
+      throw error;
+    }
+  }, [bucket, objectKey]);
+  const changed = () => {
+    about.reload();
+    onChange();
+  };
+  return html`
+    <${Dialog} side title=${lastName(objectKey)} onClose=${onClose}>
+      <${Waiting} loaded=${about}>${(found) => (found ? html`
+        <${Preview} key=${found.revision} bucket=${bucket} entry=${found} />
+        <div class="actions">
+          <button onClick=${() => download(bucket, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
+          <button class="secondary" onClick=${() => setDialog("share")}><${Icon} name="share" /> Share</button>
+          <button class="secondary" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
+        </div>
+        <${Facts} about=${found} />
+        <${Tags} bucket=${bucket} objectKey=${objectKey} />
+      ` : html`<p class="empty">This object is deleted.</p>`)}<//>
+      ${versioned && html`<${Versions} key=${about.data?.revision} bucket=${bucket} objectKey=${objectKey} onChange=${changed} />`}
+      ${dialog === "share" && html`<${Share} bucket=${bucket} objectKey=${objectKey} onClose=${() => setDialog(null)} />`}
+      ${dialog === "delete" && html`
+        <${Deletion} bucket=${bucket} chosen=${{ keys: [objectKey], prefixes: [] }} versioned=${versioned}
+          onDone=${changed} onClose=${() => { setDialog(null); if (!versioned) onClose(); }} />
+      `}
+    <//>
+  `;
+}

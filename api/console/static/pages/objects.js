@@ -1,0 +1,189 @@
+// The content of a bucket: browse by folder, upload, select and delete. `show` in the URL opens the details of an object.
+
+import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
+import { bucketPath, call, download, objectPath } from "../parts/api.js";
+import { FormDialog } from "../parts/dialog.js";
+import { Empty, FileButton, Problem, useLoaded } from "../parts/fields.js";
+import { count, lastName, plural, size, when } from "../parts/format.js";
+import { Icon } from "../parts/icons.js";
+import { failed } from "../parts/notices.js";
+import { go, to } from "../parts/route.js";
+import { Rows } from "../parts/rows.js";
+import { filesOfDrop, filesOfInput } from "../uploads/files.js";
+import { addUploads, onStored } from "../uploads/queue.js";
+import { Deletion } from "./deletion.js";
+import { Details } from "./details.js";
+import { kindOf } from "./preview.js";
+import { useListing } from "./listing.js";
+
+function Path({ bucket, folder }) {
+  const parts = folder.split("/").slice(0, -1);
+  const links = parts.map((name, index) => [name, `${parts.slice(0, index + 1).join("/")}/`]);
+  return html`
+    <nav class="path" aria-label="Folders">
+      <ol>
+        <li><a href=${to(["buckets"])}>Buckets</a></li>
+        ${[[bucket, ""], ...links].map(([name, prefix], index) => html`
+          <li><a href=${to(["buckets", bucket, prefix])} aria-current=${index === links.length ? "page" : undefined}>${name || "(no name)"}</a></li>
+        `)}
+      </ol>
+    </nav>
+  `;
+}
+
+// Files that are dropped anywhere on the page.
+function useDrop(take) {
+  const [isOver, setOver] = useState(false);
+  const latest = useRef(take);
+  latest.current = take;
+  useEffect(() => {
+    let inside = 0;
+    const hasFiles = (event) => event.dataTransfer?.types.includes("Files");
+    const handlers = {
+      dragenter: () => setOver((inside += 1) > 0),
+      dragleave: () => setOver((inside -= 1) > 0),
+      dragover: () => {},
+      drop: async (event) => {
+        inside = 0;
+        setOver(false);
+        latest.current(await filesOfDrop(event.dataTransfer));
+      },
+    };
+    const listeners = Object.entries(handlers).map(([name, handle]) => [name, (event) => {
+      if (!hasFiles(event)) return;
+      event.preventDefault();
+      handle(event);
+    }]);
+    listeners.forEach(([name, listener]) => addEventListener(name, listener));
+    return () => listeners.forEach(([name, listener]) => removeEventListener(name, listener));
+  }, []);
+  return isOver;
+}
+
+// The selected keys, and whether everything in the folder is selected, loaded or not.
+function useSelection(place) {
+  const [state, setState] = useState({ keys: new Set(), everything: false });
+  const clear = () => setState({ keys: new Set(), everything: false });
+  useEffect(clear, [place]);
+  const toggle = (key) => setState(({ keys }) => {
+    const next = new Set(keys);
+    if (!next.delete(key)) next.add(key);
+    return { keys: next, everything: false };
+  });
+  return { ...state, clear, toggle, set: (keys, everything = false) => setState({ keys: new Set(keys), everything }) };
+}
+
+export function Objects({ route }) {
+  const { name: bucket, rest, query } = route;
+  const folder = rest.slice(0, rest.lastIndexOf("/") + 1);
+  const starts = rest.slice(folder.length); // of a right such as `photos/2026-`
+  const [typed, setTyped] = useState("");
+  const [isDeleted, setDeleted] = useState(false);
+  const [dialog, setDialog] = useState(null);
+  const listing = useListing(bucket, folder, typed || starts, isDeleted);
+  const about = useLoaded((signal) => call("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
+  const place = `${bucket}/${folder}${typed}${isDeleted}`;
+  const selection = useSelection(place);
+  const { entries, done } = listing;
+  const versioned = about.data && about.data.versioning !== "off";
+
+  useEffect(() => setTyped(""), [bucket, folder]);
+  useEffect(() => onStored((stored) => stored.bucket === bucket && stored.key.startsWith(folder) && listing.reload()), [bucket, folder, listing.reload]);
+
+  const upload = (files) => addUploads(bucket, folder, files);
+  const isOver = useDrop(upload);
+  const chosen = useMemo(() => {
+    if (selection.everything) return { keys: [], prefixes: [folder + typed] };
+    const keys = [...selection.keys];
+    return { keys: keys.filter((key) => !key.endsWith("/")), prefixes: keys.filter((key) => key.endsWith("/")) };
+  }, [selection.keys, selection.everything]);
+
+  async function addFolder(form) {
+    const name = form.get("name").trim().replace(/^\/+|\/+$/g, "");
+    const made = `${folder}${name}/`;
+    await call("PUT", objectPath(bucket, made));
+    go(["buckets", bucket, made]);
+  }
+
+  const row = (index) => {
+    const entry = entries[index];
+    const name = lastName(entry.key) || entry.key;
+    const isChosen = selection.everything || selection.keys.has(entry.key);
+    const target = entry.folder ? to(["buckets", bucket, entry.key]) : to(["buckets", bucket, folder], { show: entry.key });
+    return html`
+      <td class="choice">${!isDeleted && html`<input type="checkbox" aria-label=${`Select ${name}`} checked=${isChosen} onChange=${() => selection.toggle(entry.key)} />`}</td>
+      <td><a class="main name" href=${target} title=${name}><${Icon} name=${entry.folder ? "folder" : kindOf(entry).icon} /><span>${name}</span></a></td>
+      <td class="number">${!entry.folder && !isDeleted && size(entry.size)}</td>
+      <td class="time">${!entry.folder && when(entry.created)}</td>
+      <td class="action">${!entry.folder && !isDeleted && html`
+        <button class="quiet" aria-label=${`Download ${name}`} title="Download" onClick=${() => download(bucket, entry.key).catch(failed)}><${Icon} name="download" /></button>
+      `}</td>
+    `;
+  };
+  const chooseAll = html`<input type="checkbox" aria-label="Select all" disabled=${isDeleted || !entries.length}
+    checked=${selection.everything || (selection.keys.size > 0 && selection.keys.size === entries.length)}
+    onChange=${(event) => selection.set(event.target.checked ? entries.map(({ key }) => key) : [])} />`;
+  const columns = [
+    { name: chooseAll, className: "choice" },
+    { name: "Name" },
+    { name: isDeleted ? "" : "Size", className: "number" },
+    { name: isDeleted ? "Deleted" : "Changed", className: "time" },
+    { name: html`<span class="hidden">Download</span>`, className: "action" },
+  ];
+
+  let content = html`<${Rows} label="Objects" columns=${columns} count=${entries.length} total=${done ? entries.length : -1}
+    row=${row} keyOf=${(index) => entries[index].key} rowClass=${(index) => (selection.everything || selection.keys.has(entries[index].key) ? "chosen" : "")}
+    onNear=${listing.near} resetKey=${place} />`;
+  if (listing.error && !entries.length) content = html`<${Problem} error=${listing.error} retry=${listing.reload} />`;
+  else if (!entries.length && !done) content = html`<p class="empty" aria-busy="true">Loading…</p>`;
+  else if (!entries.length && typed) content = html`<${Empty} icon="search" title="No name here begins with this" />`;
+  else if (!entries.length && isDeleted) content = html`<${Empty} icon="trash" title="Nothing was deleted here" />`;
+  else if (!entries.length) {
+    content = html`<${Empty} icon="upload" title="Nothing here yet"><p>Drop files or folders on this page to upload them.</p><//>`;
+  }
+
+  return html`
+    <main class="full">
+      <header class="title">
+        <${Path} bucket=${bucket} folder=${folder} />
+        <label class="search"><span class="hidden">Find names that begin with</span><${Icon} name="search" />
+          <input type="search" placeholder="Name begins with" value=${typed} onInput=${(event) => setTyped(event.target.value)} /></label>
+        <div class="actions">
+          ${versioned && html`<button class="secondary" aria-pressed=${isDeleted ? "true" : "false"} onClick=${() => setDeleted(!isDeleted)}><${Icon} name="restore" /> Deleted</button>`}
+          <a class="secondary" role="button" href=${to(["settings", bucket])} aria-label="Settings of the bucket" title="Settings of the bucket"><${Icon} name="settings" /></a>
+          <button class="secondary" aria-label="New folder" title="New folder" onClick=${() => setDialog("folder")}><${Icon} name="folder" /></button>
+          <${FileButton} multiple onFiles=${(input) => upload(filesOfInput(input))}><${Icon} name="upload" /> Upload<//>
+        </div>
+      </header>
+      ${content}
+      <footer class="foot">
+        ${selection.keys.size || selection.everything ? html`
+          <span role="status">${selection.everything ? "Everything here is selected" : `${count(selection.keys.size)} selected`}</span>
+          ${!done && !selection.everything && selection.keys.size === entries.length && html`
+            <button class="link" onClick=${() => selection.set([], true)}>Select everything in this folder</button>
+          `}
+          <button class="link" onClick=${selection.clear}>Clear</button>
+          <button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
+        ` : html`
+          <span>${entries.length > 0 && `${plural(entries.length, "entry", "entries")}${done ? "" : ", more below"}`}</span>
+          ${listing.error && entries.length > 0 && html`<button class="link" onClick=${listing.reload}>The rest could not be loaded. Try again</button>`}
+          ${about.data && html`<span class="soft">${bucket}: ${plural(about.data.objects, "object")}, ${size(about.data.bytes)}</span>`}
+        `}
+      </footer>
+      ${isOver && html`<div class="drop"><${Icon} name="upload" /><strong>Drop to upload to ${lastName(folder) || bucket}</strong></div>`}
+      ${dialog === "folder" && html`
+        <${FormDialog} title="New folder" action="Create" onSubmit=${addFolder} onClose=${() => setDialog(null)}>
+          <label>Name<input name="name" required maxlength="200" autofocus /></label>
+        <//>
+      `}
+      ${dialog === "delete" && html`
+        <${Deletion} bucket=${bucket} chosen=${chosen} versioned=${versioned} onClose=${() => setDialog(null)}
+          onDone=${() => { selection.clear(); listing.reload(); about.reload(); }} />
+      `}
+      ${query.show && html`
+        <${Details} key=${query.show} bucket=${bucket} objectKey=${query.show} versioned=${versioned}
+          onChange=${listing.reload} onClose=${() => go(["buckets", bucket, folder])} />
+      `}
+    </main>
+  `;
+}

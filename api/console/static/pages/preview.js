@@ -1,0 +1,59 @@
+// Previews of images, text, video and sound. They come from the object port; text is shown in a frame without rights.
+
+import { html, useState } from "../vendor/preact.js";
+import { link } from "../parts/api.js";
+import { useLoaded } from "../parts/fields.js";
+import { size } from "../parts/format.js";
+
+const TEXT_BYTES_MAX = 2 * 1024 * 1024;
+const LINK_S = 3600; // a video may be paused
+
+const TEXT = "text/plain; charset=utf-8";
+const TEXT_TYPES = /^(text\/|application\/(.*\+)?(json|xml|yaml|toml|javascript|sql|x-sh))/;
+
+// For objects without a telling type, as many clients store them.
+const BY_NAME = [
+  [/\.(avif|bmp|gif|ico|jpe?g|png|svg|webp)$/i, "image/"],
+  [/\.(m4v|mov|mp4|ogv|webm)$/i, "video/"],
+  [/\.(aac|flac|m4a|mp3|oga|ogg|opus|wav)$/i, "audio/"],
+  [/\.(c|cfg|conf|cpp|css|csv|go|h|html?|ini|java|js|json|jsonl|log|md|mjs|py|rb|rs|rst|sh|sql|svg|toml|ts|tsv|txt|xml|ya?ml)$/i, "text/"],
+];
+
+const ICONS = { image: "image", video: "video", audio: "video", text: "file" };
+
+// { kind, icon } of an object: image, video, audio, text, or '' for all others.
+export function kindOf({ key, content_type: type = "" }) {
+  const known = !type || type === "application/octet-stream" || type === "binary/octet-stream"
+    ? BY_NAME.find(([name]) => name.test(key))?.[1] ?? ""
+    : type;
+  const kind = TEXT_TYPES.test(known) ? "text" : known.split("/")[0];
+  return kind in ICONS ? { kind, icon: ICONS[kind] } : { kind: "", icon: "file" };
+}
+
+export function Preview({ bucket, entry }) {
+  const { kind } = kindOf(entry);
+  const tooLong = kind === "text" && entry.size > TEXT_BYTES_MAX;
+  const shown = kind && !tooLong && entry.size > 0;
+  const content_type = kind === "text" ? TEXT : undefined;
+  const made = useLoaded(
+    () => (shown ? link(bucket, entry.key, { expires_s: LINK_S, version: entry.version_id ?? undefined, content_type }) : ""),
+    [bucket, entry.key, entry.version_id],
+  );
+  const [isBroken, setBroken] = useState(false);
+  const broken = () => setBroken(true);
+  if (tooLong) return html`<p class="preview none">Text of more than ${size(TEXT_BYTES_MAX)} has no preview.</p>`;
+  if (!shown) return null;
+  if (isBroken || made.error) return html`<p class="preview none">There is no preview of this file.</p>`;
+  if (!made.data) return html`<div class="preview ${kind}" aria-busy="true" />`;
+  const name = entry.key.split("/").pop();
+  switch (kind) {
+    case "image":
+      return html`<div class="preview image"><img src=${made.data} alt=${`Preview of ${name}`} onError=${broken} /></div>`;
+    case "video":
+      return html`<div class="preview video"><video src=${made.data} controls preload="metadata" onError=${broken} /></div>`;
+    case "audio":
+      return html`<div class="preview audio"><audio src=${made.data} controls preload="metadata" onError=${broken} /></div>`;
+    default:
+      return html`<iframe class="preview text" sandbox="" src=${made.data} title=${`Preview of ${name}`} />`;
+  }
+}

@@ -1,0 +1,75 @@
+// Calls to the server. Each has the header that only pages of the console can send.
+
+export class Failure extends Error {
+  constructor(status, code, message) {
+    super(message);
+    this.status = status;
+    this.code = code;
+  }
+}
+
+// Called when the session has ended.
+let ended = () => {};
+export const onEnd = (handler) => { ended = handler; };
+
+export const HEADERS = { "x-console": "1" };
+
+// The JSON of a response, null if it has none. Raises Failure. `body`: a value, sent as JSON.
+export async function call(method, path, body, { headers, signal } = {}) {
+  let response;
+  try {
+    response = await fetch(`api${path}`, {
+      method,
+      signal,
+      headers: { ...HEADERS, ...headers },
+      body: body === undefined ? undefined : JSON.stringify(body),
+    });
+  } catch (error) {
+    if (error.name === "AbortError") throw error;
+    throw new Failure(0, "NoConnection", "The server cannot be reached. Check the connection and try again.");
+  }
+  const text = await response.text();
+  return result(response.status, text);
+}
+
+// The value of a response, or its Failure.
+export function result(status, text) {
+  let value = null;
+  try {
+    value = text ? JSON.parse(text) : null;
+  } catch {
+    if (status < 400) throw new Failure(status, "BadResponse", "The server sent a response that is not valid.");
+  }
+  if (status < 400) return value;
+  if (status === 401) ended();
+  throw new Failure(status, value?.code ?? "Error", sentence(value?.message ?? `The server returned error ${status}`));
+}
+
+const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? "" : ".");
+
+export const iam = (Action, parameters) => call("POST", "/iam", { Action, ...parameters });
+
+// A list from XML: empty ones have no items to tell that they are lists.
+export const listed = (value) => (Array.isArray(value) ? value : []);
+
+const encoded = encodeURIComponent; // also of slashes, because browsers would shorten a/../b
+
+export const bucketPath = (bucket, rest = "") => `/rest/buckets/${encoded(bucket)}${rest}`;
+export const objectPath = (bucket, key) => bucketPath(bucket, `/objects/${encoded(key)}`);
+export const s3Path = (bucket, key, query) => `/s3/${encoded(bucket)}${key ? `/${encoded(key)}` : ""}?${query}`;
+
+export function query(parameters) {
+  const given = Object.entries(parameters).filter(([, value]) => value !== undefined && value !== null && value !== "");
+  return given.length ? `?${new URLSearchParams(given)}` : "";
+}
+
+// A link to an object on the object port.
+export async function link(bucket, key, more = {}) {
+  return (await call("POST", "/links", { bucket, key, ...more })).url;
+}
+
+// Let the browser save an object as a file.
+export async function download(bucket, key, version) {
+  const save_as = key.split("/").filter(Boolean).pop() ?? key;
+  location.assign(await link(bucket, key, { version, save_as, expires_s: 300 }));
+}

@@ -1,0 +1,82 @@
+// A line chart over time that follows the colours of the page.
+
+import { html, useEffect, useRef, useState } from "../vendor/preact.js";
+
+const HEIGHT = 150;
+const BINARY = Array.from({ length: 60 }, (_, power) => 2 ** power); // distances of lines for sizes
+
+const dark = matchMedia("(prefers-color-scheme: dark)");
+
+function useTheme() {
+  const [theme, setTheme] = useState(dark.matches);
+  useEffect(() => {
+    const changed = () => setTheme(dark.matches);
+    dark.addEventListener("change", changed);
+    return () => dark.removeEventListener("change", changed);
+  }, []);
+  return theme;
+}
+
+// Colours as the page has them now. A canvas cannot use variables of CSS.
+function colours(element) {
+  const probe = document.createElement("i");
+  element.append(probe);
+  const found = Object.fromEntries(["accent", "second", "soft", "line"].map((name) => {
+    probe.style.color = `var(--${name})`;
+    return [name, getComputedStyle(probe).color];
+  }));
+  probe.remove();
+  return found;
+}
+
+const clock = (time) => new Date(time * 1000).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
+
+const fill = (colour) => colour.replace(/^rgb\((.*)\)$/, "rgba($1, 0.12)");
+
+// `data`: the times in Unix seconds, then the values of each of `names`, null for none. `format` makes a text of a value.
+// `isSize`: they are bytes.
+export function Chart({ title, names, data, format, isSize }) {
+  const box = useRef();
+  const plot = useRef();
+  const latest = useRef(data);
+  latest.current = data;
+  const theme = useTheme();
+
+  useEffect(() => {
+    const colour = colours(box.current);
+    const strokes = [colour.accent, colour.second];
+    const axis = { stroke: colour.soft, grid: { stroke: colour.line, width: 1 }, ticks: { show: false }, font: "12px system-ui" };
+    const options = {
+      width: box.current.clientWidth,
+      height: HEIGHT,
+      padding: [8, 4, 0, 0],
+      legend: { show: false },
+      cursor: { points: { size: 6 }, drag: { x: false, y: false } },
+      scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.15, 0.001)] } },
+      axes: [
+        { ...axis, grid: { show: false }, size: 24, space: 80, values: (_, times) => times.map(clock).map((text, index, all) => (text === all[index - 1] ? "" : text)) },
+        { ...axis, size: 74, space: 40, ...(isSize && { incrs: BINARY }), values: (_, values) => values.map(format) },
+      ],
+      series: [{}, ...names.map((label, index) => ({ label, stroke: strokes[index], width: 2, spanGaps: true, points: { show: false }, fill: index ? undefined : fill(strokes[0]) }))],
+    };
+    plot.current = new window.uPlot(options, latest.current, box.current);
+    const watcher = new ResizeObserver(() => plot.current.setSize({ width: box.current.clientWidth, height: HEIGHT }));
+    watcher.observe(box.current);
+    return () => {
+      watcher.disconnect();
+      plot.current.destroy();
+    };
+  }, [theme]);
+  useEffect(() => { plot.current.setData(data); }, [data]);
+
+  const now = names.map((name, index) => [name, data[index + 1].at(-1)]);
+  return html`
+    <figure class="card chart">
+      <figcaption>
+        <h2>${title}</h2>
+        <dl>${now.map(([name, value], index) => html`<div><dt class="series-${index}">${name}</dt><dd>${value === undefined || value === null ? "–" : format(value)}</dd></div>`)}</dl>
+      </figcaption>
+      <div ref=${box} aria-hidden="true" />
+    </figure>
+  `;
+}

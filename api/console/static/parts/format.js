@@ -1,0 +1,50 @@
+// Numbers, sizes and times for people.
+
+const UNITS = ["bytes", "KiB", "MiB", "GiB", "TiB", "PiB"];
+
+export function size(bytes) {
+  if (bytes === null || bytes === undefined) return "";
+  let unit = 0;
+  let value = bytes;
+  while (value >= 1024 && unit < UNITS.length - 1) {
+    value /= 1024;
+    unit += 1;
+  }
+  const digits = unit && value < 100 ? 1 : 0;
+  return `${value.toFixed(digits)} ${bytes === 1 ? "byte" : UNITS[unit]}`;
+}
+
+export const count = (number) => number.toLocaleString("en");
+
+export const plural = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
+
+const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "medium" });
+const FULL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
+const TIME = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit" });
+
+export const fullTime = (when) => FULL.format(new Date(when));
+
+// The time for today, else the day.
+export function when(text) {
+  if (!text) return "";
+  const date = new Date(text);
+  return date.toDateString() === new Date().toDateString() ? `Today, ${TIME.format(date)}` : DAY.format(date);
+}
+
+// How long ago, or in how long, in the largest fitting unit.
+export function ago(text, now = Date.now()) {
+  const seconds = (new Date(text).getTime() - now) / 1000;
+  const steps = [["day", 86400], ["hour", 3600], ["minute", 60]];
+  const [unit, length] = steps.find(([, each]) => Math.abs(seconds) >= each) ?? ["second", 1];
+  return new Intl.RelativeTimeFormat("en", { numeric: "auto" }).format(Math.round(seconds / length), unit);
+}
+
+export function duration(seconds) {
+  if (seconds < 90) return plural(Math.max(1, Math.round(seconds)), "second");
+  if (seconds < 5400) return plural(Math.round(seconds / 60), "minute");
+  if (seconds < 172800) return plural(Math.round(seconds / 3600), "hour");
+  return plural(Math.round(seconds / 86400), "day");
+}
+
+// The part of a key after the folder, with the slash of a folder.
+export const lastName = (key) => key.slice(key.lastIndexOf("/", key.length - 2) + 1);

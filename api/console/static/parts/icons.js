@@ -1,0 +1,40 @@
+// Icons, drawn here as lines of a 24 x 24 grid. They are decoration: the text beside them, or the label of the button,
+// says the same.
+
+import { html } from "../vendor/preact.js";
+
+const PATHS = {
+  bucket: "M4 7c0 1.7 3.6 3 8 3s8-1.3 8-3-3.6-3-8-3-8 1.3-8 3Zm0 0 2 12c.3 1.1 2.8 2 6 2s5.7-.9 6-2l2-12",
+  overview: "M4 13h4l2.5-7 4 12 2.5-5h3",
+  users: "M9 11a3.5 3.5 0 1 0 0-7 3.5 3.5 0 0 0 0 7Zm-6 9c0-3.3 2.7-5.5 6-5.5s6 2.2 6 5.5M16 4.3a3.5 3.5 0 0 1 0 6.4M18 15c1.8.8 3 2.5 3 5",
+  policy: "M12 3 5 6v5.5c0 4.5 3 8 7 9.5 4-1.5 7-5 7-9.5V6l-7-3Zm-3 9 2.2 2.2L15.5 10",
+  folder: "M3.5 18V6.5A1.5 1.5 0 0 1 5 5h4.5l2 2.5H19A1.5 1.5 0 0 1 20.5 9v9a1.5 1.5 0 0 1-1.5 1.5H5A1.5 1.5 0 0 1 3.5 18Z",
+  file: "M6.5 3.5h7l4.5 4.5v12a.5.5 0 0 1-.5.5h-11a.5.5 0 0 1-.5-.5V4a.5.5 0 0 1 .5-.5ZM13.5 3.5V8H18",
+  image: "M4.5 5h15v14h-15zM4.5 16l4.5-4.5 3.5 3.5 2-2 5 5M15 9.5h.01",
+  video: "M4 5.5h16v13H4zM10 9.5v5l4.5-2.5z",
+  upload: "M12 16V4.5m0 0L7.5 9M12 4.5 16.5 9M4.5 16v3.5h15V16",
+  download: "M12 4.5V16m0 0 4.5-4.5M12 16l-4.5-4.5M4.5 16v3.5h15V16",
+  share: "M10 14a4 4 0 0 0 5.7 0l3-3A4 4 0 0 0 13 5.3l-1 1M14 10a4 4 0 0 0-5.7 0l-3 3a4 4 0 0 0 5.7 5.7l1-1",
+  trash: "M4.5 6.5h15M9.5 6.5V4h5v2.5M6.5 6.5l1 13.5h9l1-13.5M10 10.5v5.5M14 10.5v5.5",
+  settings: "M4 7h9M17 7h3M4 17h3M11 17h9M15 4.8v4.4M9 14.8v4.4",
+  plus: "M12 5v14M5 12h14",
+  close: "m6 6 12 12M18 6 6 18",
+  key: "M14.5 13.5a5 5 0 1 0-4-4L4 16v4h4v-2.5h2.5V15h2l2-1.5ZM16 8h.01",
+  restore: "M4.5 5v5h5M5 10a7.5 7.5 0 1 1-.8 4.5",
+  copy: "M8.5 8.5h11v11h-11zM15.5 8.5v-4h-11v11h4",
+  check: "m5 12.5 4.5 4.5L19 7.5",
+  alert: "M12 4 2.8 19.5h18.4L12 4Zm0 6v4.5M12 17h.01",
+  out: "M10 4.5H5v15h5M14.5 8l4 4-4 4M18.5 12H9.5",
+  disk: "M4 14h16v5H4zM4 14l2.5-8.5h11L20 14M16.5 16.5h.01",
+  more: "M12 6h.01M12 12h.01M12 18h.01",
+  search: "M10.5 17a6.5 6.5 0 1 0 0-13 6.5 6.5 0 0 0 0 13ZM15.5 15.5 20 20",
+};
+
+export const Icon = ({ name }) => html`
+  <svg class="icon" viewBox="0 0 24 24" aria-hidden="true"><path d=${PATHS[name]} /></svg>
+`;
+
+// The stones of the logo.
+export const Logo = () => html`
+  <svg class="logo" viewBox="0 0 32 32" aria-hidden="true"><path d="M3 6h26v6.5H3zM6 14.5h6V27H6zM20 14.5h6V27h-6z" /></svg>
+`;

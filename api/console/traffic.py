@@ -1,0 +1,137 @@
+"""What the console's charts show: requests, bytes and response times of this API process, and the space on disks.
+
+Every `STEP_S` seconds the increase of the counters, which the metrics have too, becomes one sample. The samples of
+`KEPT_S` are kept, so a chart is full as soon as it opens. Requests to the operator port are left out: the console sends
+them itself.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from itertools import accumulate
+from operator import sub
+
+import msgspec
+import trio
+
+from api.access.principal import Principal
+from api.data.nodes import Nodes
+from api.http.counters import DURATIONS_S, UNKNOWN, RequestCounters
+from api.http.messages import Request, Response, parse_query
+from api.native.bodies import json_response
+from api.native.errors import no_route
+from api.native.headers import known_parameters
+from cluster.errors import Refused
+
+STEP_S = 5
+KEPT_S = 1800
+
+
+class Sample(msgspec.Struct, frozen=True):
+    """One step that ended at `at_s` (Unix seconds). Rates are per second; response times are 0 without requests."""
+
+    at_s: int
+    requests: float
+    errors: float
+    received_bytes: float
+    sent_bytes: float
+    median_ms: float
+    p99_ms: float
+    used_bytes: int
+    total_bytes: int
+
+
+class Traffic:
+    """Makes the samples. `now` is the wall clock."""
+
+    def __init__(self, counters: RequestCounters, nodes: Nodes, now: Callable[[], float] = time.time) -> None:
+        self._counters = counters
+        self._nodes = nodes
+        self._now = now
+        self._samples: deque[Sample] = deque(maxlen=KEPT_S // STEP_S)
+        self._before = self._totals()
+
+    def _totals(self) -> list[int]:
+        """Requests, failed requests, received bytes, sent bytes; then the response times by bucket."""
+        counters = self._counters
+        requests = [
+            (status, count)
+            for (name, status, _), count in counters.requests.items()
+            if _is_shown(name) or (name == UNKNOWN and status >= 500)  # refused at once, when there are too many
+        ]
+        failed = sum(count for status, count in requests if status >= 500)
+        times = [histogram.counts for name, histogram in counters.first_bytes.items() if _is_shown(name)]
+        by_bucket = map(sum, zip([0] * (len(DURATIONS_S) + 1), *times, strict=True))
+        total = sum(count for _, count in requests)
+        return [total, failed, counters.received_bytes, counters.sent_bytes, *by_bucket]
+
+    def since(self, at_s: int) -> list[Sample]:
+        """The samples after a time, the oldest first."""
+        return [sample for sample in self._samples if sample.at_s > at_s]
+
+    def sample(self, seconds: float) -> None:
+        """End a step that took so long."""
+        totals = self._totals()
+        requests, errors, received, sent, *times = map(sub, totals, self._before)
+        self._before = totals
+        disks = [node.status for node in self._nodes.status() if node.status is not None]
+        total = sum(disk.bytes_total for disk in disks)
+        sample = Sample(
+            at_s=int(self._now()),
+            requests=round(requests / seconds, 2),
+            errors=round(errors / seconds, 2),
+            received_bytes=round(received / seconds, 2),
+            sent_bytes=round(sent / seconds, 2),
+            median_ms=round(1000 * quantile(times, 0.5), 2),
+            p99_ms=round(1000 * quantile(times, 0.99), 2),
+            used_bytes=total - sum(disk.bytes_free for disk in disks),
+            total_bytes=total,
+        )
+        self._samples.append(sample)
+
+    async def run(self) -> None:
+        """Sample until cancelled."""
+        began = trio.current_time()
+        while True:
+            await trio.sleep_until(began + STEP_S)
+            ended = trio.current_time()
+            self.sample(ended - began)
+            began = ended
+
+
+class TrafficHandler:
+    """The handler of `GET /traffic?since=`: the samples after a time in Unix seconds."""
+
+    def __init__(self, traffic: Traffic, process: str) -> None:
+        self._traffic = traffic
+        self._process = process
+
+    async def handle(self, request: Request, _principal: Principal) -> Response:
+        """The response. Raises Refused (InvalidArgument, MethodNotAllowed)."""
+        if request.method != "GET":
+            raise no_route(request, ("GET",), ())
+        query = parse_query(request.query)
+        known_parameters(query, "since")
+        since = query.get("since", "0")
+        if not (since.isascii() and since.isdigit() and len(since) < 20):
+            raise Refused("InvalidArgument", f"since is {since[:40]!r}; it must be a time in Unix seconds")
+        samples = self._traffic.since(int(since))
+        return json_response(200, {"process": self._process, "step_s": STEP_S, "samples": samples})
+
+
+def _is_shown(operation: str) -> bool:
+    return operation != UNKNOWN and not operation.startswith("operator:")
+
+
+def quantile(counts: Sequence[int], share: float) -> float:
+    """The duration that this share of the requests stays below, 0 without requests. Within a bucket it is interpolated,
+    as Prometheus does."""
+    sums = list(accumulate(counts))
+    rank = share * sums[-1]
+    if not rank:
+        return 0.0
+    bucket = next(index for index, below in enumerate(sums) if below >= rank)
+    if bucket == len(DURATIONS_S):
+        return DURATIONS_S[-1]
+    low = DURATIONS_S[bucket - 1] if bucket else 0.0
+    return low + (DURATIONS_S[bucket] - low) * (rank - sums[bucket] + counts[bucket]) / counts[bucket]

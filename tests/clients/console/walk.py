@@ -1,0 +1,220 @@
+"""A walk through the console in Chromium, as an operator and as an ordinary user.
+
+test_console.py runs it in its own environment:
+
+    AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python walk.py http://127.0.0.1:9001 large
+
+`large` is a bucket with 100,000 objects in the folder `0/`. The pages must not cause an error in the browser, nor a
+request to another host.
+"""
+
+import os
+import re
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+
+from browser import Visitor, chromium, written
+from objects import change_objects, resume_upload, upload_and_look
+from playwright.sync_api import Browser
+
+ROOT = os.environ.get("AWS_ACCESS_KEY_ID", ""), os.environ.get("AWS_SECRET_ACCESS_KEY", "")
+
+FRAME_CPU_S_MAX = 0.25
+"""Of the page's thread, to show another screenful of rows. It takes 0.04 s of a core at 2 GHz."""
+
+SEEN = (
+    "overview",
+    "buckets",
+    "buckets/pictures/",
+    "buckets/pictures/?show=note.txt",
+    "settings/pictures",
+    "users",
+    "policies",
+)
+
+
+def sign_in_and_create_buckets(visitor: Visitor) -> None:
+    """A wrong key is refused; the right one opens the console, by keyboard alone."""
+    page = visitor.page
+    page.goto(f"{visitor.url}/")
+    assert page.url == f"{visitor.url}/console/"
+    page.keyboard.type("NOBODY")
+    page.keyboard.press("Tab")
+    page.keyboard.type("wrong")
+    page.keyboard.press("Enter")
+    visitor.see("The access key or the secret key is wrong.")
+    visitor.sign_in(*ROOT)
+    visitor.press("Buckets", "link")
+    visitor.press("New bucket")
+    page.keyboard.type("pictures")
+    visitor.field("Keep former versions of changed and deleted objects").check()
+    page.keyboard.press("Enter")
+    visitor.see("The bucket pictures is ready.")
+    visitor.see("Nothing here yet")
+
+
+def use_keyboard(visitor: Visitor) -> None:
+    """Arrow keys move between rows, Enter opens, Escape closes and returns."""
+    page = visitor.page
+    visitor.go("buckets/pictures/")
+    page.get_by_role("link", name="cat.png").focus()
+    page.keyboard.press("ArrowDown")
+    page.keyboard.press("Enter")
+    page.get_by_role("dialog", name="note.txt").wait_for()
+    page.keyboard.press("Escape")
+    page.get_by_role("dialog").wait_for(state="detached")
+    assert page.evaluate("() => document.activeElement.textContent") == "note.txt"
+
+
+def change_settings(visitor: Visitor) -> None:
+    """Access, a policy that is checked while it is written, websites, and what would be decided."""
+    page = visitor.page
+    visitor.go("settings/pictures")
+    page.get_by_role("radio", name="Public").check()
+    visitor.see("Access is changed.")
+    editor = visitor.field("Policy in JSON")
+    text = editor.input_value()
+    assert '"Principal": "*"' in text
+    visitor.see("Everybody may")
+    editor.fill(text.replace("s3:GetObject", "s3:GetObjekt"))
+    page.locator(".policy .problem").get_by_text("GetObjekt").wait_for()
+    editor.fill(text)
+    visitor.field("With the object").fill("cat.png")
+    visitor.press("Ask")
+    visitor.see("Allowed by statement 1")
+    visitor.press("Add a website")
+    visitor.field("Website").fill("https://www.example.com")
+    page.locator("form:has(.rule)").get_by_role("button", name="Save").click()
+    visitor.see("The rules for websites are saved.")
+    page.get_by_role("radio", name="Private").check()
+
+
+def add_user(visitor: Visitor) -> tuple[str, str]:
+    """A user who may only read and list one bucket. Returns the key, which is shown once."""
+    visitor.go("users")
+    visitor.press("New user")
+    visitor.field("Name").fill("ann")
+    visitor.field("Buckets or folders").fill("pictures")
+    visitor.finish("New user", "Create")
+    visitor.page.get_by_role("dialog", name="The new access key").wait_for()
+    key = visitor.field("Access key").input_value(), visitor.field("Secret key").input_value()
+    visitor.finish("The new access key", "I have stored it")
+    visitor.press("ann", "link")
+    visitor.see("read, list on pictures")
+    return key
+
+
+def write_policy(visitor: Visitor) -> None:
+    """A new policy for users, given to one."""
+    visitor.go("policies")
+    visitor.press("New policy")
+    visitor.field("Name").fill("Readers")
+    visitor.see("The user may read objects and list names")
+    visitor.finish("New policy", "Create")
+    visitor.press("Readers", "link")
+    visitor.page.locator("dialog select").select_option("ann")
+    visitor.page.get_by_role("button", name="Take the policy from ann").wait_for()
+
+
+def watch_cluster(visitor: Visitor) -> None:
+    """The state, charts with samples, all disks and members."""
+    visitor.go("overview")
+    visitor.see("Everything works")
+    for name in ("chunk-1", "chunk-3", "meta-1"):
+        visitor.page.get_by_role("rowheader", name=name).wait_for()
+    assert visitor.page.locator(".chart canvas").count() == 4
+    visitor.page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
+
+
+def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: str) -> None:
+    """She sees her bucket, but neither the `hidden` one nor the cluster, and may not change anything."""
+    ann = Visitor(browser, url, phone=True, dark=True)
+    ann.sign_in(*key)
+    ann.settle()
+    assert ann.page.locator("nav[aria-label=Pages] a").all_inner_texts() == ["Buckets"]
+    assert ann.page.locator("tr[data-row] a.main").all_inner_texts() == ["pictures"]
+    ann.go("users")
+    ann.see("There is no such page")
+    ann.go("buckets/pictures/?show=cat.png")
+    ann.press("Delete")
+    ann.page.get_by_role("dialog", name="Delete").get_by_role("button", name="Delete").click()
+    ann.see("may not do DeleteObject")
+    ann.go(f"buckets/{hidden}/")
+    ann.see("Your key has no right to see this")
+    ann.press("Sign out")
+    ann.field("Access key").wait_for()
+    ann.close()
+
+
+def scroll_large_folder(visitor: Visitor, bucket: str) -> None:
+    """100,000 rows: few exist at a time, another screenful costs little, and the last one can be reached."""
+    page = visitor.page
+    visitor.go(f"buckets/{bucket}/0/")
+    page.locator("tr[data-row]").first.wait_for()
+    session = page.context.new_cdp_session(page)
+    session.send("Performance.enable", {"timeDomain": "threadTicks"})
+
+    def cpu_s() -> float:
+        metrics = session.send("Performance.getMetrics")["metrics"]
+        return next(float(each["value"]) for each in metrics if each["name"] == "TaskDuration")
+
+    before, screens = cpu_s(), 20
+    for _ in range(screens):
+        page.evaluate("() => { document.querySelector('.rows').scrollTop += 600; }")
+        page.wait_for_timeout(20)
+    frame_s = (cpu_s() - before) / screens
+    assert frame_s < FRAME_CPU_S_MAX, frame_s
+    page.locator("tr[data-row] a.main").first.focus()
+    while page.get_by_text("more below").count():
+        page.keyboard.press("End")
+        page.wait_for_timeout(500)
+    page.keyboard.press("End")
+    page.get_by_role("link", name="0000099999").wait_for()
+    assert page.locator("tr[data-row]").count() < 100
+    print(f"100,000 rows: {1000 * frame_s:.0f} ms of CPU for each screenful")  # noqa: T201 - its report
+
+
+def look_everywhere(browser: Browser, url: str) -> None:
+    """Names, roles and contrast are right and nothing is wider than the screen: in light, in dark, and on a phone."""
+    for style in ({}, {"dark": True}, {"phone": True}):
+        visitor = Visitor(browser, url, **style)
+        visitor.sign_in(*ROOT)
+        for place in SEEN:
+            visitor.go(place)
+            visitor.check_width()
+            visitor.audit()
+        visitor.close()
+
+
+def main(url: str, large: str) -> None:
+    """All steps, in order."""
+    with chromium() as browser, tempfile.TemporaryDirectory() as folder:
+        root = Visitor(browser, url)
+        steps: list[tuple[str, Callable[[], object]]] = [
+            ("sign in", lambda: sign_in_and_create_buckets(root)),
+            ("upload", lambda: upload_and_look(root, Path(folder))),
+            ("keyboard", lambda: use_keyboard(root)),
+            ("versions, tags, deletion", lambda: change_objects(root, Path(folder))),
+            ("resumed upload", lambda: resume_upload(root, written(Path(folder), "film.bin", os.urandom(80 << 20)))),
+            ("settings", lambda: change_settings(root)),
+            ("users", lambda: be_ordinary_user(browser, url, add_user(root), large)),
+            ("policies", lambda: write_policy(root)),
+            ("overview", lambda: watch_cluster(root)),
+            ("large folder", lambda: scroll_large_folder(root, large)),
+            ("all pages", lambda: look_everywhere(browser, url)),
+        ]
+        for name, step in steps:
+            try:
+                step()
+            except BaseException:
+                root.page.screenshot(path=os.environ.get("TRILITH_SCREENSHOT", "/dev/null"), type="png")
+                print(f"failed: {name}; errors of the page: {root.errors}")  # noqa: T201 - its report
+                raise
+            print(name, flush=True)  # noqa: T201 - its report
+        root.close()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
