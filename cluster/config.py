@@ -30,6 +30,7 @@ _DOMAIN = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _REGION = re.compile(r"[a-z0-9-]{1,63}")
 _ISSUER = re.compile(r"https?://[A-Za-z0-9.:-]+(/[!-~]*)?")
 _JWKS_URL = re.compile(r"(https://[A-Za-z0-9.:-]+|http://(127\.0\.0\.1|localhost)(:[0-9]+)?)(/[!-~]*)?")
+_ORIGIN = re.compile(r"https?://([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?/?")
 _NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,62}")
 """Node names are used in file names, certificates and the log."""
 
@@ -132,12 +133,13 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """The S3 dialect. Hosts below `domains` name buckets (`BUCKET.s3.localhost`). `region` is the region of all
     buckets; without it, each has the one that its owner chose. `sigv2` allows Signature Version 2, with which boto3,
     the AWS CLI and programs built on them presign URLs and forms by default. `trusted_proxies`: addresses and networks
-    whose `X-Forwarded-For` gives the address of a client."""
+    whose `X-Forwarded-For` gives the address of a client. `public_url`: the object port as browsers reach it."""
 
     domains: tuple[str, ...] = ("s3.localhost",)
     region: str | None = None
     sigv2: bool = True
     trusted_proxies: tuple[str, ...] = ()
+    public_url: str = ""
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -146,6 +148,14 @@ class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
     enabled: bool = True
     directory: str = "audit"
     webhook: str = ""
+
+
+class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
+    """`GET /metrics`. `token_file`: a file with a token that permits to read the metrics and nothing else; it may be
+    missing. `buckets`: those whose size is reported by name."""
+
+    token_file: str = "metrics.token"  # noqa: S105 - a path
+    buckets: tuple[str, ...] = ()
 
 
 class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -175,6 +185,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     s3: S3Config = S3Config()
     oidc: tuple[OidcConfig, ...] = ()
     audit: AuditConfig = AuditConfig()
+    metrics: MetricsConfig = MetricsConfig()
     limits: Limits = Limits()
     timings: Timings = Timings()
     base: str = ""
@@ -293,6 +304,8 @@ def _invalid_s3(section: S3Config) -> str | None:
             return f"s3.domains has {domain!r}; a domain has lower-case letters, digits, dots, hyphens, and no port"
     if section.region is not None and not _REGION.fullmatch(section.region):
         return f"s3.region is {section.region!r}; it must be 1 to 63 lower-case letters, digits and hyphens"
+    if section.public_url and not _ORIGIN.fullmatch(section.public_url):
+        return f"s3.public_url is {section.public_url!r}; it must be like https://s3.example.com, without a path"
     for network in section.trusted_proxies:
         try:
             ipaddress.ip_network(network, strict=False)
@@ -362,8 +375,8 @@ def _struct_of(hint: Any) -> type[msgspec.Struct] | None:
 
 
 def dump(config: Config) -> str:
-    """The configuration as TOML that `load` reads back; of `s3`, `audit`, `limits` and `timings` without the
-    defaults."""
+    """The configuration as TOML that `load` reads back; of `s3`, `audit`, `metrics`, `limits` and `timings` without
+    the defaults."""
     values = msgspec.to_builtins(config)
     del values["base"]
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]

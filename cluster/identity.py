@@ -5,38 +5,53 @@ authenticate with theirs (TLS 1.3), and a peer's name is always that of its cert
 (RFC 5280), so certificates have key identifiers and usages. Key files have mode 0600 and are written atomically.
 """
 
+from __future__ import annotations
+
 import os
 import pwd
+import re
 import secrets
 import shlex
 import ssl
+import string
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 import msgspec
-from cryptography import x509
-from cryptography.hazmat.primitives import hashes, serialization
-from cryptography.hazmat.primitives.asymmetric import ec
-from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from cluster import import_lazily
 from cluster.config import Config, TcpAddress, address, role_of
 from cluster.disk import write_file
 from cluster.errors import Refused
-from cluster.log import get_logger
+from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
 from cluster.text import NotJson, decode_json, decode_text
+
+if TYPE_CHECKING:
+    from cryptography import exceptions, x509
+    from cryptography.hazmat.primitives import hashes, serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.x509 import oid
+else:  # nodes on Unix sockets have no certificates
+    exceptions = import_lazily("cryptography.exceptions")
+    x509 = import_lazily("cryptography.x509")
+    oid = import_lazily("cryptography.x509.oid")
+    hashes = import_lazily("cryptography.hazmat.primitives.hashes")
+    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
+    ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 _VALID = timedelta(days=20 * 365)
 """Chosen: nodes run for years, and nobody thinks of certificates."""
 
-CLUSTER_KEY_BYTES = 32
-
-_log = get_logger("identity")
-
 OPERATOR_NAME = "operator"
 """Name of a command on Unix sockets, where names are not certified."""
 
+TOKEN_LENGTH_MIN = 32
+_TOKEN = re.compile(rf"[A-Za-z0-9_-]{{{TOKEN_LENGTH_MIN},}}")
+
 _ACCESS_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
+_SECRET_ALPHABET = string.ascii_letters + string.digits
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,9 +63,9 @@ class NodeIdentity:
     server_context: ssl.SSLContext | None = None
     client_context: ssl.SSLContext | None = None
     role: str = ""
-    files: "KeyFiles | None" = None
+    files: KeyFiles | None = None
 
-    def renewed(self) -> "NodeIdentity":
+    def renewed(self) -> NodeIdentity:
         """The identity with the contexts for a new connection: others if the files have changed."""
         return self if self.files is None else self.files.renew(self)
 
@@ -69,13 +84,16 @@ class KeyFiles:
         """The identity with contexts from the present files."""
         seen = self._versions()
         if seen != self._seen:
+            from cluster.log import get_logger  # half of the start time of a command, which writes no log
+
+            log = get_logger("identity")
             self._seen = seen
             try:
                 found = tls_identity(self._folder, identity.cluster_id, self._name)
             except Refused as error:
-                _log.warning("certificate_not_renewed", reason=error.message)
+                log.warning("certificate_not_renewed", reason=error.message)
             else:
-                _log.info("certificate_renewed", file=f"{self._name}.pem")
+                log.info("certificate_renewed", file=f"{self._name}.pem")
                 self._renewed = found
         if self._renewed is None:
             return identity
@@ -84,10 +102,11 @@ class KeyFiles:
         )
 
     def _versions(self) -> list[tuple[int, int] | None]:
-        return [_version(self._folder / file) for file in ("ca.pem", f"{self._name}.pem", f"{self._name}.key")]
+        return [file_version(self._folder / file) for file in ("ca.pem", f"{self._name}.pem", f"{self._name}.key")]
 
 
-def _version(file: Path) -> tuple[int, int] | None:
+def file_version(file: Path) -> tuple[int, int] | None:
+    """Changes when a file is replaced or written; None: it cannot be found."""
     try:
         found = file.stat()
     except OSError:
@@ -173,7 +192,8 @@ def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
 
 def peer_role(certificate: bytes) -> str:
     """The role in a verified certificate (DER); empty in one of an earlier version."""
-    units = x509.load_der_x509_certificate(certificate).subject.get_attributes_for_oid(NameOID.ORGANIZATIONAL_UNIT_NAME)
+    subject = x509.load_der_x509_certificate(certificate).subject
+    units = subject.get_attributes_for_oid(oid.NameOID.ORGANIZATIONAL_UNIT_NAME)
     return str(units[0].value) if units else ""
 
 
@@ -197,7 +217,7 @@ def make_ca(folder: Path, cluster_id: str) -> None:
     if (folder / "ca.key").exists():
         return
     key = ec.generate_private_key(ec.SECP256R1())
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Trilith cluster {cluster_id}"[:64])])
+    name = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, f"Trilith cluster {cluster_id}"[:64])])
     certificate = _certificate(name, name, key.public_key(), key, is_ca=True)
     write_file(folder / "ca.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
     write_file(folder / "ca.key", _pem(key), 0o600)
@@ -209,10 +229,19 @@ def make_node_certificate(folder: Path, name: str, role: str = "", *, renew: boo
 
     Raises Refused (BadName, NoAuthority).
     """
-    if not name.isascii() or not name.replace("-", "").isalnum() or len(name) > 63:
-        raise Refused("BadName", f"node name {name!r} cannot be certified: 1 to 63 letters, digits and hyphens")
     if not renew and (folder / f"{name}.pem").exists() and (folder / f"{name}.key").exists():
         return
+    key = ec.generate_private_key(ec.SECP256R1())
+    certificate = certify(folder, name, role, key.public_key())
+    write_file(folder / f"{name}.key", _pem(key), 0o600)
+    write_file(folder / f"{name}.pem", certificate, 0o644)
+
+
+def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) -> bytes:
+    """A node's certificate (PEM) for its public key, signed by the folder's CA. Raises Refused (BadName,
+    NoAuthority)."""
+    if not name.isascii() or not name.replace("-", "").isalnum() or len(name) > 63:
+        raise Refused("BadName", f"node name {name!r} cannot be certified: 1 to 63 letters, digits and hyphens")
     try:
         issuer = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
         issuer_key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
@@ -220,25 +249,51 @@ def make_node_certificate(folder: Path, name: str, role: str = "", *, renew: boo
         raise Refused("NoAuthority", f"{folder} has no usable ca.pem and ca.key: {error}") from error
     if not isinstance(issuer_key, ec.EllipticCurvePrivateKey):
         raise Refused("NoAuthority", f"{folder / 'ca.key'} is not an elliptic curve key")
-    key = ec.generate_private_key(ec.SECP256R1())
-    unit = [x509.NameAttribute(NameOID.ORGANIZATIONAL_UNIT_NAME, role)] if role else []
-    subject = x509.Name([*unit, x509.NameAttribute(NameOID.COMMON_NAME, name)])
+    unit = [x509.NameAttribute(oid.NameOID.ORGANIZATIONAL_UNIT_NAME, role)] if role else []
+    subject = x509.Name([*unit, x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
     certificate = _certificate(
         subject,
         issuer.subject,
-        key.public_key(),
+        key,
         issuer_key,
-        x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]),
+        x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH, oid.ExtendedKeyUsageOID.CLIENT_AUTH]),
         x509.SubjectAlternativeName([x509.DNSName(name)]),
     )
-    write_file(folder / f"{name}.key", _pem(key), 0o600)
-    write_file(folder / f"{name}.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
+    return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def make_key() -> tuple[bytes, bytes]:
+    """A new private key for a certificate, and its public key; both PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    return _pem(key), key.public_key().public_bytes(
+        serialization.Encoding.PEM, serialization.PublicFormat.SubjectPublicKeyInfo
+    )
+
+
+def read_public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
+    """A public key as `make_key` makes it. Raises Refused (BadKeys)."""
+    try:
+        key = serialization.load_pem_public_key(pem)
+    except (ValueError, exceptions.UnsupportedAlgorithm) as error:
+        raise Refused("BadKeys", f"this is no public key: {error}") from error
+    if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
+        raise Refused("BadKeys", "the public key is not one of the curve P-256")
+    return key
+
+
+def self_signed(name: str) -> tuple[bytes, bytes]:
+    """A certificate outside of any CA, for clients that know it, and its private key; both PEM."""
+    key = ec.generate_private_key(ec.SECP256R1())
+    subject = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
+    certificate = _certificate(subject, subject, key.public_key(), key)
+    return certificate.public_bytes(serialization.Encoding.PEM), _pem(key)
 
 
 def random_credentials() -> Credentials:
-    """A random access key of 20 letters and digits with a secret of 40 characters, like Amazon's."""
+    """A random access key of 20 letters and digits with a secret of 40 characters, like Amazon's. The secret has no
+    sign: a command would take one that begins with `-` for an option."""
     access = "".join(secrets.choice(_ACCESS_ALPHABET) for _ in range(20))
-    return Credentials(access, secrets.token_urlsafe(30))
+    return Credentials(access, "".join(secrets.choice(_SECRET_ALPHABET) for _ in range(40)))
 
 
 def make_credentials(path: Path) -> Credentials:
@@ -246,11 +301,12 @@ def make_credentials(path: Path) -> Credentials:
     if path.exists():
         raise Refused("CredentialsExist", f"{path} is there already")
     credentials = random_credentials()
-    _write_credentials(path, credentials)
+    write_credentials(path, credentials)
     return credentials
 
 
-def _write_credentials(path: Path, credentials: Credentials) -> None:
+def write_credentials(path: Path, credentials: Credentials) -> None:
+    """Replace the file of the root key."""
     write_file(path, msgspec.json.format(msgspec.json.encode(credentials), indent=2) + b"\n", 0o600)
 
 
@@ -271,22 +327,45 @@ def read_credentials(path: Path) -> Credentials:
     return found
 
 
+def read_token(path: Path) -> str:
+    """Read a token, such as that for the metrics. Raises Refused (BadToken), whose message never has a part of the
+    file, and FileNotFoundError."""
+    try:
+        if path.stat().st_mode & 0o007:  # the group may be that of a scraper
+            raise Refused("BadToken", f"{path} can be read by all users; its mode must be 0600 or 0640")
+        token = decode_text(path.read_bytes()).strip()
+    except FileNotFoundError:
+        raise
+    except OSError as error:
+        raise Refused("BadToken", f"{path} cannot be read: {error.strerror}") from error
+    except UnicodeDecodeError:
+        token = ""
+    if not _TOKEN.fullmatch(token):
+        raise Refused("BadToken", f"{path} must have one line of at least {TOKEN_LENGTH_MIN} letters, digits, - and _")
+    return token
+
+
+def make_token(path: Path) -> None:
+    """Create the file of a random token."""
+    write_file(path, secrets.token_hex(TOKEN_LENGTH_MIN).encode() + b"\n", 0o600)
+
+
 def import_credentials(source: Path, path: Path) -> None:
     """Copy the root key of another cluster. Raises Refused (NoKeys), or (KeyDiffers) if `path` has another one."""
     wanted = read_credentials(source)
     if not path.exists():
-        _write_credentials(path, wanted)
+        write_credentials(path, wanted)
     elif read_credentials(path) != wanted:
         raise Refused("KeyDiffers", f"{path} has another root key than {source}; move one of them away")
 
 
 def import_cluster_key(source: Path, path: Path) -> None:
-    """Copy the cluster key of another cluster. Raises Refused (NoClusterKey), (KeyDiffers) if `path` has another
-    one."""
-    wanted = read_cluster_key(source)
+    """Copy the cluster keys of another cluster. Raises Refused (NoClusterKey), (KeyDiffers) if `path` has other
+    ones."""
+    wanted = read_cluster_keys(source)
     if not path.exists():
-        write_file(path, wanted.hex().encode() + b"\n", 0o600)
-    elif read_cluster_key(path) != wanted:
+        write_cluster_keys(path, wanted)
+    elif read_cluster_keys(path) != wanted:
         raise Refused("KeyDiffers", f"{path} has another cluster key than {source}; move one of them away")
 
 
@@ -295,15 +374,25 @@ def make_cluster_key(path: Path) -> None:
     key."""
     if path.exists():
         raise Refused("ClusterKeyExists", f"{path} is there already")
-    write_file(path, secrets.token_hex(CLUSTER_KEY_BYTES).encode() + b"\n", 0o600)
+    write_cluster_keys(path, ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES)))
+
+
+def write_cluster_keys(path: Path, keys: ClusterKeys) -> None:
+    """Replace the file of the cluster keys."""
+    write_file(path, keys.encode(), 0o600)
 
 
 def read_cluster_key(path: Path) -> bytes:
-    """Read the cluster key. Raises Refused (NoClusterKey), whose message never has a part of the file."""
+    """Read the cluster key that encrypts. Raises as `read_cluster_keys`."""
+    return read_cluster_keys(path).current
+
+
+def read_cluster_keys(path: Path) -> ClusterKeys:
+    """Read the cluster keys. Raises Refused (NoClusterKey), whose message never has a part of the file."""
     try:
         if path.stat().st_mode & 0o077:
             raise Refused("NoClusterKey", f"{path} can be read by others; its mode must be 0600")
-        found = bytes.fromhex(decode_text(path.read_bytes()))
+        return ClusterKeys.decode(decode_text(path.read_bytes()))
     except FileNotFoundError as error:
         raise Refused(
             "NoClusterKey",
@@ -314,10 +403,7 @@ def read_cluster_key(path: Path) -> bytes:
     except OSError as error:
         raise Refused("NoClusterKey", f"{path} cannot be read: {error.strerror}") from error
     except ValueError:
-        found = b""
-    if len(found) != CLUSTER_KEY_BYTES:
-        raise Refused("NoClusterKey", f"{path} is not a cluster key: {2 * CLUSTER_KEY_BYTES} hex digits")
-    return found
+        raise Refused("NoClusterKey", f"{path} is not a cluster key: {2 * CLUSTER_KEY_BYTES} hex digits") from None
 
 
 def _certificate(

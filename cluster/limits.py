@@ -128,6 +128,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload is aborted: 7 days
     late_acks_s: float = 0.2  # batching of acknowledgements that arrive after the commit
     failed_login_s: float = 2.0  # longest delay of the response to one of many failed authentications of an address
+    console_session_s: float = 43200.0  # after signing in to the web console: 12 hours
     shutdown_s: float = 10.0  # a role that has not exited by then is killed
     restart_backoff_min_s: float = 0.2
     restart_backoff_max_s: float = 10.0

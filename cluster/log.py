@@ -5,7 +5,6 @@ defence, values whose names suggest a secret are replaced. No logger call fails:
 """
 
 import contextlib
-import importlib
 import io
 import json
 import logging
@@ -16,20 +15,11 @@ import sys
 from collections.abc import MutableMapping
 from typing import Any, TextIO, cast
 
+from cluster import import_lazily, import_with
 
-def _import_plain(name: str, without: str) -> None:
-    """Import a module as if its optional dependency `without` were not installed."""
-    if without in sys.modules:
-        importlib.import_module(name)
-        return
-    sys.modules[without] = None  # type: ignore[assignment] # makes its import fail
-    try:
-        importlib.import_module(name)
-    finally:
-        del sys.modules[without]
-
-
-_import_plain("structlog", without="rich")  # only for colours, and a fifth of a member's start time
+logging.logAsyncioTasks = False  # type: ignore[attr-defined] # else the first record, of structlog, uses asyncio
+# Both are large. The one is for colours, the other for asyncio programs.
+import_with({"rich": None, "asyncio": import_lazily("asyncio")}, "structlog")
 
 import structlog  # noqa: E402
 from structlog.typing import FilteringBoundLogger  # noqa: E402
@@ -56,6 +46,11 @@ def configure(role: str, node: str) -> None:
     )
     structlog.contextvars.clear_contextvars()
     structlog.contextvars.bind_contextvars(role=role, node=node)
+
+
+def redirect(file: TextIO) -> None:
+    """Send the log to a file."""
+    structlog.configure(logger_factory=lambda *_: LineLogger(file))
 
 
 def get_logger(part: str) -> FilteringBoundLogger:

@@ -21,6 +21,10 @@ _EPHEMERAL_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
 _LOWEST = 10_240
 _TRIES = 2_000
 
+HOST_PORT = 9010
+HOST_PORTS = 20
+"""Nodes of a cluster on several hosts listen on the ports from 9010 to 9029, so that firewalls can be set up."""
+
 
 def parse_listen(text: str) -> tuple[str, int]:
     """Split `HOST:PORT`. Raises Refused (BadAddress)."""
@@ -46,7 +50,7 @@ def listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.S
 def check_exposure(node: ApiConfig, listen: str) -> None:
     """Raises Refused (InsecureListen) if keys would cross a network unencrypted."""
     host, _ = parse_listen(listen)
-    if node.tls_cert or node.insecure_listen or _is_loopback(host):
+    if node.tls_cert or node.insecure_listen or is_loopback(host):
         return
     raise Refused(
         "InsecureListen",
@@ -55,11 +59,25 @@ def check_exposure(node: ApiConfig, listen: str) -> None:
     )
 
 
-def _is_loopback(host: str) -> bool:
+def is_loopback(host: str) -> bool:
+    """Whether only this machine can reach the address."""
     try:
         return ipaddress.ip_address(host).is_loopback
     except ValueError:
         return host == "localhost"
+
+
+def require_reachable_name(host: str) -> None:
+    """Raises Refused (BadAddress) if the name of this host means loopback here, as on many systems: its nodes would
+    listen where no other host reaches them."""
+    try:
+        place = listen_address(host, 0)[3][0]
+    except OSError:
+        return
+    if ipaddress.ip_address(place.partition("%")[0]).is_loopback:
+        raise Refused(
+            "BadAddress", f"{host} is {place} on this host (/etc/hosts), which others cannot reach: use its address"
+        )
 
 
 def reachable(listen: str) -> str:
@@ -119,6 +137,22 @@ def free_ports(count: int) -> list[int]:
         if len(found) == count:
             return sorted(found)
     raise Refused("NoFreePorts", f"fewer than {count} free ports were found from {candidates[0]} to {candidates[-1]}")
+
+
+def host_ports(host: str, count: int) -> list[int]:
+    """The first free ports from `HOST_PORT` on at an address of this host. Raises Refused (BadAddress, NoFreePorts)."""
+    found: list[int] = []
+    for port in range(HOST_PORT, HOST_PORT + HOST_PORTS):
+        error = _bind_error(host, port)
+        if error is None:
+            found.append(port)
+        elif error.errno != errno.EADDRINUSE:
+            raise Refused("BadAddress", f"this host cannot listen on {host}: {error.strerror}")
+        if len(found) == count:
+            return found
+    raise Refused(
+        "NoFreePorts", f"fewer than {count} ports of {host} are free from {HOST_PORT} to {HOST_PORT + HOST_PORTS - 1}"
+    )
 
 
 def is_taken(place: Address) -> bool:

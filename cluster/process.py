@@ -65,8 +65,15 @@ def allow_open_files() -> int:
     return most
 
 
+def release_memory() -> None:
+    """Give memory that was freed back to the system: a start leaves some MiB in each process."""
+    with contextlib.suppress(AttributeError):  # another C library than glibc
+        ctypes.CDLL(None).malloc_trim(0)
+
+
 def notify_ready() -> None:
     """Report to the supervisor, if there is one, that this process serves. Later calls do nothing."""
+    release_memory()
     descriptor = os.environ.pop(READY_VARIABLE, "")
     if descriptor.isdecimal():
         with contextlib.suppress(OSError):  # the supervisor is dead, or a test set the variable to something else

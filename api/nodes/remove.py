@@ -123,6 +123,11 @@ class DiskRemoval:
         )
         self._report = await check.run()
 
+    @property
+    def chunks(self) -> int:
+        """How many chunks the disk has, as `check` has found."""
+        return self._report.chunks
+
     def describe(self) -> str:
         """What a removal would do."""
         report, name = self._report, self._disk.node

@@ -12,7 +12,7 @@ import stat
 import subprocess
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from itertools import batched
 from pathlib import Path
@@ -27,6 +27,7 @@ from cluster.config import (
     Config,
     MemberConfig,
     StewardConfig,
+    TcpAddress,
     dump,
     invalid,
     load,
@@ -38,7 +39,7 @@ from cluster.limits import UNIX_PATH_BYTES_MAX
 from cluster.local.restored import RESTORED_FILE, Restored, write_restored
 from cluster.local.role_logs import reason_in
 from cluster.local.supervisor import RUN_NAME, role_command
-from cluster.ports import check_exposure, free_ports, join_listen
+from cluster.ports import check_exposure, free_ports, host_ports, join_listen
 from cluster.process import end_with_parent
 
 STEWARD_NAME = "steward-1"
@@ -48,12 +49,30 @@ FOUNDING_LEVEL = 2
 """Feature level of a new cluster: the highest that this program knows."""
 
 _DRAFT_NAME = f".{FILE_NAME}.draft"
+_COPIES = 3
 _SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
+
+
+APIS_MAX = 4
+"""API processes that a new cluster has at most, unless told otherwise (chosen)."""
+
+
+_CPU_QUOTA = Path("/sys/fs/cgroup/cpu.max")
+
+
+def default_apis() -> int:
+    """API processes for this machine: one uses a core at most, and the other processes need as much. The quota of a
+    container counts (cgroups(7), cpu.max)."""
+    cores = float(os.process_cpu_count() or 1)
+    with suppress(OSError, ValueError):  # no quota
+        quota, period = map(int, _CPU_QUOTA.read_text().split())
+        cores = min(cores, quota / period)
+    return max(1, min(APIS_MAX, int(cores / 2)))
 
 
 @dataclass(frozen=True)
 class Shape:
-    """Processes and addresses of a new local cluster."""
+    """Processes and addresses of a new cluster. `address`: that of this host, if other hosts will join."""
 
     members: int = 3
     chunkds: int = 3
@@ -62,7 +81,9 @@ class Shape:
     listen: str = "127.0.0.1"
     port: int = 9000
     admin_port: int = 9001
+    admin_listen: str = "127.0.0.1"
     insecure_listen: bool = False
+    address: str = ""
 
 
 @dataclass(frozen=True)
@@ -96,6 +117,7 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Confi
     config = _plan(directory, shape, origin)
     for api in config.api:
         check_exposure(api, api.object_listen)
+        check_exposure(api, api.operator_listen)
     reason = invalid(config)
     if reason is not None:
         raise Refused("BadConfig", reason)
@@ -147,19 +169,25 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
         folder = socket_folder(directory, cluster_id)
         listens = {name: f"unix:{folder}/{name}.sock" for name in names}
     else:
-        listens = {name: f"tcp:127.0.0.1:{port}" for name, port in zip(names, free_ports(len(names)), strict=True)}
+        host = shape.address or "127.0.0.1"
+        ports = host_ports(host, len(names)) if shape.address else free_ports(len(names))
+        listens = {name: str(TcpAddress(host, port)) for name, port in zip(names, ports, strict=True)}
     return Config(
         format=FORMAT,
         cluster_id=cluster_id,
         founding_level=FOUNDING_LEVEL if origin is None else 1,  # a restored cluster has the level of its rows
-        copies=max(1, min(3, shape.chunkds + old_disks)),
+        copies=_COPIES if shape.address else max(1, min(_COPIES, shape.chunkds + old_disks)),
         member=tuple(
             MemberConfig(name=name, slot=slot, incarnation=secrets.token_hex(16), listen=listens[name], directory=name)
             for slot, name in enumerate(members, 1)
         ),
         chunkd=tuple(  # on one machine, only the daemons separate the replicas: each is a zone
             ChunkdConfig(
-                name=name, disk_id=secrets.token_hex(16), listen=listens[name], directory=name, zone=f"zone-{number}"
+                name=name,
+                disk_id=secrets.token_hex(16),
+                listen=listens[name],
+                directory=name,
+                zone=shape.address or f"zone-{number}",
             )
             for number, name in enumerate(chunkds, 1)
         ),
@@ -167,7 +195,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
             ApiConfig(
                 name=f"api-{n}",
                 object_listen=join_listen(shape.listen, shape.port),
-                operator_listen=join_listen("127.0.0.1", shape.admin_port),
+                operator_listen=join_listen(shape.admin_listen, shape.admin_port),
                 insecure_listen=shape.insecure_listen,
             )
             for n in range(1, shape.apis + 1)

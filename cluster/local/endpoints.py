@@ -1,5 +1,6 @@
 """`endpoints.json`: the URLs of a folder's cluster. It exists only while a supervisor runs, once all is ready."""
 
+import shlex
 from pathlib import Path
 
 import msgspec
@@ -29,7 +30,9 @@ def read_endpoints(directory: Path) -> Endpoints:
         found = msgspec.json.decode(file.read_bytes(), type=Endpoints)
     except FileNotFoundError:
         raise Unavailable(
-            "NotRunning", f"no cluster is ready in {directory}; `trilith up {directory}` starts one"
+            "NotRunning",
+            f"no cluster is ready in {directory}; `trilith up {shlex.quote(str(directory))}` starts one, "
+            "and --endpoint URL names one elsewhere",
         ) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error

@@ -1,11 +1,14 @@
 """Decides which nodes of a configuration run on this host.
 
 If `host` is set, it decides: a name or an address of a machine. Else the address that other nodes dial decides, which
-only one host has; APIs and stewards, which no node dials, run where their key is.
+only one host has; APIs and stewards, which no node dials, run where their key is. A member that has moved has its
+address in its folder.
 """
 
+import contextlib
 import ipaddress
 import socket
+from pathlib import Path
 
 import msgspec
 
@@ -13,6 +16,9 @@ from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, Stewar
 
 _ANYWHERE = "localhost"
 """The default of `host`: not set."""
+
+LISTEN_FILE = "listen"
+"""File in a member's folder with its listen address, if that differs from the configured one."""
 
 
 def local_nodes_only(config: Config) -> Config:
@@ -38,8 +44,17 @@ def local_nodes_only(config: Config) -> Config:
 def _is_here(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
     if node.host != _ANYWHERE:
         return is_this_host(node.host)
-    dialled = address(node.dial or node.listen, config.base)
+    dialled = address(moved_to(config, node) or node.dial or node.listen, config.base)
     return isinstance(dialled, UnixAddress) or is_this_host(dialled.host)
+
+
+def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:
+    """The address of a member that was created in its folder for another address than the configured one; '' of all
+    others."""
+    if isinstance(node, MemberConfig):
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            return Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
+    return ""
 
 
 def is_this_host(name: str) -> bool:
@@ -47,14 +62,22 @@ def is_this_host(name: str) -> bool:
 
     False if the name cannot be resolved.
     """
-    own = socket.gethostname()
-    if name.lower() in (own.lower(), own.partition(".")[0].lower()):
+    if is_named(name):
         return True
     try:
         found = socket.getaddrinfo(name, 0, type=socket.SOCK_DGRAM)
     except (OSError, UnicodeError):
         return False
     return any(_is_own(family, place[0]) for family, _, _, _, place in found)
+
+
+def is_named(name: str) -> bool:
+    """Whether a name is the host name of this machine, or the beginning of its full one: `trilith-0.trilith-hosts` of
+    `trilith-0.trilith-hosts.default.svc.cluster.local`."""
+    own, name = socket.gethostname().lower(), name.lower()
+    return name in (own, own.partition(".")[0]) or (
+        "." in name and f"{socket.getfqdn().lower()}.".startswith(f"{name}.")
+    )
 
 
 def _is_own(family: socket.AddressFamily, host: str | int) -> bool:

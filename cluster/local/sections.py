@@ -1,8 +1,10 @@
-"""Adds chunk daemons to `cluster.toml` and removes them, without changing anything else that a person wrote there.
+"""Adds chunk daemons to `cluster.toml`, removes them, and changes the address of a member, without changing anything
+else that a person wrote there.
 
 The file is replaced atomically. A change is only made if the new text means exactly what it should.
 """
 
+import json
 import os
 import re
 import tomllib
@@ -12,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, dump_chunkd, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, dump_chunkd, load
 from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.text import decode_text
@@ -21,6 +23,7 @@ LOCK_FILE = "cluster.toml.lock"
 
 _HEADER = re.compile(r"\s*\[")
 _CHUNKD = re.compile(r"\s*\[\[\s*chunkd\s*\]\]")
+_MEMBER = re.compile(r"\s*\[\[\s*member\s*\]\]")
 
 
 def add_section(folder: str, node: ChunkdConfig) -> Config:
@@ -33,8 +36,8 @@ def add_section(folder: str, node: ChunkdConfig) -> Config:
     def change(text: str) -> str:
         return f"{text.rstrip()}\n\n{section}"
 
-    def expect(sections: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        return [*sections, *tomllib.loads(section)["chunkd"]]
+    def expect(document: dict[str, Any]) -> None:
+        document["chunkd"] += tomllib.loads(section)["chunkd"]
 
     return _edit(folder, change, expect, f"add this to it:\n{section}")
 
@@ -45,10 +48,38 @@ def remove_section(folder: str, name: str) -> Config:
     A comment belongs to the header directly below it, else to the key directly above it; others stay.
     """
 
-    def expect(sections: list[dict[str, Any]]) -> list[dict[str, Any]]:
-        return [section for section in sections if section.get("name") != name]
+    def expect(document: dict[str, Any]) -> None:
+        document["chunkd"] = [section for section in document["chunkd"] if section.get("name") != name]
 
     return _edit(folder, lambda text: _without(text, name), expect, f"remove the section of {name}")
+
+
+def move_member(folder: str, name: str, place: TcpAddress) -> Config:
+    """Set the address at which the other nodes reach a member; returns the new configuration. Raises as `add_section`.
+
+    `dial` and `host` get their defaults: they described its former host.
+    """
+    changes = {"listen": str(place), "dial": "", "host": "localhost"}
+
+    def expect(document: dict[str, Any]) -> None:
+        for section in document["member"]:
+            if section["name"] == name:
+                section.update((key, value) for key, value in changes.items() if key in section)
+
+    return _edit(folder, lambda text: _changed(text, name, changes), expect, f'{name} has listen = "{place}" now')
+
+
+def _changed(text: str, name: str, changes: dict[str, str]) -> str:
+    """The text with other values of keys that the member's section has."""
+    lines = text.splitlines(keepends=True)
+    starts = [number for number, line in enumerate(lines) if _HEADER.match(line)] + [len(lines)]
+    for start, following in pairwise(starts):
+        if _MEMBER.match(lines[start]) and _name_of("".join(lines[start:following])) == name:
+            for number in range(start, following):
+                key = lines[number].partition("=")[0].strip()
+                if key in changes:
+                    lines[number] = f"{key} = {json.dumps(changes[key])}\n"
+    return "".join(lines)
 
 
 def _without(text: str, name: str) -> str:
@@ -75,9 +106,10 @@ def _is_comment(line: str) -> bool:
     return line.lstrip().startswith("#")
 
 
-def _name_of(section: str) -> object:
+def _name_of(text: str) -> object:
     try:
-        return tomllib.loads(section)["chunkd"][0].get("name")
+        [(section,)] = tomllib.loads(text).values()
+        return section.get("name")
     except tomllib.TOMLDecodeError:  # a string of several lines, for example
         return None
 
@@ -85,14 +117,14 @@ def _name_of(section: str) -> object:
 def _edit(
     folder: str,
     change: Callable[[str], str],
-    expect: Callable[[list[dict[str, Any]]], list[dict[str, Any]]],
+    expect: Callable[[dict[str, Any]], None],
     by_hand: str,
 ) -> Config:
     file = Path(folder, FILE_NAME).resolve()  # a link stays one
-    with _locked(file.with_name(LOCK_FILE)):
+    with locked_for_change(file.with_name(LOCK_FILE)):
         text = decode_text(file.read_bytes())
-        wanted = tomllib.loads(text)
-        wanted["chunkd"] = expect(wanted.get("chunkd", []))
+        wanted = {"chunkd": [], **tomllib.loads(text)}
+        expect(wanted)
         changed = change(text)
         try:
             same = {"chunkd": [], **tomllib.loads(changed)} == wanted
@@ -105,7 +137,8 @@ def _edit(
 
 
 @contextmanager
-def _locked(lock: Path) -> Iterator[None]:
+def locked_for_change(lock: Path) -> Iterator[None]:
+    """Hold the lock `FILE.lock` while a command changes FILE. Raises Unavailable (ConfigInUse)."""
     try:
         held = lock_file(lock)
     except BlockingIOError:

@@ -7,9 +7,12 @@ Rules:
 * A process that ends with a code of `NOT_RESTARTED` stays down and is reported, until an operator has fixed the cause
   and requests a start (`ask_to_start`: a file NAME.start beside the lock, and SIGUSR1). A request that arrives before
   such an end counts too, unless the process becomes ready after it.
-* A request to start an unknown node adds it: the configuration is read again. Only chunk daemons are added in this way.
+* A request to start an unknown node adds it: the configuration is read again. Only chunk daemons are added in this way,
+  and members that have moved to this host.
   A request to end one (`ask_to_end`: NAME.end) ends its process and forgets the node; a later request to start it is
   fulfilled after that.
+* A request to stop a node (`ask_to_stop`: NAME.stop) ends its process until a request to start it, or until the next
+  supervisor. Files tell other programs: NAME.stopped that a node is stopped on request, NAME.ready that it is ready.
 * No request ends the supervisor, whatever is in the folder of requests or in the configuration: errors are reported.
 * Roles are started as modules by name (`python -P -m ROLE`); the supervisor knows nothing else of them.
 * The lock file shows that a supervisor runs. Its children end with it; the next one waits for those still ending.
@@ -27,20 +30,20 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 
-import structlog
 import trio
 
-from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, NodeConfig, load, role_of
+from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, NodeConfig, load, role_of
 from cluster.errors import Refused
 from cluster.exit_codes import NOT_RESTARTED, RoleExit
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints
+from cluster.local.exits import End, describe_exit, is_ready, readable, wait_for_exit
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_reason, set_aside
+from cluster.log import get_logger
 from cluster.ports import reachable
 from cluster.process import (
     READY_VARIABLE,
     end_with_parent,
-    open_pidfd,
     opened_process,
     read_pid,
     remove_pid,
@@ -54,18 +57,18 @@ an edit would hide a running supervisor. By default the roles' sockets, pid file
 
 LOCK_FILE = "supervisor.lock"
 PID_FILE = "supervisor.pid"
+LOG_FILE = "supervisor.log"
 START_SUFFIX = ".start"
 END_SUFFIX = ".end"
+STOP_SUFFIX = ".stop"
+STOPPED_SUFFIX = ".stopped"
+READY_SUFFIX = ".ready"
 _STABLE_S = 5.0  # after running this long, the backoff is reset, as after readiness
 _LOG_BYTES_MAX = 64 * 1024 * 1024  # a larger log is rotated; so at most two of these per process
 _LOG_CHECK_S = 30.0
-_EXIT_POLL_S = 0.5  # without a pidfd
 _SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))  # clients before their servers
 
-_log: structlog.stdlib.BoundLogger = structlog.get_logger()
-
-type End = int | OSError
-"""How a process ended: its exit code (negative: a signal), or why it could not be started."""
+_log = get_logger("supervisor")
 
 
 def role_command(role: str, config_file: Path, name: str, *arguments: str) -> list[str]:
@@ -87,6 +90,7 @@ class Child:
     wanted: trio.Event = field(default_factory=trio.Event)  # an operator requests a start
     ended: trio.Event = field(default_factory=trio.Event)  # it is no longer supervised
     returns: bool = False  # to be added again once it has ended
+    paused: bool = False  # stopped on request
 
     @property
     def name(self) -> str:
@@ -121,8 +125,15 @@ def locked(run: Path) -> Iterator[None]:
 def ask_to_start(run: Path, name: str) -> bool:
     """Request the start of a role that the supervisor does not know yet, or no longer restarts. False: no supervisor
     runs here."""
-    (run / (name + END_SUFFIX)).unlink(missing_ok=True)
+    for suffix in (END_SUFFIX, STOP_SUFFIX):
+        (run / (name + suffix)).unlink(missing_ok=True)
     return _ask(run, name + START_SUFFIX)
+
+
+def ask_to_stop(run: Path, name: str) -> bool:
+    """Request that a role is stopped until `ask_to_start`. False: no supervisor runs here."""
+    (run / (name + START_SUFFIX)).unlink(missing_ok=True)
+    return _ask(run, name + STOP_SUFFIX)
 
 
 def ask_to_end(run: Path, name: str) -> bool:
@@ -180,12 +191,12 @@ class Supervisor:
     @property
     def starting(self) -> frozenset[str]:
         """Names of the children that are not ready yet but still may become so."""
-        return frozenset(child.name for child in self.children if not child.was_ready and child.given_up is None)
+        return frozenset(child.name for child in self.children if not child.was_ready) - self.given_up
 
     @property
     def given_up(self) -> frozenset[str]:
-        """Names of the children that are not restarted."""
-        return frozenset(child.name for child in self.children if child.given_up is not None)
+        """Names of the children that are not restarted, or were stopped on request."""
+        return frozenset(child.name for child in self.children if child.given_up is not None or child.paused)
 
     @contextlib.asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
@@ -225,11 +236,23 @@ class Supervisor:
         timings = self._config.timings
         backoff = timings.restart_backoff_min_s
         await self._end_orphan(child)
+        for suffix in (READY_SUFFIX, STOPPED_SUFFIX):
+            self._mark(child, suffix, there=False)
         while not child.stopping.is_set():
+            if child.paused:
+                self._mark(child, STOPPED_SUFFIX, there=True)
+                self._report(f"{child.name} is stopped, as requested")
+                await child.wanted.wait()
+                self._mark(child, STOPPED_SUFFIX, there=False)
+                child.paused = False
+                backoff = timings.restart_backoff_min_s
+                continue
             started = trio.current_time()
             end = await self._run_once(child)
             if child.stopping.is_set():
                 return
+            if child.paused:
+                continue
             if end in NOT_RESTARTED:
                 assert isinstance(end, int)
                 child.given_up = end
@@ -272,6 +295,11 @@ class Supervisor:
                 child.stopping.set()
                 child.wanted.set()
                 nursery.start_soon(self._remove, child, nursery)
+        for name in self._requests(STOP_SUFFIX):
+            child = children.get(name)
+            if child is not None and child.name not in self.given_up and not child.stopping.is_set():
+                child.paused, child.wanted = True, trio.Event()
+                nursery.start_soon(self._end, child)
         for name in self._requests(START_SUFFIX):
             child = children.get(name)
             if child is None:
@@ -293,10 +321,10 @@ class Supervisor:
         return names
 
     def _add(self, name: str, nursery: trio.Nursery) -> None:
-        """Start a chunk daemon that was added to the configuration."""
+        """Start a chunk daemon that was added to the configuration, or a member that has moved to this host."""
         with self._errors_reported(f"{name} is not started"):
             node = local_nodes_only(load(self._file)).role(name)
-            if isinstance(node, ChunkdConfig):
+            if isinstance(node, ChunkdConfig | MemberConfig):
                 child = Child(node, self._command(node))
                 self.children.append(child)
                 nursery.start_soon(self._supervise, child)
@@ -324,7 +352,7 @@ class Supervisor:
                 with contextlib.suppress(ProcessLookupError):
                     send_signal(handle, number)
                 with trio.move_on_after(patience_s):
-                    await _readable(handle)
+                    await readable(handle)
                     return
 
     async def _run_once(self, child: Child) -> End:
@@ -344,21 +372,23 @@ class Supervisor:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._wait_until_ready, child, ready)
-                code = await _wait_for_exit(child.process)
+                code = await wait_for_exit(child.process)
                 nursery.cancel_scope.cancel()
             return code
         finally:
-            child.was_ready |= _is_ready(ready)
+            child.was_ready |= is_ready(ready)
             os.close(ready)
+            self._mark(child, READY_SUFFIX, there=False)
             with self._errors_reported(f"the pid file of {child.name}"):
                 remove_pid(pid_file)
 
     async def _wait_until_ready(self, child: Child, ready: int) -> None:
         """Record that a child is ready, which fulfils earlier requests to start it."""
-        await _readable(ready)
-        if _is_ready(ready):
+        await readable(ready)
+        if is_ready(ready):
             child.was_ready = True
-            if not child.stopping.is_set():
+            self._mark(child, READY_SUFFIX, there=True)
+            if not child.stopping.is_set() and not child.paused:
                 child.wanted = trio.Event()
 
     def _start(self, command: list[str], log_file: Path) -> tuple[subprocess.Popen[bytes], int]:
@@ -392,17 +422,18 @@ class Supervisor:
             return
         process.terminate()
         with trio.move_on_after(self._config.timings.shutdown_s):
-            await _wait_for_exit(process)
+            await wait_for_exit(process)
             return
         self._report(f"{child.name} did not end within {self._config.timings.shutdown_s:.0f} s and is killed")
         process.kill()
-        await _wait_for_exit(process)
+        await wait_for_exit(process)
 
     async def _rotate_logs(self) -> None:
         while True:
-            for child in tuple(self.children):
-                with self._errors_reported(f"rotating the log of {child.name}"):
-                    await trio.to_thread.run_sync(set_aside, self.log_file(child.name), _LOG_BYTES_MAX)
+            own = Path(self._config.base, RUN_NAME, LOG_FILE)
+            for file in (own, *(self.log_file(child.name) for child in self.children)):
+                with self._errors_reported(f"rotating the log {file}"):
+                    await trio.to_thread.run_sync(set_aside, file, _LOG_BYTES_MAX)
             await trio.sleep(_LOG_CHECK_S)
 
     def log_file(self, name: str) -> Path:
@@ -411,6 +442,11 @@ class Supervisor:
 
     def _pid_file(self, name: str) -> Path:
         return self._run / f"{name}.pid"
+
+    def _mark(self, child: Child, suffix: str, *, there: bool) -> None:
+        file = self._run / (child.name + suffix)
+        with self._errors_reported(file.name):
+            file.touch() if there else file.unlink(missing_ok=True)
 
     def _report(self, text: str) -> None:
         self._log_event(text)
@@ -427,50 +463,3 @@ class Supervisor:
             yield
         except (OSError, Refused) as error:
             self._report(f"{what}: {error.message if isinstance(error, Refused) else error}")
-
-
-def describe_exit(end: End) -> str:
-    """The end of a process as text for messages."""
-    match end:
-        case OSError():
-            return f"could not be started ({end})"
-        case code if code >= 0:
-            known = RoleExit(code).name if code in RoleExit else "unknown"
-            return f"ended with code {code} ({known})"
-        case _:
-            return f"was killed by {signal.Signals(-end).name if -end in signal.Signals else f'signal {-end}'}"
-
-
-def _is_ready(descriptor: int) -> bool:
-    """Whether the child has written to the pipe since the last call."""
-    try:
-        return bool(os.read(descriptor, 1))
-    except BlockingIOError:  # a child of the child still has the other end open
-        return False
-
-
-async def _wait_for_exit(process: subprocess.Popen[bytes]) -> int:
-    """Wait for a child's exit with a pidfd (pidfd_open(2)); several tasks may wait."""
-    while True:
-        code = process.poll()
-        if code is not None:
-            return code
-        try:
-            handle = open_pidfd(process.pid)
-        except ProcessLookupError:
-            continue
-        except OSError:  # out of files or memory
-            await trio.sleep(_EXIT_POLL_S)
-            continue
-        try:
-            await _readable(handle)
-        finally:
-            os.close(handle)
-
-
-async def _readable(handle: int) -> None:
-    """Wait until the process of a pidfd has ended, or a pipe has data."""
-    try:
-        await trio.lowlevel.wait_readable(handle)
-    finally:
-        trio.lowlevel.notify_closing(handle)

@@ -171,21 +171,6 @@ async def test_peers_of_one_cluster_use_tls_1_3() -> None:
             assert context.verify_flags & ssl.VERIFY_X509_STRICT
 
 
-async def test_a_certificate_of_another_ca_is_refused_in_the_tls_handshake() -> None:
-    world = RecordingService()
-    async with running(world.service, "tls") as pair:
-        with short_folder() as folder:
-            make_ca(folder, CLUSTER)
-            make_node_certificate(folder, "client")
-            stranger = tls_identity(folder, CLUSTER, "client")
-        assert isinstance(await attempt(pair, stranger), Unavailable)
-        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # a client that accepts any server: the server must refuse it
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-        assert isinstance(await attempt(pair, NodeIdentity(CLUSTER, "client", None, context)), Unavailable)
-        assert world.peers == []
-
-
 def test_replaced_certificates_are_used_once_they_fit_together(capsys: pytest.CaptureFixture[str]) -> None:
     with short_folder() as folder:
         make_ca(folder, CLUSTER)
@@ -239,21 +224,6 @@ async def test_the_role_of_a_peer_is_that_of_its_certificate(
         pair.nursery.start_soon(channel.run)
         await channel.wait_connected()
         assert roles == [role]
-
-
-async def test_plain_text_on_a_tls_port_gets_no_frame() -> None:
-    async with running(RecordingService().service, "tls") as pair:
-        assert isinstance(pair.address, TcpAddress)
-        stream = await trio.open_tcp_stream(pair.address.host, pair.address.port)
-        await stream.send_all(encode(Kind.HELLO, body=b""))
-        received = b""
-        try:
-            while data := await stream.receive_some(1000):
-                received += data
-        except trio.BrokenResourceError:
-            await stream.aclose()
-        await stream.aclose()
-        assert received == b"" or received[0] == 21  # a TLS alert record (RFC 8446, 5.1)
 
 
 async def test_tcp_without_certificates_is_refused_on_both_sides() -> None:

@@ -118,10 +118,21 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
     assert subprocess.run(["/bin/sh", "-c", shell, code], check=True, stdout=subprocess.PIPE).stdout == b"goes on\n"
 
 
-def test_no_role_imports_rich() -> None:
-    roles = "import api.process, api.steward.process, chunkd.__main__, metaraft.__main__, sys"
-    code = f"{roles}; sys.exit('rich' in sys.modules)"
-    assert subprocess.run([sys.executable, "-P", "-c", code], check=False).returncode == 0
+@pytest.mark.parametrize(
+    ("modules", "unused"),
+    [
+        ("api.process", {"rich"}),
+        ("api.steward.process", {"rich", "asyncio", "cryptography.x509"}),
+        ("chunkd.__main__", {"rich", "asyncio", "cryptography.x509"}),
+        ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet"}),
+        ("cluster.cli.lifecycle", {"rich", "asyncio", "cryptography.x509"}),
+    ],
+)
+def test_no_process_imports_what_it_does_not_use(modules: str, unused: set[str]) -> None:
+    """Each costs MiB in every process of a cluster."""
+    code = f"import {modules}, sys; print(*{unused}.intersection(sys.modules))"
+    done = subprocess.run([sys.executable, "-P", "-c", code], check=True, capture_output=True, text=True)
+    assert done.stdout == "\n"
 
 
 def test_a_slow_reader_of_the_log_does_not_block_the_process(tmp_path: Path) -> None:

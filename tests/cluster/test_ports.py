@@ -8,7 +8,17 @@ import pytest
 from api.edge.sockets import bind
 from cluster.config import ApiConfig, TcpAddress, UnixAddress
 from cluster.errors import Refused
-from cluster.ports import free_ports, is_taken, join_listen, listen_address, reachable, reserved_ports
+from cluster.ports import (
+    HOST_PORT,
+    HOST_PORTS,
+    free_ports,
+    host_ports,
+    is_taken,
+    join_listen,
+    listen_address,
+    reachable,
+    reserved_ports,
+)
 
 ANY = "127.0.0.1:0"
 
@@ -133,3 +143,14 @@ def test_localhost_is_an_ipv4_address_if_there_is_one(monkeypatch: pytest.Monkey
     assert listen_address("node-1", 9000)[3] == ("::1", 9000, 0, 0)
     monkeypatch.setattr(socket, "getaddrinfo", lambda *_args, **_kwargs: [six])
     assert listen_address("localhost", 9000)[3] == ("::1", 9000, 0, 0)
+
+
+def test_nodes_of_a_host_get_free_ports_in_a_known_range() -> None:
+    first, second = host_ports("127.0.0.1", 2)
+    assert HOST_PORT <= first < second < HOST_PORT + HOST_PORTS
+    with socket.create_server(("127.0.0.1", first)):
+        assert first not in host_ports("127.0.0.1", 2)
+    for host, count, code in (("192.0.2.7", 1, "BadAddress"), ("127.0.0.1", HOST_PORTS + 1, "NoFreePorts")):
+        with pytest.raises(Refused) as refused:
+            host_ports(host, count)
+        assert refused.value.code == code

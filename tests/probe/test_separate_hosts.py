@@ -2,8 +2,6 @@
 
 import os
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,54 +10,18 @@ import pytest
 
 from cluster.config import FILE_NAME, dump, load
 from cluster.exit_codes import CommandExit
+from tests.probe.namespaces import NEEDED, connected_hosts, trilith
 
-pytestmark = [
-    pytest.mark.probe,
-    pytest.mark.skipif(os.getuid() != 0 or shutil.which("ip") is None, reason="namespaces need root and iproute2"),
-]
+pytestmark = [pytest.mark.probe, NEEDED]
 
 HOSTS = (1, 2, 3)
 
 
-def ip(*arguments: str) -> None:
-    subprocess.run(["ip", *arguments], check=True, capture_output=True, text=True)
-
-
-def name_of(host: int) -> str:
-    """The namespace of a host; host 0 is the switch."""
-    return f"trilith-{os.getpid()}-{host}"
-
-
 @pytest.fixture(scope="module")
 def network() -> Iterator[None]:
-    """Three hosts on one switch, without other connections."""
-    made = []
-    try:
-        for host in (0, *HOSTS):
-            try:
-                ip("netns", "add", name_of(host))
-            except subprocess.CalledProcessError as error:
-                pytest.skip(f"no network namespace can be made here: {error.stderr}")
-            made.append(name_of(host))
-            ip("-n", name_of(host), "link", "set", "lo", "up")
-        ip("-n", name_of(0), "link", "add", "switch", "type", "bridge")
-        ip("-n", name_of(0), "link", "set", "switch", "up")
-        for host in HOSTS:
-            ends = ("add", "lan", "netns", name_of(host), "type", "veth", "peer", f"port{host}", "netns", name_of(0))
-            ip("link", *ends)
-            ip("-n", name_of(0), "link", "set", f"port{host}", "master", "switch", "up")
-            ip("-n", name_of(host), "address", "add", f"10.99.0.{host}/24", "dev", "lan")
-            ip("-n", name_of(host), "link", "set", "lan", "up")
+    """Three hosts."""
+    with connected_hosts(len(HOSTS)):
         yield
-    finally:
-        for name in made:
-            ip("netns", "delete", name)
-
-
-def trilith(host: int, *arguments: str, check: bool = True) -> subprocess.CompletedProcess[str]:
-    """Run a command on one of the hosts."""
-    line = ["ip", "netns", "exec", name_of(host), sys.executable, "-P", "-m", "cluster.cli.main", *arguments]
-    return subprocess.run(line, check=check, capture_output=True, text=True, timeout=180)
 
 
 def distribute(whole: Path) -> dict[int, Path]:

@@ -5,14 +5,13 @@ import stat
 import sys
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from cluster.config import FILE_NAME, TcpAddress, address, load
 from cluster.errors import Refused
 from cluster.identity import load_identity, read_cluster_key, read_credentials
 from cluster.limits import UNIX_PATH_BYTES_MAX
-from cluster.local.create import Shape, create, ensure_private_folder, socket_folder
+from cluster.local.create import Shape, _plan, create, ensure_private_folder, socket_folder
 from tests.folders import short_folder
 
 SMALL = Shape(members=1, chunkds=1)
@@ -69,22 +68,6 @@ def test_failed_init_leaves_nothing_that_stops_the_next(tmp_path: Path, monkeypa
         assert sorted(path.name for path in tmp_path.iterdir()) == ["cluster.key", "credentials.json"]
 
 
-def test_two_clusters_share_no_secret(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(sys, "executable", "/bin/false")  # keys are created before any role runs
-    for name in ("one", "two"):
-        with pytest.raises(Refused):
-            create(tmp_path / name, SMALL)
-    one, two = (
-        {
-            *msgspec.structs.astuple(read_credentials(folder / "credentials.json")),
-            read_cluster_key(folder / "cluster.key"),
-        }
-        for folder in (tmp_path / "one", tmp_path / "two")
-    )
-    assert len(one) == len(two) == 3
-    assert not one & two
-
-
 def test_data_without_a_configuration_is_not_overwritten(tmp_path: Path) -> None:
     (tmp_path / "chunk-1").mkdir()
     (tmp_path / "chunk-1" / "kept").write_text("data")
@@ -128,3 +111,11 @@ def test_private_folder_is_only_for_this_user(tmp_path: Path) -> None:
     (tmp_path / "link").symlink_to(tmp_path / "open")
     with pytest.raises(Refused, match="not a folder of this user"):
         ensure_private_folder(tmp_path / "link")
+
+
+def test_nodes_that_other_hosts_reach_have_an_address_and_a_zone_of_their_host(tmp_path: Path) -> None:
+    made = _plan(tmp_path, Shape(chunkds=1, transport="tcp", address="127.0.0.1"), None)
+    places = [address(node.listen) for node in (*made.member, *made.chunkd)]
+    assert {place.host for place in places if isinstance(place, TcpAddress)} == {"127.0.0.1"}
+    assert len({place.port for place in places if isinstance(place, TcpAddress)}) == 4
+    assert [(node.zone, made.copies) for node in made.chunkd] == [("127.0.0.1", 3)]

@@ -54,3 +54,12 @@ def test_a_host_setting_takes_precedence(name: str, tmp_path: Path) -> None:
     behind_a_gateway = member(1, "tcp:0.0.0.0:7002", dial=f"tcp:{ELSEWHERE}:7002", host=name)
     elsewhere = member(2, "tcp:0.0.0.0:7002", host="another-host.invalid")
     assert names(config_of(tmp_path, behind_a_gateway, elsewhere)) == ["meta-1", "chunk-1"]
+
+
+def test_a_member_that_has_moved_is_where_its_folder_says(tmp_path: Path) -> None:
+    moved = member(2, f"tcp:{ELSEWHERE}:7002")
+    config = config_of(tmp_path, member(1, "tcp:127.0.0.1:7001"), moved)
+    assert "meta-2" not in names(config)
+    (tmp_path / "meta-2").mkdir()
+    (tmp_path / "meta-2" / hosts.LISTEN_FILE).write_text("tcp:127.0.0.1:7003\n")
+    assert names(config) == ["meta-1", "meta-2", "chunk-1", "api-1", "steward-1"]

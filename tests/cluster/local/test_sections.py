@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, dump, dump_chunkd, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, dump_chunkd, load
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
-from cluster.local.sections import LOCK_FILE, add_section, remove_section
+from cluster.local.sections import LOCK_FILE, add_section, move_member, remove_section
 
 NODES = [
     ChunkdConfig(name=f"chunk-{number}", disk_id=f"{number:032x}", listen=f"unix:c{number}", directory=f"c{number}")
@@ -110,3 +110,14 @@ def test_one_command_at_a_time_changes_the_file(file: Path) -> None:
     with pytest.raises(Unavailable) as raised:
         add_section(str(file.parent), NODES[2])
     assert raised.value.code == "ConfigInUse"
+
+
+def test_the_address_of_a_member_is_changed_and_all_else_stays(file: Path) -> None:
+    text = file.read_text().replace('dial = ""', 'dial = "tcp:gateway:1"', 1).replace("slot = 1", "slot = 1 # first")
+    file.write_text(text)
+    config = move_member(str(file.parent), "m", TcpAddress("10.0.0.2", 9011))
+    assert (config.member[0].listen, config.member[0].dial) == ("tcp:10.0.0.2:9011", "")
+    assert config.chunkd == tuple(NODES[:2])
+    changed = [line for line in file.read_text().splitlines() if line not in text.splitlines()]
+    assert changed == ['listen = "tcp:10.0.0.2:9011"']
+    assert move_member(str(file.parent), "other", TcpAddress("10.0.0.3", 1)) == config

@@ -22,6 +22,7 @@ from cluster.local.supervisor import (
     Supervisor,
     ask_to_end,
     ask_to_start,
+    ask_to_stop,
     describe_exit,
     locked,
     role_command,
@@ -371,6 +372,30 @@ async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.probe
+async def test_a_node_stays_stopped_on_request_until_it_is_started(tmp_path: Path) -> None:
+    messages, run = Messages(), tmp_path / "run"
+    made = supervisor(tmp_path, messages, meta=shell("echo 1 > /dev/fd/$TRILITH_READY_FD; exec sleep 600"))
+    assert not ask_to_stop(run, "meta-1")  # no supervisor runs
+    run.mkdir()
+    (run / "meta-1.stopped").touch()  # of an earlier supervisor
+    with locked(run), trio.fail_after(60):
+        async with made.running():
+            for _ in range(2):
+                await wait_while(lambda: not (run / "meta-1.ready").exists())
+                assert not (run / "meta-1.stopped").exists()
+                assert ask_to_stop(run, "meta-1")
+                assert await messages.next() == "meta-1 is stopped, as requested"
+                assert (run / "meta-1.stopped").exists()
+                assert not (run / "meta-1.ready").exists()
+                assert read_pid(run / "meta-1.pid") is None
+                assert made.given_up == {"meta-1"}
+                ask_to_start(run, "meta-1")
+            await wait_while(lambda: not (run / "meta-1.ready").exists())
+            ask_to_stop(run, "meta-1")  # ends with the others, although it waits
+    assert [child.restarts for child in made.children] == [0, 0, 0, 0]
+
+
+@pytest.mark.probe
 async def test_a_node_that_is_ending_can_be_ended_and_started_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -431,7 +456,7 @@ async def test_the_end_of_a_process_is_noticed_without_a_free_descriptor(
     def none_left(_pid: int) -> int:
         raise OSError(24, "Too many open files")
 
-    monkeypatch.setattr("cluster.local.supervisor.open_pidfd", none_left)
+    monkeypatch.setattr("cluster.local.exits.open_pidfd", none_left)
     messages = Messages()
     async with supervisor(tmp_path, messages, chunk=shell("sleep 0.1; exit 70")).running():
         assert "chunk-1 ended with code 70" in await messages.next()

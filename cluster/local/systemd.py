@@ -1,0 +1,80 @@
+"""Runs a host's processes as a systemd service: the unit, and the messages of a service of the type `notify`."""
+
+import os
+import socket
+
+_UNIT = """\
+[Unit]
+Description=Trilith object store in {folder}
+Wants=network-online.target
+# A cluster on several hosts recognises its nodes by the addresses of the host.
+After=network-online.target
+
+[Service]
+Type=notify
+User={user}
+ExecStart={program} up {argument}
+Restart=on-failure
+# Recovery of a large database may take minutes.
+TimeoutStartSec=infinity
+# The supervisor ends the others in order; at once, requests in progress would be cut off.
+KillMode=mixed
+TimeoutStopSec=120
+LimitNOFILE=65536
+UMask=0077
+
+ReadWritePaths={folder}
+# Disks may be anywhere else.
+ProtectSystem=full
+ProtectHome=read-only
+PrivateDevices=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+CapabilityBoundingSet=
+AmbientCapabilities=
+NoNewPrivileges=yes
+LockPersonality=yes
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallErrorNumber=EPERM
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def unit(program: str, folder: str, user: str) -> str:
+    """The unit that runs `trilith up` on a folder. `program` and `folder` are absolute paths."""
+    return _UNIT.format(
+        program=_word(program),
+        argument=_word(folder).replace("$", "$$"),  # only there are variables replaced
+        folder=_word(folder),
+        user=user,
+    )
+
+
+def _word(path: str) -> str:
+    """A path as one word without specifiers (systemd.syntax, 'Quoting'; systemd.unit, 'Specifiers')."""
+    escaped = path.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
+    return f'"{escaped}"' if set(path) & set(" \t\\'\"") else escaped
+
+
+def notify(message: str) -> None:
+    """Send a message to systemd, if it started this process. A lost one is not an error: the service manager may be
+    gone."""
+    path = os.environ.get("NOTIFY_SOCKET", "")
+    if path[:1] not in ("/", "@"):
+        return
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
+        try:
+            sender.sendto(message.encode(), "\0" + path[1:] if path[0] == "@" else path)
+        except OSError:
+            return

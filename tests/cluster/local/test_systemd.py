@@ -1,0 +1,36 @@
+"""The unit for systemd, checked by its own program, and messages to the service manager."""
+
+import shutil
+import socket
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from cluster.local.systemd import notify, unit
+
+
+@pytest.mark.parametrize("name", ["store", "two words", "50%", "a$HOME", "it's", 'a "quoted" \\ name'])
+def test_the_unit_is_valid_for_any_folder(tmp_path: Path, name: str) -> None:
+    program, folder = tmp_path / "trilith", tmp_path / name
+    shutil.copy("/bin/true", program)
+    folder.mkdir()
+    file = tmp_path / "trilith.service"
+    file.write_text(unit(str(program), str(folder), "root"))
+    line = ["systemd-analyze", "verify", "--man=no", file]
+    done = subprocess.run(line, capture_output=True, text=True, check=False)
+    ours = [line for line in done.stderr.splitlines() if "trilith" in line]
+    assert (done.returncode, ours) == (0, [])
+
+
+@pytest.mark.parametrize("abstract", [False, True])
+def test_the_service_manager_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool) -> None:
+    path = f"{tmp_path}/notify"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind("\0" + path[1:] if abstract else path)
+        monkeypatch.setenv("NOTIFY_SOCKET", "@" + path[1:] if abstract else path)
+        notify("READY=1")
+        assert manager.recv(100) == b"READY=1"
+    notify("STOPPING=1")  # nobody listens any more
+    monkeypatch.delenv("NOTIFY_SOCKET")
+    notify("READY=1")

@@ -1,0 +1,77 @@
+"""Three hosts that run the same command, in any order, become a cluster, and go on after a restart."""
+
+import json
+import signal
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, trilith
+
+pytestmark = [pytest.mark.probe, NEEDED]
+
+HOSTS = (1, 2, 3)
+FORMED_S = 300
+
+
+class Host:
+    """`trilith host` on one host."""
+
+    def __init__(self, folder: Path, host: int) -> None:
+        names = ",".join(address_of(each) for each in HOSTS)
+        options = ("--hosts", names, "--secret-file", str(folder / "secret"))
+        line = command_line(host, "host", str(folder / f"host-{host}"), *options)
+        self.process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
+        self.output: list[str] = []
+        self.ready = threading.Event()
+        self._reader = threading.Thread(target=self._read)
+        self._reader.start()
+
+    def _read(self) -> None:
+        assert self.process.stdout is not None
+        for line in self.process.stdout:
+            self.output.append(line)
+            if line == "Trilith is ready.\n":
+                self.ready.set()
+        self.process.stdout.close()
+
+    def end(self) -> int:
+        """End the host in order; returns its exit code."""
+        self.process.send_signal(signal.SIGTERM)
+        try:
+            return self.process.wait(60)
+        finally:
+            self.process.kill()
+            self._reader.join()
+
+
+@contextmanager
+def running(folder: Path, *hosts: int) -> Iterator[None]:
+    """The hosts, from the time when all are ready until the context is left."""
+    started = [Host(folder, host) for host in hosts]
+    try:
+        for host in started:
+            assert host.ready.wait(FORMED_S), host.output
+        yield
+    finally:
+        codes = [host.end() for host in started]
+    assert codes == [0] * len(started)
+
+
+def test_three_hosts_with_a_secret_form_a_cluster(short_folder: Path, tmp_path: Path) -> None:
+    short_folder.mkdir()
+    (short_folder / "secret").write_text("0123456789abcdef" * 2 + "\n")
+    data = tmp_path / "data"
+    data.write_bytes(b"kept" * 10_000)
+    with connected_hosts(len(HOSTS)):
+        with running(short_folder, 3, 2, 1):
+            trilith(2, "put", str(data), "default/kept", "--dir", str(short_folder / "host-2"))
+        with running(short_folder, *HOSTS):
+            members = json.loads(trilith(1, "member", "list", "--json", "--dir", str(short_folder / "host-1")).stdout)
+            trilith(3, "get", "default/kept", str(tmp_path / "read"), "--dir", str(short_folder / "host-3"))
+    assert sorted(member["address"].split(":")[1] for member in members) == [address_of(host) for host in HOSTS]
+    assert (tmp_path / "read").read_bytes() == data.read_bytes()

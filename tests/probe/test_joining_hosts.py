@@ -1,0 +1,151 @@
+"""From nothing to a cluster on three hosts in five commands; then one is lost, one is added, and one replaces it. Each
+host is a network namespace with its own address and folder."""
+
+import json
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from cluster.process import read_pid
+from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, trilith
+
+pytestmark = [pytest.mark.probe, NEEDED]
+
+HOSTS = (1, 2, 3, 4, 5)
+JOIN_S = 500
+OK_S = 180
+
+
+class Hosts:
+    """The hosts with their folders."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folders = {host: folder / f"host-{host}" for host in HOSTS}
+
+    def run(self, host: int, *arguments: str) -> str:
+        """Run a command on the cluster of a host; returns its output."""
+        done = trilith(host, *arguments, "--dir", str(self.folders[host]), check=False)
+        assert done.returncode == 0, f"{arguments}: {done.stdout}{done.stderr}"
+        return done.stdout
+
+    @contextmanager
+    def invitation(self, *options: str) -> Iterator[str]:
+        """The token of an invitation by host 1, which must end by itself after the context."""
+        line = command_line(1, "node", "invite", *options, "--dir", str(self.folders[1]))
+        with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as process:
+            try:
+                assert process.stdout is not None
+                yield process.stdout.readline().split()[-2]
+                assert process.wait(60) == 0
+            finally:
+                process.kill()
+
+    def join(self, token: str, *hosts: int) -> None:
+        """Let hosts join at the same time."""
+        started = [
+            subprocess.Popen(
+                command_line(host, "join", token, str(self.folders[host])), stderr=subprocess.PIPE, text=True
+            )
+            for host in hosts
+        ]
+        for process in started:
+            _, errors = process.communicate(timeout=JOIN_S)
+            assert process.returncode == 0, errors
+
+    def interrupt(self, token: str, host: int) -> None:
+        """Kill `join` and its commands while it replaces a member."""
+        line = command_line(host, "join", token, str(self.folders[host]))
+        with subprocess.Popen(line, stderr=subprocess.DEVNULL, start_new_session=True) as process:
+            while not any(self.folders[host].glob("*.replacing")):
+                assert process.poll() is None
+                time.sleep(0.01)
+            os.killpg(process.pid, signal.SIGKILL)
+
+    def lose(self, host: int) -> None:
+        """Kill all processes of a host, its supervisor first."""
+        files = sorted((self.folders[host] / "run").glob("*.pid"), key=lambda file: file.stem != "supervisor")
+        for pid in [read_pid(file) for file in files]:
+            if pid is not None:
+                os.kill(pid, signal.SIGKILL)
+
+    def status(self, host: int) -> dict[str, object]:
+        found: dict[str, object] = json.loads(
+            trilith(host, "status", str(self.folders[host]), "--json", check=False).stdout
+        )
+        return found
+
+    def wait_ok(self, host: int) -> None:
+        """Wait until all is up and all replicas are made. Raises TimeoutError."""
+        deadline = time.monotonic() + OK_S
+        while (found := self.status(host))["state"] != "ok":
+            if time.monotonic() > deadline:
+                raise TimeoutError(f"{found['reasons']}")
+            time.sleep(0.5)
+
+    def members(self, host: int) -> dict[str, str]:
+        """The hosts of the voters."""
+        members = json.loads(self.run(host, "member", "list", "--json"))
+        assert {member["state"] for member in members} == {"voter"}
+        return {member["name"]: member["address"].split(":")[1] for member in members}
+
+
+@pytest.fixture(scope="module")
+def hosts(short_folder: Path) -> Iterator[Hosts]:
+    """Five hosts, of which three have become a cluster by five commands."""
+    with connected_hosts(len(HOSTS)):
+        made = Hosts(short_folder)
+        first = str(made.folders[1])
+        try:
+            trilith(1, "init", first, "--listen", address_of(1))
+            trilith(1, "up", first, "--detach")
+            with made.invitation("--hosts", "2") as token:
+                made.join(token, 2, 3)
+            yield made
+        finally:
+            for host in HOSTS:
+                if made.folders[host].exists():
+                    trilith(host, "down", str(made.folders[host]), check=False)
+
+
+def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> None:
+    assert sorted(hosts.members(2).values()) == [address_of(host) for host in (1, 2, 3)]
+    data = tmp_path / "data"
+    data.write_bytes(os.urandom(300_000))
+    hosts.run(2, "put", str(data), "default/before")
+    hosts.lose(2)
+    for host in (1, 3):
+        hosts.run(host, "get", "default/before", str(tmp_path / f"read-{host}"))
+        assert (tmp_path / f"read-{host}").read_bytes() == data.read_bytes()
+    hosts.run(3, "put", str(data), "default/after")
+    assert hosts.status(3)["state"] == "degraded"
+
+
+@pytest.mark.long
+def test_a_host_is_added_and_another_one_replaces_the_lost_one(hosts: Hosts, tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    data.write_bytes(os.urandom(300_000))
+    hosts.lose(2)
+    hosts.run(1, "put", str(data), "default/kept")
+    with hosts.invitation() as token:
+        hosts.join(token, 4)
+    assert address_of(4) not in hosts.members(4).values()
+
+    with hosts.invitation("--replace", address_of(2)) as token:
+        hosts.interrupt(token, 5)
+        hosts.join(token, 5)
+    assert sorted(hosts.members(5).values()) == [address_of(host) for host in (1, 3, 5)]
+    hosts.wait_ok(5)
+    disks = json.loads(hosts.run(5, "node", "list", "--json"))
+    assert sorted(disk["zone"] for disk in disks) == [address_of(host) for host in (1, 3, 4, 5)]
+    hosts.run(5, "get", "default/kept", str(tmp_path / "read"))
+    assert (tmp_path / "read").read_bytes() == data.read_bytes()
+
+    trilith(3, "down", str(hosts.folders[3]))
+    trilith(3, "up", str(hosts.folders[3]), "--detach")
+    hosts.wait_ok(3)

@@ -1,0 +1,168 @@
+"""A cluster on three hosts is upgraded from the first release, one host after the other, while clients use it.
+
+The hosts are groups of processes with loopback TCP between them. Clients retry as S3 clients do behind a load balancer,
+with each attempt at the next API.
+"""
+
+import http.client
+import os
+import subprocess
+import sys
+import tarfile
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from chaos.harness.processes import Roles
+from cluster.config import FILE_NAME
+from cluster.ports import free_ports
+from tests.probe.conftest import Http
+
+pytestmark = pytest.mark.probe
+
+FIRST_RELEASE = "4288a60"
+HERE = Path(__file__).resolve().parents[2]
+HOSTS = (1, 2, 3)
+CLIENTS = 4
+ATTEMPTS = 5
+"""The default of rclone is 10, of the AWS SDKs 3 to 5."""
+
+BETWEEN = 50
+"""Requests that end between two hosts."""
+
+
+def nodes_of(host: int) -> list[str]:
+    """In the order in which they start."""
+    return [f"meta-{host}", f"chunk-{host}", f"api-{host}"] + (["steward-1"] if host == 1 else [])
+
+
+def start(roles: Roles, host: int, source: Path) -> None:
+    """Start a host's nodes from the source of a release."""
+    for name in nodes_of(host):
+        roles.start(name, wait=False, wrap=["env", f"PYTHONPATH={source}"])
+
+
+class Load:
+    """Clients that store, read, overwrite and delete objects of their own."""
+
+    def __init__(self, roles: Roles) -> None:
+        self._apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
+        self._stopping = threading.Event()
+        self._requests = 0
+        self._ended = threading.Condition()
+        self.failed: list[str] = []
+        self.stored: dict[str, bytes] = {}
+
+    @contextmanager
+    def running(self) -> Iterator[None]:
+        threads = [threading.Thread(target=self._run, args=(number,)) for number in range(CLIENTS)]
+        for thread in threads:
+            thread.start()
+        try:
+            yield
+        finally:
+            self._stopping.set()
+            for thread in threads:
+                thread.join()
+
+    def wait(self, requests: int) -> None:
+        """Wait until so many more requests have ended."""
+        with self._ended:
+            until = self._requests + requests
+            assert self._ended.wait_for(lambda: self._requests >= until, timeout=120)
+
+    def _run(self, number: int) -> None:
+        rng = Random(number)
+        mine: dict[str, bytes] = {}
+        while not self._stopping.is_set():
+            key = f"client-{number}/{rng.randrange(20)}"
+            match rng.randrange(4):
+                case 0 | 1:
+                    data = rng.randbytes(rng.choice((100, 5_000, 300_000)))
+                    if self._send(rng, "PUT", key, data)[0] in (200, 201):
+                        mine[key] = data
+                case 2:
+                    status, body = self._send(rng, "GET", key)
+                    if (status, body if status == 200 else None) != ((200, mine[key]) if key in mine else (404, None)):
+                        self.failed.append(f"GET {key}: {status}, another content")
+                case _:
+                    self._send(rng, "DELETE", key)
+                    mine.pop(key, None)
+        self.stored |= mine
+
+    def _send(self, rng: Random, method: str, key: str, body: bytes | None = None) -> tuple[int, bytes]:
+        """A request with the retries of an ordinary client."""
+        seen: list[object] = []
+        api = rng.randrange(len(HOSTS))
+        for attempt in range(ATTEMPTS):
+            try:
+                reply = self._apis[api](method, f"/objects/{key}", body, timeout_s=60)
+                if reply.status < 500:
+                    with self._ended:
+                        self._requests += 1
+                        self._ended.notify_all()
+                    return reply.status, reply.body
+                seen.append((reply.status, reply.body[:200]))
+            except (OSError, http.client.HTTPException) as error:
+                seen.append(repr(error))
+            api = (api + 1) % len(HOSTS)
+            self._stopping.wait(rng.random() * min(20, 2**attempt))
+        self.failed.append(f"{method} {key}: {seen}")
+        return 0, b""
+
+
+@pytest.fixture
+def first_release(short_folder: Path) -> Path:
+    """The source of the first release. Skips the test in a clone without history."""
+    if subprocess.run(["git", "cat-file", "-e", FIRST_RELEASE], cwd=HERE, capture_output=True, check=False).returncode:
+        pytest.skip(f"this clone does not have {FIRST_RELEASE}")
+    source = short_folder.with_name("first-release")
+    with subprocess.Popen(["git", "archive", FIRST_RELEASE], cwd=HERE, stdout=subprocess.PIPE) as archive:
+        assert archive.stdout is not None
+        with tarfile.open(fileobj=archive.stdout, mode="r|") as files:
+            files.extractall(source, filter="data")
+    return source
+
+
+@pytest.fixture
+def roles(short_folder: Path, first_release: Path) -> Iterator[Roles]:
+    """Three hosts with the first release."""
+    init = ("init", str(short_folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
+    line = [sys.executable, "-P", "-m", "cluster.cli.main", *init]
+    subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(first_release)}, capture_output=True)
+    file, ports = short_folder / FILE_NAME, iter(free_ports(2 * len(HOSTS)))
+    text = file.read_text()
+    for _ in HOSTS:
+        text = text.replace('"127.0.0.1:9000"', f'"127.0.0.1:{next(ports)}"', 1)
+        text = text.replace('"127.0.0.1:9001"', f'"127.0.0.1:{next(ports)}"', 1)
+    file.write_text(text)
+    made = Roles(short_folder)
+    try:
+        for host in HOSTS:
+            start(made, host, first_release)
+        made.wait_cluster_ready()
+        yield made
+    finally:
+        made.end()
+
+
+def test_no_request_fails_while_one_host_after_the_other_is_upgraded(roles: Roles) -> None:
+    load = Load(roles)
+    with load.running():
+        for host in HOSTS:
+            load.wait(BETWEEN)
+            for name in reversed(nodes_of(host)):  # the API first: it completes its requests
+                roles.stop(name)
+            start(roles, host, HERE)
+            for name in nodes_of(host):
+                roles.wait_ready(name)
+            roles.wait_cluster_ready()
+        load.wait(BETWEEN)
+    assert load.failed == []
+    http_to = Http(roles.access())
+    for key, data in load.stored.items():
+        assert http_to("GET", f"/objects/{key}").body == data
