@@ -1,0 +1,198 @@
+"""Copies whole buckets: reads the listings of both stores side by side, and copies what differs.
+
+Memory does not grow with the number of keys. The versions of one key are copied in their order, keys at the same time.
+"""
+
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from functools import partial
+from itertools import chain
+
+from api.importing.alignment import Difference, compare, mark_of_copy, mark_of_source
+from api.importing.client import S3Client, path_of
+from api.importing.listing import NULL, Versions, keys, versions_of
+from api.importing.record import Record
+from api.importing.report import Report
+from api.importing.settings import Settings, set_versioning, versioning
+from api.importing.transfer import Stores, Transfer
+from api.importing.workers import Workers
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, Unavailable
+
+ATTEMPTS = 6
+"""Per key, each with the client's own attempts: a store may be away for some minutes."""
+
+_PAUSE_S_MAX = 30.0
+_CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
+"""Errors for a version that has changed since it was listed, at the source or here."""
+_FATAL = frozenset(
+    {"CannotRecord", "InvalidAccessKeyId", "NoSuchBucket", "RequestTimeTooSkewed", "SignatureDoesNotMatch"}
+)
+"""Refusals that all further objects would get too."""
+
+
+@dataclass(frozen=True, slots=True)
+class Bucket:
+    """A bucket that is imported. `versioned`: it has or had versions at the source."""
+
+    name: str
+    versioned: bool
+
+
+def side_by_side(
+    source: Iterator[tuple[str, Versions]], target: Iterator[tuple[str, Versions]]
+) -> Iterator[tuple[str, Versions, Versions]]:
+    """Each key of two listings in order, with its versions in both."""
+    ours, theirs = next(source, None), next(target, None)
+    while ours is not None or theirs is not None:
+        if theirs is None or (ours is not None and ours[0] < theirs[0]):
+            assert ours is not None
+            yield ours[0], ours[1], ()
+            ours = next(source, None)
+        elif ours is None or theirs[0] < ours[0]:
+            yield theirs[0], (), theirs[1]
+            theirs = next(target, None)
+        else:
+            yield ours[0], ours[1], theirs[1]
+            ours, theirs = next(source, None), next(target, None)
+
+
+class Import:
+    """Imports buckets. `deletes`: former copies of what the source has deleted are deleted here too."""
+
+    def __init__(
+        self,
+        source: S3Client,
+        target: S3Client,
+        workers: Workers,
+        record: Record,
+        report: Report,
+        *,
+        deletes: bool = False,
+        pause: Callable[[float], None] = time.sleep,
+    ) -> None:
+        self._source = source
+        self._target = target
+        self._workers = workers
+        self._record = record
+        self._report = report
+        self._deletes = deletes
+        self._pause = pause
+        self._settings = Settings(source, target)
+
+    def run(self, names: Iterable[str]) -> None:
+        """One pass through the buckets. Raises Refused, Unavailable and Corrupt if no further object can be copied."""
+        self._report.begin_pass()
+        for name in names:
+            self._copy(name)
+
+    def _copy(self, name: str) -> None:
+        state = versioning(self._source, name)
+        if state is None:
+            raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
+        present = versioning(self._target, name)
+        if present is None:
+            self._record.forget(name)
+            self._target.call("PUT", path_of(name)).body()
+        if state and present != "Enabled":
+            set_versioning(self._target, name, "Enabled")  # until all versions are there
+        bucket = Bucket(name, versioned=bool(state))
+        source = keys(self._source, name)
+        first = next(source, None)
+        if first is None and self._deletes:
+            self._report.settings.append(f"{name}: it is empty at the source, so nothing is deleted in this cluster")
+        else:
+            source = chain(() if first is None else (first,), source)
+            copies = self._record.scan(name)
+            for key, ours, theirs in side_by_side(source, keys(self._target, name)):
+                known = copies(key) if theirs else {}
+                self._compare(bucket, key, ours, theirs, known)
+        self._workers.wait()
+        self._report.settings += self._settings.copy(name)
+        if state == "Suspended":
+            set_versioning(self._target, name, state)
+
+    def _compare(self, bucket: Bucket, key: str, source: Versions, target: Versions, copies: Mapping[str, str]) -> None:
+        """Count what is equal, and let a worker do the rest."""
+        difference = compare(source, target, copies, versioned=bucket.versioned)
+        if difference.found:
+            self._record.add(bucket.name, key, difference.found)
+        equal = source[: len(source) - len(difference.missing)]
+        self._report.equal += len(equal)
+        self._report.equal_bytes += sum(version.size for version in equal)
+        if difference.missing or (difference.stale and self._deletes):
+            self._workers.submit(partial(self._copy_key, bucket, key, source, target))
+        if not self._deletes and (bucket.versioned or not difference.missing):
+            self._report.outdated += len(difference.stale)
+
+    def _difference(self, bucket: Bucket, key: str, source: Versions, target: Versions) -> Difference:
+        copies = self._record.copies(bucket.name, key) if target else {}
+        return compare(source, target, copies, versioned=bucket.versioned)
+
+    def _copy_key(self, bucket: Bucket, key: str, source: Versions, target: Versions, stores: Stores) -> None:
+        """Make a key equal. Raises Unavailable, and Refused for what concerns all objects."""
+        name = f"{bucket.name}/{key}"
+        is_fresh = False
+        for attempt in range(1, ATTEMPTS + 1):
+            try:
+                if attempt > 1:
+                    target = versions_of(stores.target, bucket.name, key)
+                difference = self._difference(bucket, key, source, target)
+                if attempt > 1 or (difference.stale and self._deletes and not is_fresh):
+                    source, is_fresh = versions_of(stores.source, bucket.name, key), True  # never delete by an old page
+                    difference = self._difference(bucket, key, source, target)
+                if difference.conflict:
+                    self._report.add_conflict(
+                        name, "this cluster has another object of that name, which was not imported"
+                    )
+                    return
+                self._store(bucket, key, difference, stores, {} if bucket.versioned else _unchanged(target))
+                if self._deletes:
+                    self._delete_stale(bucket, key, difference, stores)
+                return
+            except Refused as error:
+                if error.code in _FATAL:
+                    raise
+                if error.code not in _CHANGED or attempt == ATTEMPTS:
+                    self._report.add_failed(name, f"{error.code}: {error.message}")
+                    return
+            except Corrupt as error:
+                self._report.add_failed(name, f"{error.code}: {error.message}")
+                return
+            except (Unavailable, OutcomeUnknown) as error:
+                if attempt == ATTEMPTS or (error.detail or {}).get("status") == "507":
+                    raise
+                self._pause(min(_PAUSE_S_MAX, 2.0**attempt))
+
+    def _store(
+        self, bucket: Bucket, key: str, difference: Difference, stores: Stores, condition: Mapping[str, str]
+    ) -> None:
+        for version in difference.missing:
+            transfer = Transfer(
+                stores,
+                self._record,
+                bucket.name,
+                version,
+                versioned=bucket.versioned,
+                condition=condition,
+                on_bytes=self._report.transferred,
+            )
+            copied = transfer.run()
+            if copied.mark is not None:
+                self._record.add(bucket.name, key, [(copied.mark, mark_of_source(version))])
+            self._report.add_copied(version.size, copied.lost)
+
+    def _delete_stale(self, bucket: Bucket, key: str, difference: Difference, stores: Stores) -> None:
+        for version in difference.stale:
+            mark = mark_of_copy(version.version_id, version.etag)
+            if bucket.versioned or not difference.missing:  # else it was replaced
+                path, query = path_of(bucket.name, key), {"versionId": version.version_id}
+                headers = _unchanged((version,)) if version.version_id == NULL and version.etag else {}
+                stores.target.call("DELETE", path, query=query, headers=headers).body()
+                self._report.add_deleted()
+            self._record.remove(bucket.name, key, mark)
+
+
+def _unchanged(versions: Versions) -> dict[str, str]:
+    """The header that refuses a write if a client has stored another object meanwhile."""
+    return {"If-Match": f'"{versions[-1].etag}"'} if versions else {"If-None-Match": "*"}

@@ -1,0 +1,155 @@
+"""The ZIP file that `mc admin cluster iam export` writes: JSON files in the folder `iam-assets`. Pure.
+
+| file | an object by name of |
+|---|---|
+| policies.json | policy documents |
+| users.json | `secretKey`, `status`; the name is the access key |
+| groups.json | `members`, `status` |
+| svcaccts.json | access keys that belong to a `parent`, perhaps with a `sessionPolicy` |
+| user_mappings.json, group_mappings.json | `policy`: names of policies, with commas |
+| stsuser_mappings.json | the same for users of LDAP and OpenID Connect |
+"""
+
+import json
+import zipfile
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from pathlib import Path, PurePosixPath
+from typing import Any
+
+import msgspec
+
+from api.access.policies.actions import matching_actions
+from api.access.policies.faults import PolicyFault
+from cluster.errors import UNDECODABLE, Refused
+from cluster.limits import MIB
+
+_FILE_BYTES_MAX = 256 * MIB
+"""Of one JSON file; a compressed one can be far smaller than its content."""
+
+BUILT_IN = frozenset({"consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"})
+"""Policies that every MinIO cluster has."""
+
+
+class ExportedUser(msgspec.Struct, frozen=True):
+    """A user. Its name is its access key."""
+
+    secret: str = msgspec.field(name="secretKey")
+    status: str = "enabled"
+
+    def __repr__(self) -> str:
+        return f"ExportedUser(status={self.status!r})"
+
+
+class ExportedGroup(msgspec.Struct, frozen=True):
+    """A group."""
+
+    members: tuple[str, ...] | None = None
+    status: str = "enabled"
+
+
+class ExportedKey(msgspec.Struct, frozen=True):
+    """A further access key (service account) of `parent`."""
+
+    parent: str
+    secret: str = msgspec.field(name="secretKey")
+    session_policy: Any = msgspec.field(name="sessionPolicy", default=None)
+    claims: dict[str, Any] | None = None
+    status: str = "on"
+    name: str = ""
+    description: str = ""
+    expiration: str | None = None
+
+    def __repr__(self) -> str:
+        return f"ExportedKey(parent={self.parent!r}, status={self.status!r})"
+
+    @property
+    def is_external(self) -> bool:
+        """Whether the parent is a user of LDAP, OpenID Connect or an identity plugin."""
+        is_named_so = "=" in self.parent or self.parent.startswith("custom:")
+        return is_named_so or not (self.claims or {}).keys().isdisjoint({"ldapUser", "iss", "roleArn"})
+
+
+class _Mapping(msgspec.Struct, frozen=True):
+    policy: str = ""
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        return tuple(name.strip() for name in self.policy.split(",") if name.strip())
+
+
+@dataclass(frozen=True, slots=True)
+class Export:
+    """The content of the file."""
+
+    policies: Mapping[str, dict[str, Any]]
+    users: Mapping[str, ExportedUser]
+    groups: Mapping[str, ExportedGroup]
+    keys: Mapping[str, ExportedKey]
+    user_policies: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    group_policies: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    external: tuple[str, ...] = ()
+
+
+def read_export(path: Path) -> Export:
+    """Read the file. Raises Refused (NotAnExport), without quoting its content."""
+    try:
+        with zipfile.ZipFile(path) as archive:
+            entries = {PurePosixPath(entry.filename).name: entry for entry in archive.infolist()}
+            if "users.json" not in entries:
+                raise Refused(
+                    "NotAnExport", f"{path} has no users.json; `mc admin cluster iam export` writes such files"
+                )
+
+            def load[T](name: str, shape: type[T]) -> dict[str, T]:
+                entry = entries.get(name)
+                if entry is None:
+                    return {}
+                if entry.file_size > _FILE_BYTES_MAX:
+                    raise Refused("NotAnExport", f"{name} in {path} has {entry.file_size} bytes")
+                return msgspec.json.decode(archive.read(entry), type=dict[str, shape] | None) or {}  # type: ignore[valid-type]
+
+            mappings = [load(f"{kind}_mappings.json", _Mapping) for kind in ("user", "group", "stsuser", "stsgroup")]
+            policies = [{name: each.names for name, each in found.items()} for found in mappings[:2]]
+            return Export(
+                load("policies.json", dict[str, Any]),
+                load("users.json", ExportedUser),
+                load("groups.json", ExportedGroup),
+                load("svcaccts.json", ExportedKey),
+                policies[0],
+                policies[1],
+                (*mappings[2], *mappings[3]),
+            )
+    except (zipfile.BadZipFile, NotImplementedError, RuntimeError) as error:
+        raise Refused("NotAnExport", f"{path} is not a readable ZIP file: {error}") from error
+    except UNDECODABLE as error:
+        raise Refused("NotAnExport", f"a file in {path} does not have the expected form: {error}") from None
+
+
+def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
+    """A policy as IAM accepts it, and the actions that were left out, because only MinIO has them (`admin:*`). The
+    policy is empty if nothing remains."""
+    statements, dropped = [], []
+    given = document.get("Statement") or []
+    for statement in [given] if isinstance(given, dict) else given:
+        kept = dict(statement)
+        for element in ("Action", "NotAction"):
+            if element in kept:
+                actions = [kept[element]] if isinstance(kept[element], str) else kept[element]
+                kept[element] = [action for action in actions if _is_known(action)]
+                dropped += [action for action in actions if action not in kept[element]]
+        if kept.get("Action") or "NotAction" in kept:
+            statements.append({name: value for name, value in kept.items() if value not in ("", None)})
+    version = document.get("Version") or "2012-10-17"
+    text = json.dumps({"Version": version, "Statement": statements}) if statements else ""
+    return text, tuple(dict.fromkeys(dropped))
+
+
+def _is_known(action: object) -> bool:
+    if not isinstance(action, str) or action.startswith(("admin:", "kms:")):
+        return False
+    try:
+        matching_actions(action)
+    except PolicyFault:
+        return False
+    return True

@@ -1,0 +1,77 @@
+"""Every object is verified, whatever its ETag is; what is wrong is named and not stored."""
+
+import hashlib
+import json
+import os
+from pathlib import Path
+
+import pytest
+import trio
+from click.testing import CliRunner, Result
+
+from api.importing.client import S3Client
+from api.importing.listing import keys
+from api.importing.s3_command import s3
+from cluster.client.access import Access
+from tests.api.importing.odd_source import Stored, odd_source
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+
+
+def md5(body: bytes) -> str:
+    return hashlib.md5(body).hexdigest()
+
+
+def run(source: Access, target: Access) -> Result:
+    return CliRunner().invoke(s3, [source.endpoint, "odd", "--json", "--endpoint", target.endpoint])
+
+
+async def test_each_object_is_verified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    monkeypatch.setenv("SOURCE_ACCESS_KEY_ID", "AK")
+    monkeypatch.setenv("SOURCE_SECRET_ACCESS_KEY", "SECRET")
+    kms = {"x-amz-server-side-encryption": "aws:kms"}
+    large = os.urandom(11 << 20)
+    parts = [large[start : start + (5 << 20)] for start in range(0, len(large), 5 << 20)]
+    of_parts = md5(b"".join(hashlib.md5(part).digest() for part in parts)) + "-3"
+    other = os.urandom(len(large))
+    objects = {
+        "broken": Stored(b"0123456789", md5(b"0123456789"), broken=1),
+        "encrypted": Stored(b"encrypted", "f" * 32, kms),
+        "encrypted parts": Stored(large, f"{'e' * 32}-2", kms),
+        "parts": Stored(large, of_parts),
+        "umlaut": Stored(b"u", md5(b"u"), {"x-amz-meta-name": "ü".encode().decode("latin-1")}),
+        "unstable": Stored(b"first", "f" * 32, kms, later=b"other"),
+        "unstable parts": Stored(large, f"{'e' * 32}-3", kms, later=other, changes_after=4),
+        "wrong": Stored(b"wrong", md5(b"right")),
+    }
+
+    def test(target: Access) -> None:
+        with odd_source(objects) as source, S3Client(target) as client:
+            done = run(source, target)
+            assert "errors" in done.stdout, done.output
+            found = json.loads(done.stdout)
+            assert set(found["errors"]) == {"odd/unstable", "odd/unstable parts", "odd/wrong"}, found
+            assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
+            assert (done.exit_code, found["copied"], found["not_copied"]) == (
+                8,
+                5,
+                ["server-side encryption of objects (2 objects)"],
+            )
+            stored = {key: versions[0] for key, versions in keys(client, "odd")}
+            assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
+            assert stored["parts"].etag == of_parts
+            for key in stored:
+                assert client.call("GET", f"/odd/{key.replace(' ', '%20')}").body() == objects[key].body
+            name = client.call("GET", "/odd/umlaut").headers["x-amz-meta-name"]
+            assert name == "=?UTF-8?B?w7w=?="
+            assert json.loads(run(source, target).stdout)["equal"] == 5
+        with odd_source({"a": objects["umlaut"], "parts": objects["parts"]}, has_versions=False) as source:
+            assert json.loads(run(source, target).stdout)["copied"] == 1
+        with odd_source({"b": objects["wrong"], "a": objects["wrong"]}) as source:
+            assert "lists the key 'a' after 'b'" in run(source, target).output
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
