@@ -8,6 +8,7 @@ import msgspec
 
 from cluster.cli.options import client_of, reaches_cluster
 from cluster.cli.output import command, human_bytes, print_json
+from cluster.cli.shell.names import complete_bucket, complete_name
 from cluster.client import listings, multipart, names
 from cluster.client import objects as store
 from cluster.client.http import Client, Response, decode
@@ -41,7 +42,7 @@ def mb(bucket: str, copies: int | None, directory: str | None, endpoint: str | N
 
 
 @click.command()
-@click.argument("bucket")
+@click.argument("bucket", shell_complete=complete_bucket)
 @click.option("-r", "--recursive", is_flag=True, help="Delete all objects, versions and uploads in it first.")
 @reaches_cluster
 @command
@@ -66,7 +67,7 @@ def _empty(client: Client, bucket: names.Name) -> int:
 
 
 @click.command()
-@click.argument("name", default="")
+@click.argument("name", default="", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="List all levels below, not only this one.")
 @click.option("--versions", is_flag=True, help="List versions and delete markers, the newest of a key first.")
 @reaches_cluster
@@ -128,7 +129,7 @@ def _list_versions(client: Client, where: names.Name, delimiter: str, *, as_json
 
 
 @click.command()
-@click.argument("bucket")
+@click.argument("bucket", shell_complete=complete_bucket)
 @click.argument("change", type=click.Choice(list(_STATES)), required=False)
 @reaches_cluster
 @command
@@ -147,7 +148,7 @@ def bucket() -> None:
 
 
 @bucket.command("show")
-@click.argument("name")
+@click.argument("name", shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -170,7 +171,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
 
 
 @bucket.command("set")
-@click.argument("name")
+@click.argument("name", shell_complete=complete_bucket)
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
 @reaches_cluster

@@ -25,6 +25,7 @@ from cluster.local.create import ensure_private_folder
 from cluster.local.endpoints import ENDPOINTS_FILE, write_endpoints
 from cluster.local.hints import program
 from cluster.local.supervisor import Supervisor
+from cluster.local.systemd import notify
 
 READY_S = 120.0  # a longer start is reported, and continues
 _STATUS_S = 5.0  # timeout of one status request
@@ -73,6 +74,7 @@ async def run(supervisor: Supervisor, config: Config, folder: Path) -> None:
                 nursery.cancel_scope.cancel()
             (folder / ENDPOINTS_FILE).unlink(missing_ok=True)
             say("stopping")
+            notify("STOPPING=1")
             draining.start_soon(_drain, signals)
             await supervisor.end()
             draining.cancel_scope.cancel()
@@ -90,13 +92,14 @@ async def _drain(signals: Any) -> None:
 
 
 async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> None:
-    """Wait until all processes are ready, then write the endpoints file and print the first commands."""
+    """Wait until all processes are ready; then write the endpoints file, print the first commands and tell systemd."""
     endpoints = supervisor.endpoints
     if not config.api:
         while supervisor.starting:  # noqa: ASYNC110 - several children, each each with its own event
             await trio.sleep(_POLL_S)
         write_endpoints(folder, endpoints)
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
+        notify("READY=1")
         return
     access = local(config, endpoints.operator)
     logs = config.path(config.run)
@@ -130,6 +133,7 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> Non
         await trio.sleep(_POLL_S)
     write_endpoints(folder, endpoints)
     say(welcome(folder, logs, endpoints.object, endpoints.operator, sorted(supervisor.given_up)))
+    notify("READY=1")
 
 
 def missing(facts: Facts, given_up: frozenset[str], apis_unseen: set[str], own: set[str]) -> str | None:
@@ -155,6 +159,7 @@ def welcome(folder: Path, logs: Path, object_url: str, operator_url: str, given_
     return f"""Trilith is ready.{without}
   objects   {object_url}
   operator  {operator_url}
+  console   {operator_url}/console/
   keys      {folder / "credentials.json"}
   logs      {logs}
 Try:

@@ -1,36 +1,37 @@
-"""`trilith init up down` and `trilith node`: create, run and stop the cluster of this machine."""
+"""`trilith init up down service`: create, run and stop the cluster of this machine."""
 
 import contextlib
 import select
+import shlex
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 import msgspec
-import structlog
 import trio
 
-from cluster import identity
 from cluster.cli import foreground
-from cluster.cli.external import external_command
 from cluster.cli.options import shape_of, shape_options
 from cluster.cli.output import command, say
 from cluster.client.access import directory_of
-from cluster.config import CHUNK_DAEMON, FILE_NAME, Config, load, role_of
+from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Timings
-from cluster.local.create import STEWARD_NAME, create
+from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
+from cluster.local.hints import program
 from cluster.local.hosts import local_nodes_only
 from cluster.local.new_node import add_node, plan_node
-from cluster.local.supervisor import PID_FILE, RUN_NAME, Supervisor, locked
-from cluster.log import LineLogger, configure
-from cluster.ports import join_listen, parse_listen, reserved_ports
+from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
+from cluster.local.systemd import unit
+from cluster.log import configure, redirect
+from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import opened_process, read_pid, send_signal
 
 
@@ -39,11 +40,30 @@ from cluster.process import opened_process, read_pid, send_signal
 @shape_options()
 @command
 def init(directory: str | None, **shape: Any) -> None:
-    """Create a cluster in DIRECTORY (default ./data) without starting it."""
+    """Create a cluster in DIRECTORY (default ./data) without starting it.
+
+    With --listen and the address at which other hosts reach this one, they can join the cluster: see `trilith node
+    invite`. Its object port is on loopback then.
+    """
     folder = directory_of(directory)
+    for_hosts = _shape_for_hosts(shape)
     with locked(folder / RUN_NAME):
-        made = create(folder, shape_of(shape))
+        made = create(folder, for_hosts or shape_of(shape))
     click.echo(f"made cluster {made.cluster_id} in {made.base}")
+    if for_hosts is not None:
+        where = shlex.quote(str(folder))
+        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} node invite --dir {where}")
+
+
+def _shape_for_hosts(given: dict[str, Any]) -> Shape | None:
+    """The shape of a cluster that other hosts will join; None if the options are those of a cluster on one machine."""
+    address = given["listen"]
+    if address in (None, "0.0.0.0", "::") or is_loopback(address):  # noqa: S104 - compared only
+        return None
+    if given["insecure_listen"] or given["transport"] == "unix":
+        return None
+    require_reachable_name(address)
+    return replace(shape_of(given | {"listen": None, "transport": "tcp"}, chunkds=1), address=address)
 
 
 @click.command()
@@ -77,6 +97,23 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
     say("stopped")
 
 
+@click.command()
+@click.argument("directory", required=False)
+@click.option("--user", default="", help="Run as this user (default: the owner of DIRECTORY).")
+@command
+def service(directory: str | None, user: str) -> None:
+    """Print a systemd unit that runs `trilith up DIRECTORY`.
+
+    \b
+    trilith service /srv/trilith | sudo tee /etc/systemd/system/trilith.service
+    sudo systemctl enable --now trilith
+    """
+    folder = directory_of(directory).absolute()
+    if not folder.is_dir():
+        raise Refused("NoSuchDirectory", f"there is no {folder}; `{program()} init {folder}` creates a cluster there")
+    click.echo(unit(str(Path(sys.executable).with_name("trilith")), str(folder), user or folder.owner()), nl=False)
+
+
 def _without_steward(config: Config) -> str:
     """Advice for a configuration that is older than the steward."""
     keys = f", and run `trilith node cert {STEWARD_NAME}`" if config.member[0].listen.startswith("tcp:") else ""
@@ -95,9 +132,9 @@ def _first(errors: BaseExceptionGroup[Any]) -> BaseException:
 
 @contextlib.contextmanager
 def _supervisor_log(folder: Path) -> Iterator[None]:
-    with (folder / RUN_NAME / "supervisor.log").open("a", buffering=1) as file:
+    with (folder / RUN_NAME / LOG_FILE).open("a", buffering=1) as file:
         configure("supervisor", "supervisor")
-        structlog.configure(logger_factory=lambda *_: LineLogger(file))
+        redirect(file)
         yield
 
 
@@ -118,7 +155,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
         msgspec.structs.replace(
             api,
             object_listen=_listen(api.object_listen, shape["listen"], shape["port"]),
-            operator_listen=_listen(api.operator_listen, None, shape["admin_port"]),
+            operator_listen=_listen(api.operator_listen, shape["admin_listen"], shape["admin_port"]),
             insecure_listen=api.insecure_listen or shape["insecure_listen"],
         )
         for api in config.api
@@ -239,41 +276,3 @@ def _shutdown_s(folder: Path) -> float:
         return load(folder / FILE_NAME).timings.shutdown_s
     except Refused:
         return Timings().shutdown_s
-
-
-@click.group()
-def node() -> None:
-    """Add, drain and remove chunk daemons, replace their disks, and create certificates."""
-
-
-for _name, _summary in (
-    ("list", "List the chunk daemons with their disks."),
-    ("add", "Add a chunk daemon on this host."),
-    ("set", "Change the weight or the zone of a chunk daemon."),
-    ("drain", "Move all chunks of a chunk daemon to others."),
-    ("remove", "Remove a chunk daemon that is drained or lost."),
-    ("replace", "Replace the lost disk of a chunk daemon by a new one."),
-):
-    node.add_command(external_command(_name, _summary, "api.nodes", _name))
-
-
-@node.command()
-@click.argument("name")
-@click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
-@click.option("--new", is_flag=True, help="For a chunk daemon that `trilith node add` will add on another host.")
-@click.option("--renew", is_flag=True, help="Replace them; the running node uses them for new connections.")
-@command
-def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
-    """Create the key and certificate of node NAME, signed by the cluster's CA."""
-    config = load(directory_of(directory) / FILE_NAME)
-    role = CHUNK_DAEMON if new else role_of(config.role(name))
-    folder = config.path(config.identity.tls)
-    if not (folder / "ca.pem").exists():
-        identity.make_ca(folder, config.cluster_id)
-        say(f"made the cluster's CA in {folder}; if the cluster has one on another host, make certificates there")
-    made = renew or not (folder / f"{name}.pem").exists()
-    identity.make_node_certificate(folder, name, role, renew=renew)
-    verb = "made" if made else "there already:"
-    click.echo(f"{verb} {folder / name}.pem and {folder / name}.key; ca.pem goes with them, ca.key stays here")
-    if role == "api":
-        click.echo(f"an API needs {config.identity.credentials} and {config.identity.cluster_key} of this cluster too")

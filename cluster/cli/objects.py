@@ -8,8 +8,9 @@ from typing import Any
 import click
 
 from cluster.cli.options import Size, client_of, reaches_cluster
-from cluster.cli.output import command, human_bytes, meter, print_json, say
-from cluster.client import listings, multipart, names, objects, parts
+from cluster.cli.output import Skipped, command, human_bytes, meter, print_json, say
+from cluster.cli.shell.names import complete_file, complete_name
+from cluster.client import comparison, listings, multipart, names, objects, parts
 from cluster.client.access import find
 from cluster.client.http import Client
 from cluster.client.progress import shown
@@ -17,8 +18,8 @@ from cluster.errors import Refused
 
 
 @click.command()
-@click.argument("source")
-@click.argument("target")
+@click.argument("source", shell_complete=complete_file)
+@click.argument("target", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="SOURCE is a folder; TARGET a prefix.")
 @click.option("--content-type", help="Default: guessed from the file's name.")
 @click.option("--part-size", type=Size(), help="Size of the parts of a file above 64 MiB (default: by its size).")
@@ -43,7 +44,7 @@ def put(
     """Store a file, or standard input (-), as BUCKET/KEY.
 
     A file above 64 MiB is stored in parts. After an interruption the same command resumes the upload, unless the file
-    has changed.
+    has changed. With --recursive, files that are stored already are left out.
     """
     if recursive and source == "-":
         raise click.UsageError("standard input (-) is no folder; leave out --recursive")
@@ -51,6 +52,7 @@ def put(
     options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
     stored: list[dict[str, Any]] = []
     notes: list[str] = []
+    equal: list[str] = []
     access = find(directory, endpoint)
     with (
         _report(lambda: _stored_lines(stored), notes, quiet=as_json),
@@ -64,13 +66,22 @@ def put(
         if source == "-":
             stored.append(objects.put_stream(client, names.with_key(target), progress, headers))
         elif recursive:
-            for file, name in _files_below(Path(source), names.parse(target)):
-                stored.append(put_file(file, name))
+            files = files_below(Path(source), names.parse(target))
+            find_stored = comparison.finder(client, names.parse(target))
+            for file, name in files:
+                entry = find_stored(name)
+                kind = content_type or objects.content_type(file.name)
+                if entry and entry.content_type == kind and comparison.has_bytes_of(client, name.bucket, entry, file):
+                    equal.append(str(name))
+                else:
+                    stored.append(put_file(file, name))
         else:
             name = names.target_for(names.parse(target), source)
             stored.append(put_file(Path(source), name))
     if as_json:
-        print_json({"stored": stored})
+        print_json({"stored": stored, "unchanged": equal} if recursive else {"stored": stored})
+    elif equal:
+        say(f"stored already: {len(equal)}")
 
 
 def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
@@ -82,7 +93,7 @@ def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
         yield line
 
 
-def _files_below(folder: Path, target: names.Name) -> list[tuple[Path, names.Name]]:
+def files_below(folder: Path, target: names.Name) -> list[tuple[Path, names.Name]]:
     """All regular files (or links to them) below a folder, with their names; prints what is skipped."""
     if not folder.is_dir():
         raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a folder")
@@ -102,8 +113,8 @@ def _files_below(folder: Path, target: names.Name) -> list[tuple[Path, names.Nam
 
 
 @click.command()
-@click.argument("source")
-@click.argument("target", default=".")
+@click.argument("source", shell_complete=complete_name)
+@click.argument("target", default=".", shell_complete=complete_file)
 @click.option("-r", "--recursive", is_flag=True, help="SOURCE is a prefix; TARGET a folder.")
 @click.option("--version", metavar="ID", help="This version, not the current one.")
 @reaches_cluster
@@ -117,12 +128,18 @@ def get(
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Download BUCKET/KEY to a file, a folder (default .) or standard output (-)."""
+    """Download BUCKET/KEY to a file, a folder or standard output.
+
+    TARGET is by default the current folder; - is standard output.
+
+    With --recursive, an object that cannot be read does not stop the others; the exit code is 8 then.
+    """
     name = names.parse(source)
     if recursive and target == "-":
         raise click.UsageError("standard output (-) is no folder; leave out --recursive")
     _refuse_version_of_many(version, recursive=recursive)
     fetched: list[dict[str, Any]] = []
+    skipped = Skipped()
     with (
         _report(lambda: _fetched_lines(fetched), quiet=as_json),
         client_of(directory, endpoint) as client,
@@ -132,17 +149,24 @@ def get(
             objects.get_stream(client, names.with_key(source, version), progress)
             return
         for key, file in _plan(client, name, target) if recursive else [_single(names.with_key(source), target)]:
-            size = objects.get_file(client, names.Name(name.bucket, key, version), file, progress)
-            fetched.append({"key": key, "file": str(file), "size": size})
+            with skipped.errors_of(key) if recursive else contextlib.nullcontext():
+                size = objects.get_file(client, names.Name(name.bucket, key, version), file, progress)
+                fetched.append({"key": key, "file": str(file), "size": size})
     if as_json:
-        print_json({"fetched": fetched})
+        print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
+    skipped.finish()
 
 
 def _plan(client: Client, name: names.Name, target: str) -> list[tuple[str, Path]]:
     """Every key with its file; all are checked before the first download."""
-    plan = [(entry.key, names.file_for(Path(target), entry.key, name.key)) for entry in listings.keys(client, name)]
+    plan = [(entry.key, names.file_for(Path(target), entry.key, name.key)) for entry in keys_of_files(client, name)]
     names.refuse_file_and_folder(file for _, file in plan)
     return plan
+
+
+def keys_of_files(client: Client, name: names.Name) -> Iterator[listings.Entry]:
+    """All objects that can be files. Some programs store an empty object for a folder, with a slash at its end."""
+    return (entry for entry in listings.keys(client, name) if entry.size or not entry.key.endswith("/"))
 
 
 def _single(name: names.Name, target: str) -> tuple[str, Path]:
@@ -174,8 +198,19 @@ def _report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, qu
 
 
 @click.command()
-@click.argument("source")
-@click.argument("target")
+@click.argument("name", shell_complete=complete_name)
+@click.option("--version", metavar="ID", help="This version, not the current one.")
+@reaches_cluster
+@command
+def cat(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
+    with client_of(directory, endpoint) as client, meter(quiet=as_json) as progress:
+        objects.get_stream(client, names.with_key(name, version), progress)
+
+
+@click.command()
+@click.argument("source", shell_complete=complete_name)
+@click.argument("target", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="All keys below SOURCE, to names below TARGET.")
 @click.option("--version", metavar="ID", help="This version of SOURCE, not the current one.")
 @reaches_cluster
@@ -223,7 +258,7 @@ def _copies_below(client: Client, origin: names.Name, goal: names.Name) -> Itera
 
 
 @click.command()
-@click.argument("name")
+@click.argument("name", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="All keys that begin with BUCKET/PREFIX.")
 @click.option("--version", metavar="ID", help="Delete this version permanently.")
 @reaches_cluster
@@ -250,7 +285,7 @@ def rm(
 
 
 @click.command()
-@click.argument("name")
+@click.argument("name", shell_complete=complete_name)
 @click.option("--version", metavar="ID", help="This version, not the current one.")
 @reaches_cluster
 @command

@@ -1,13 +1,17 @@
 """Options that several commands share."""
 
 import re
+import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 
+from cluster.cli.shell.names import complete_folder
 from cluster.client.access import find
 from cluster.client.http import Client
+from cluster.errors import Refused
 
 if TYPE_CHECKING:
     from cluster.local.create import Shape
@@ -16,6 +20,9 @@ _SIZE = re.compile(r"(\d{1,15})\s*(?:([kmgt])(?:i?b)?|b)?", re.ASCII | re.IGNORE
 _DURATION = re.compile(r"([0-9]{1,9})\s*(s|seconds?|m|min|minutes?|h|hours?|d|days?|w|weeks?)")
 _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 _UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
+
+
+_DIRECTORY_HELP = "Folder of a local cluster (or TRILITH_DIR; default ./data)."
 
 
 class Size(click.ParamType[int]):
@@ -83,7 +90,7 @@ def reaches_operator[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         click.option(
             "--endpoint", help="URL of the operator port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
         ),
-        click.option("--dir", "directory", help="Folder of a local cluster (or TRILITH_DIR; default ./data)."),
+        click.option("--dir", "directory", shell_complete=complete_folder, help=_DIRECTORY_HELP),
     ):
         function = option(function)
     return function
@@ -99,7 +106,7 @@ def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     for option in (
         click.option("--json", "as_json", is_flag=True, help="Print JSON."),
         click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."),
-        click.option("--dir", "directory", help="Folder of a local cluster (or TRILITH_DIR; default ./data)."),
+        click.option("--dir", "directory", shell_complete=complete_folder, help=_DIRECTORY_HELP),
     ):
         function = option(function)
     return function
@@ -118,7 +125,11 @@ def shape_options[**P, R](
     options = (
         click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),
         click.option("--chunkds", type=click.IntRange(1, 64), help=chunkds),
-        click.option("--apis", type=click.IntRange(1, 64), help="API processes, sharing the ports (default 1)."),
+        click.option(
+            "--apis",
+            type=click.IntRange(1, 64),
+            help="API processes, sharing the ports (default: one for two cores, up to 4).",
+        ),
         click.option(
             "--transport",
             type=click.Choice(["unix", "tcp"]),
@@ -131,6 +142,7 @@ def shape_options[**P, R](
             "--admin-port", type=click.IntRange(0, 65535), help="Operator API (default 9001; 0: any free one)."
         ),
         click.option("--listen", help="Address of the object port (default 127.0.0.1)."),
+        click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
         click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback."),
     )
 
@@ -143,10 +155,26 @@ def shape_options[**P, R](
 
 
 def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":
-    """The shape given by the options."""
-    from cluster.local.create import Shape  # many commands have options, few need it
+    """The shape given by the options, for this machine."""
+    from cluster.local.create import Shape, default_apis  # many commands have options, few need it
 
-    values = defaults | {name: value for name, value in given.items() if value is not None}
+    values = {"apis": default_apis()} | defaults | {name: value for name, value in given.items() if value is not None}
     if "members" in values:
         values["members"] = int(values["members"])
     return Shape(**values)
+
+
+_DOCUMENT_BYTES_MAX = 1024 * 1024
+"""Far more than a document can have: the server refuses it with the limit in force."""
+
+
+def read_document(file: str, what: str) -> bytes:
+    """The bytes of a file, or of standard input (-): the server knows its encodings. Raises Refused (EmptyFile)."""
+    if file == "-":
+        document = sys.stdin.buffer.read(_DOCUMENT_BYTES_MAX)
+    else:
+        with Path(file).open("rb") as opened:
+            document = opened.read(_DOCUMENT_BYTES_MAX)
+    if not document.strip():
+        raise Refused("EmptyFile", f"{'standard input' if file == '-' else file} has no {what} in it")
+    return document

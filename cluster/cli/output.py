@@ -75,6 +75,13 @@ def command[**P](function: Callable[P, None]) -> Callable[P, None]:
     return run
 
 
+_WAYS_OUT = {
+    "NoSuchBucket": "`trilith mb NAME` makes a bucket, `trilith ls` lists yours",
+    "InvalidCredentials": "`trilith user add NAME` on a host of the cluster creates a key and prints its secret",
+}
+"""What to do after an error of the server, by its code. It does not know the commands."""
+
+
 def _print_error(error: TrilithError | OSError, *, as_json: bool) -> None:
     if isinstance(error, OSError):
         if as_json:
@@ -85,7 +92,43 @@ def _print_error(error: TrilithError | OSError, *, as_json: bool) -> None:
     if as_json:
         facts = {"kind": error.kind, "code": error.code, "message": error.message, "request_id": request_id}
         print_json({"error": facts})
-    say(f"trilith: {error.code}: {shown(error.message)}{f' (request {request_id})' if request_id else ''}")
+    way_out = f"; {_WAYS_OUT[error.code]}" if error.code in _WAYS_OUT else ""
+    say(f"trilith: {error.code}: {shown(error.message)}{way_out}{f' (request {request_id})' if request_id else ''}")
+
+
+_ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
+"""Codes of Unavailable that concern one object. After others, such as NoQuorum, the next object would fail too."""
+
+
+class Skipped:
+    """What a command for many objects could not transfer, while it went on with the others."""
+
+    def __init__(self) -> None:
+        self.errors: dict[str, TrilithError] = {}
+
+    @contextlib.contextmanager
+    def errors_of(self, name: str) -> Iterator[None]:
+        """Record an error that concerns only this object; others are raised."""
+        try:
+            yield
+        except TrilithError as error:
+            if isinstance(error, Unavailable) and error.code not in _ONE_OBJECT:
+                raise
+            if exit_code(error) == CommandExit.UNAUTHORISED and error.code != "AccessDenied":
+                raise
+            self.errors[name] = error
+
+    def as_json(self) -> list[dict[str, str]]:
+        """The errors for JSON output."""
+        return [{"name": name, "code": error.code, "message": error.message} for name, error in self.errors.items()]
+
+    def finish(self) -> None:
+        """List the errors on standard error, and end the command with INCOMPLETE if there are any."""
+        if self.errors:
+            say(f"trilith: {len(self.errors)} could not be transferred:")
+            for name, error in self.errors.items():
+                say(f"  {shown(name)}: {error.code}: {shown(error.message)}")
+            sys.exit(CommandExit.INCOMPLETE)
 
 
 def print_json(value: Any) -> None:

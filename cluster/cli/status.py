@@ -17,7 +17,7 @@ from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_error
-from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
 from cluster.ports import is_taken
 from cluster.process import read_pid
 
@@ -83,6 +83,8 @@ def _process(name: str, pid_file: Path, run: Path, place: Address | None) -> dic
     pid = read_pid(pid_file)
     if pid is not None:
         state, why = "running", ""
+    elif (run / f"{name}{STOPPED_SUFFIX}").exists():
+        state, why = "stopped", f"on request; `trilith node start {name}` starts it"
     elif place is not None and is_taken(place):
         state, why = "running", "not under `trilith up`"
     else:
@@ -100,9 +102,10 @@ def _print_status(facts: dict[str, Any]) -> None:
     if facts.get("repair"):
         for line in _repair(facts["repair"]):
             click.echo(f"  {line}")
+    stopped = {process["name"] for process in facts.get("processes", []) if process["state"] == "stopped"}
     for member in facts["members"]:
         if not member["up"]:
-            click.echo(f"  {member['name']:<10} down")
+            click.echo(f"  {member['name']:<10} {'stopped' if member['name'] in stopped else 'down'}")
             continue
         click.echo(
             f"  {member['name']:<10} {member['role']:<10} term {member['term']}  commit {member['commit']}"
@@ -111,7 +114,7 @@ def _print_status(facts: dict[str, Any]) -> None:
         )
     for chunkd in facts["chunkds"]:
         if not chunkd["up"]:
-            click.echo(f"  {chunkd['name']:<10} down")
+            click.echo(f"  {chunkd['name']:<10} {'stopped' if chunkd['name'] in stopped else 'down'}")
             continue
         click.echo(
             f"  {chunkd['name']:<10} {chunkd['state']:<10} {chunkd['chunks']} chunks"

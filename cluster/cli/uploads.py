@@ -4,6 +4,7 @@ import click
 
 from cluster.cli.options import client_of, reaches_cluster
 from cluster.cli.output import command, print_json
+from cluster.cli.shell.names import complete_bucket, complete_name
 from cluster.client import listings, names
 from cluster.client.paths import upload_path
 from cluster.client.progress import shown
@@ -15,7 +16,7 @@ def uploads() -> None:
 
 
 @uploads.command()
-@click.argument("name")
+@click.argument("name", shell_complete=complete_name)
 @reaches_cluster
 @command
 def ls(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -30,7 +31,7 @@ def ls(name: str, directory: str | None, endpoint: str | None, as_json: bool) ->
 
 
 @uploads.command()
-@click.argument("bucket")
+@click.argument("bucket", shell_complete=complete_bucket)
 @click.argument("key")
 @click.argument("upload_id", metavar="ID")
 @reaches_cluster

@@ -1,18 +1,20 @@
-"""Finds the endpoint and the keys for a command.
+"""Finds the endpoint and the keys for a command. The first of these decides:
 
-Either `--endpoint` with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or `endpoints.json` and the root key in the folder
-of a local cluster (`--dir`, TRILITH_DIR, `./data`). AWS_ENDPOINT_URL is ignored, because it may belong to another
-store, which would receive the key in clear text.
+1. `--endpoint`, with the keys of the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, else AWS_PROFILE.
+2. The folder of a local cluster, `--dir` or TRILITH_DIR: its `endpoints.json` and root key.
+3. The folder `./data`, if it has a cluster.
+4. For commands that use the object port: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with
+   the keys of the environment. That endpoint may be another store, which must not receive the secret key: the client
+   first checks that Trilith answers there.
 """
 
 import os
 import re
 import ssl
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from cluster import identity
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 from cluster.local.endpoints import read_endpoints
@@ -22,6 +24,11 @@ DEFAULT_DIRECTORY = "./data"
 
 _KEY = re.compile(r"[!-9;-~]+")  # printable ASCII without space; the colon divides access key and secret
 _SECRET = re.compile(r"[!-~]+")
+_KEY_VARIABLES = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+_ENDPOINT_VARIABLES = ("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL")
+_WHERE_KEYS_ARE = (
+    "`trilith user add NAME` on a host of the cluster creates a key, and the root key is in credentials.json there"
+)
 
 
 @dataclass(frozen=True)
@@ -29,7 +36,8 @@ class Access:
     """An endpoint and its keys.
 
     `ca_file` replaces the system's certificate authorities for HTTPS. With `certificate` (DER) only this certificate is
-    accepted, whatever its host name: it is that of a local cluster, read from its folder.
+    accepted, whatever its host name: it is that of a local cluster, read from its folder. `directory` is that folder.
+    An endpoint that is not `confirmed` gets the keys only once it is known to be Trilith.
     """
 
     endpoint: str
@@ -37,6 +45,8 @@ class Access:
     secret_key: str
     ca_file: str | None = None
     certificate: bytes | None = None
+    directory: Path | None = None
+    confirmed: bool = True
 
     def __repr__(self) -> str:
         return f"Access(endpoint={self.endpoint!r}, access_key={self.access_key!r})"
@@ -52,16 +62,26 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
     if directory is not None and endpoint is not None:
         raise Refused("TwoClusters", "--dir and --endpoint name a cluster each; give one of them")
     if endpoint is not None:
-        return _from_environment(endpoint)
+        return with_environment_keys(endpoint, "--endpoint")
     folder = directory_of(directory)
+    if not (directory or operator or os.environ.get("TRILITH_DIR") or (folder / FILE_NAME).exists()):
+        profile = _read_profile()
+        for source in _ENDPOINT_VARIABLES:
+            if url := os.environ.get(source):
+                return replace(with_environment_keys(url, source), confirmed=False)
+        if url := profile.get("endpoint_url"):
+            return replace(with_environment_keys(url, "endpoint_url of AWS_PROFILE"), confirmed=False)
     endpoints = read_endpoints(folder)
     endpoint = endpoints.operator if operator else endpoints.object
     config = load(folder / FILE_NAME)
-    return local(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
+    access = local(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
+    return replace(access, directory=folder)
 
 
 def local(config: Config, endpoint: str) -> Access:
     """Root access to a cluster on this machine. Raises Refused (NoKeys, BadCertificate)."""
+    from cluster import identity  # not needed with --endpoint
+
     keys = identity.read_credentials(config.path(config.identity.credentials))
     certificate = None
     if endpoint.startswith("https:"):
@@ -89,15 +109,51 @@ def require_endpoint(endpoint: str) -> str:
     return endpoint.rstrip("/")
 
 
-def _from_environment(endpoint: str) -> Access:
+def with_environment_keys(endpoint: str, source: str) -> Access:
+    """Access to an endpoint, which `source` named. A profile is only used if AWS_PROFILE names it: the keys of the
+    default one are seldom those of this store."""
     endpoint = require_endpoint(endpoint)
-    names = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
-    values = [os.environ.get(name, "") for name in names]
-    missing = [name for name, value in zip(names, values, strict=True) if not value]
+    values = {name: os.environ.get(name, "") for name in _KEY_VARIABLES}
+    profile: dict[str, str] = {}
+    if not any(values.values()):
+        profile = _read_profile()
+        values = {name: profile.get(name.lower(), "") for name in _KEY_VARIABLES}
+    missing = [name for name, value in values.items() if not value]
     if missing:
-        raise Refused("NoKeys", f"--endpoint needs the keys in the environment; not set: {', '.join(missing)}")
-    access = Access(endpoint, values[0], values[1], os.environ.get("AWS_CA_BUNDLE") or None)
-    return _checked(access, " or ".join(names))
+        also = " (nor in the profile of AWS_PROFILE)" if profile else ""
+        raise Refused(
+            "NoKeys",
+            f"{source} needs the keys in the environment; not set: {', '.join(missing)}{also}; {_WHERE_KEYS_ARE}",
+        )
+    ca_file = os.environ.get("AWS_CA_BUNDLE") or profile.get("ca_bundle") or None
+    access_key, secret_key = values.values()
+    return _checked(Access(endpoint, access_key, secret_key, ca_file), " or ".join(_KEY_VARIABLES))
+
+
+def _read_profile() -> dict[str, str]:
+    """The settings of the profile AWS_PROFILE in the files of the AWS CLI; none if it is not set. Raises Refused
+    (NoProfile)."""
+    name = os.environ.get("AWS_PROFILE")
+    if not name:
+        return {}
+    from configparser import Error, RawConfigParser
+
+    found: dict[str, str] = {}
+    files = {
+        os.environ.get("AWS_CONFIG_FILE") or "~/.aws/config": "default" if name == "default" else f"profile {name}",
+        os.environ.get("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials": name,  # it wins, as in the AWS CLI
+    }
+    for file, section in files.items():
+        parser = RawConfigParser(default_section="")
+        try:
+            parser.read(os.path.expanduser(file), "utf-8")
+        except (Error, UnicodeDecodeError) as error:  # its text may quote a secret
+            raise Refused("NoProfile", f"{file} is not a file of profiles ({type(error).__name__})") from None
+        if parser.has_section(section):
+            found |= parser[section]
+    if not found:
+        raise Refused("NoProfile", f"there is no profile {name!r} (AWS_PROFILE) in {' or '.join(files)}")
+    return found
 
 
 def _checked(access: Access, source: str) -> Access:

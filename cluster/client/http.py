@@ -8,13 +8,16 @@ with the result of the command or with OutcomeUnknown, whatever later attempts r
 import contextlib
 import hashlib
 import http.client
+import re
 import secrets
 import select
+import shlex
 import socket
 import ssl
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator
+from html import unescape
 from typing import Any, Protocol, Self
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -99,6 +102,7 @@ class Client:
         self._attempts = attempts
         self._pause = pause
         self._connection: http.client.HTTPConnection | None = None
+        self._confirmed = access.confirmed
 
     def __enter__(self) -> Self:
         return self
@@ -130,14 +134,17 @@ class Client:
         body: Callable[[], Source] | None = None,
         size: int | None = None,
         repeatable: bool = True,
+        presigned: bool = False,
     ) -> Response:
         """Send a request, with retries if `repeatable`. `body` opens the source again for each attempt; with `size`
-        None it is sent chunked. Raises one of the four kinds."""
+        None it is sent chunked. A `presigned` path has its signature. Raises one of the four kinds."""
         sent = dict(headers or {})
         _refuse_bad_headers(sent)
         writes = method not in ("GET", "HEAD")
         if writes:
             sent.setdefault("Idempotency-Key", secrets.token_hex(16))
+        if not presigned:
+            sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
         for attempt in range(1, self._attempts + 1):
@@ -178,8 +185,7 @@ class Client:
         try:
             connection = self._connected()
             connection.putrequest(method, target, skip_accept_encoding=True)
-            connection.putheader("Authorization", f"Bearer {self._access.access_key}:{self._access.secret_key}")
-            for name, value in headers.items():
+            for name, value in self.sign(method, target, headers).items():
                 connection.putheader(name, value)
             if body is not None and size is None:
                 connection.putheader("Transfer-Encoding", "chunked")
@@ -187,7 +193,10 @@ class Client:
                 connection.putheader("Content-Length", str(size or 0))
             connection.endheaders()
         except (OSError, http.client.HTTPException) as error:
-            raise Unavailable("CannotConnect", f"{self._url.geturl()} cannot be reached: {error}") from error
+            way_out = (
+                f"; `trilith up {shlex.quote(str(folder))}` starts it" if (folder := self._access.directory) else ""
+            )
+            raise Unavailable("CannotConnect", f"{self._url.geturl()} cannot be reached: {error}{way_out}") from error
         lost: OSError | None = None
         whole = True
         if body is not None:
@@ -205,8 +214,16 @@ class Client:
             raise OutcomeUnknown("ConnectionLost", message) from error
         response = Response(received)
         if response.status >= 300:
-            raise _error(method, target, response)
+            raise self.error_of(method, target, response)
         return response
+
+    def sign(self, _method: str, _target: str, headers: dict[str, str]) -> dict[str, str]:
+        """The headers of one attempt, for clients that sign each."""
+        return headers
+
+    def error_of(self, method: str, target: str, response: Response) -> TrilithError:
+        """The error that an error response means."""
+        return _error(method, target, response)
 
     def _connected(self) -> http.client.HTTPConnection:
         if self._connection is not None and self._connection.sock is not None:
@@ -226,7 +243,23 @@ class Client:
             self._connection = http.client.HTTPConnection(host, port or 80, timeout=self._timeout_s)
             self._connection.connect()
         self._connection.auto_open = 0  # reconnecting would bypass the check above
+        if not self._confirmed:
+            self._confirm(self._connection)
+            return self._connected()  # the server may have closed it
         return self._connection
+
+    def _confirm(self, connection: http.client.HTTPConnection) -> None:
+        """Raises Refused (NotTrilith) if the answer to a request without a key is not that of Trilith."""
+        connection.request("GET", "/")
+        response = connection.getresponse()
+        response.read(_ERROR_BYTES_MAX)
+        if "X-Error-Code" not in response.headers:
+            raise Refused(
+                "NotTrilith",
+                f"{self._url.geturl()} is not Trilith, so it did not get the key; set "
+                "AWS_ENDPOINT_URL to the endpoint of a cluster, or name one by --endpoint or --dir",
+            )
+        self._confirmed = True
 
 
 class _Lost(Exception):
@@ -325,7 +358,9 @@ def _error(method: str, target: str, response: Response) -> TrilithError:
         body = msgspec.json.decode(raw, type=ErrorBody)
     except (msgspec.DecodeError, UnicodeDecodeError):  # errors before a request was parsed are XML, as in S3
         code = response.headers.get("X-Error-Code")
-        body = None if code is None else ErrorBody(code, request_id=response.headers.get("X-Request-Id", ""))
+        found = _XML_MESSAGE.search(raw)
+        message = unescape(found[1].decode("utf-8", "replace")) if found else ""
+        body = None if code is None else ErrorBody(code, message, response.headers.get("X-Request-Id", ""))
     status = response.status
     path = target.partition("?")[0]
     detail = {"status": str(status)}
@@ -348,6 +383,7 @@ def _error(method: str, target: str, response: Response) -> TrilithError:
     return kind(body.code, message, detail=detail, retry_after_s=retry_after_s)
 
 
+_XML_MESSAGE = re.compile(rb"<Message>([^<]*)</Message>")
 _STATUS_CODES = {401: "Unauthorized", 403: "AccessDenied", 404: "NotFound"}
 
 

@@ -6,6 +6,7 @@ Source: S3 API Reference, 'Authenticating Requests: Using Query Parameters'.
 import hashlib
 import hmac
 import time
+from collections.abc import Mapping
 from urllib.parse import quote, urlsplit
 
 from cluster.client.access import Access
@@ -19,8 +20,18 @@ _REGION = "us-east-1"  # the server accepts any
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
-def presign(access: Access, method: str, name: Name, expires_s: int, now: float) -> str:
-    """A link to an object at the endpoint of `access`, signed with its key. `now`: Unix seconds. Raises Refused
+def presign(
+    access: Access,
+    method: str,
+    name: Name,
+    expires_s: int,
+    now: float,
+    *,
+    setting: str = "",
+    more: Mapping[str, str] | None = None,
+) -> str:
+    """A link to an object, or to a setting of an object or a bucket such as `cors`, at the endpoint of `access`, signed
+    with its key. `now`: Unix seconds. `more`: parameters in lower case, such as response-content-type. Raises Refused
     (InvalidKey, BadEndpoint)."""
     url = urlsplit(access.endpoint)
     host = url.netloc.lower()
@@ -37,6 +48,8 @@ def presign(access: Access, method: str, name: Name, expires_s: int, now: float)
         "X-Amz-Expires": str(expires_s),
         "X-Amz-SignedHeaders": "host",
     }
+    settings = {setting: ""} if setting else {}
+    parameters |= dict(sorted({**settings, **(more or {})}.items()))
     if name.version is not None:
         parameters["versionId"] = name.version  # in byte order after the others
     query = "&".join(f"{parameter}={quote(value, safe='')}" for parameter, value in parameters.items())

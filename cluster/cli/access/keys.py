@@ -6,6 +6,7 @@ one never.
 """
 
 import io
+import re
 import sys
 import time
 from collections.abc import Callable
@@ -19,13 +20,17 @@ import msgspec
 
 from cluster.cli.options import TEXT, Aliases, Duration, operator_client, reaches_operator
 from cluster.cli.output import command, print_json
+from cluster.client.access import directory_of
 from cluster.client.http import Client, decode
 from cluster.client.progress import shown
+from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
 from cluster.identity import random_credentials
+from cluster.local.key_files import replace_root_secret
 
 RIGHTS = ("read", "write", "delete", "list", "all")
 _SECRET_CHARS_MAX = 128
+_ROOT_SECRET = re.compile(r"[!-~]{8,128}")
 
 
 class _Rights(click.ParamType[list[str]]):
@@ -128,6 +133,26 @@ def rm(access_key: str, directory: str | None, endpoint: str | None, as_json: bo
     with operator_client(directory, endpoint) as client:
         client.call("DELETE", _path(access_key)).body()
     print_json({"access_key": access_key, "removed": True}) if as_json else click.echo(f"removed {shown(access_key)}")
+
+
+@key.command("rotate-root")
+@click.option("--secret-key-file", help="File with the new secret key, or - for standard input (default: generated).")
+@click.option("--revoke", is_flag=True, help="End the old secret key at once, and all that was made with it.")
+@click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
+@command
+def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None) -> None:
+    """Replace the secret key of the root key on this host, while the cluster runs.
+
+    The old one works for two more hours. On several hosts, give each the same --secret-key-file.
+    """
+    config = load(directory_of(directory) / FILE_NAME)
+    secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
+    if not _ROOT_SECRET.fullmatch(secret):
+        raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
+    until_s = replace_root_secret(config, secret, revoke=revoke)
+    until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
+    click.echo(f"the root key has a new secret key, in {config.path(config.identity.credentials)}")
+    click.echo("the old one is refused" if revoke else f"the old one works until {until}")
 
 
 def rights_body(buckets: tuple[str, ...], rights: list[str] | None) -> dict[str, Any]:

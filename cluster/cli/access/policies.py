@@ -1,21 +1,24 @@
 """`trilith policy`: policies of buckets, and what decides about a request."""
 
 import io
-import sys
-from pathlib import Path
 from typing import Any
 
 import click
 
-from cluster.cli.options import TEXT, Aliases, client_of, operator_client, reaches_cluster, reaches_operator
+from cluster.cli.options import (
+    TEXT,
+    Aliases,
+    client_of,
+    operator_client,
+    reaches_cluster,
+    reaches_operator,
+    read_document,
+)
 from cluster.cli.output import command, print_json
+from cluster.cli.shell.names import complete_bucket, complete_file
 from cluster.client.http import Client, Response, decode
 from cluster.client.paths import bucket_path
 from cluster.client.progress import shown
-from cluster.errors import Refused
-
-_BYTES_MAX = 1024 * 1024
-"""Far more than a policy can have: the server refuses it with the limit in force."""
 
 
 @click.group(cls=Aliases)
@@ -24,8 +27,8 @@ def policy() -> None:
 
 
 @policy.command("set")
-@click.argument("bucket", type=TEXT)
-@click.argument("file")
+@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
+@click.argument("file", shell_complete=complete_file)
 @click.option(
     "--confirm-remove-self-bucket-access", "confirmed", is_flag=True, help="Even if you cannot change it again then."
 )
@@ -35,7 +38,7 @@ def set_policy(
     bucket: str, file: str, confirmed: bool, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
     """Make FILE (or standard input, -) the policy of BUCKET."""
-    document = _read(file)
+    document = read_document(file, "policy")
     headers = {"x-amz-confirm-remove-self-bucket-access": "true"} if confirmed else {}
     with client_of(directory, endpoint) as client:
         _send(client, "PUT", _path(bucket), document, headers=headers).body()
@@ -43,7 +46,7 @@ def set_policy(
 
 
 @policy.command()
-@click.argument("bucket", type=TEXT)
+@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -54,7 +57,7 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
 
 
 @policy.command()
-@click.argument("bucket", type=TEXT)
+@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def rm(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -71,7 +74,7 @@ def rm(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) 
 @command
 def check(file: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """Say what is wrong in the policy FILE (or standard input, -), and where. Changes nothing."""
-    document = _read(file)
+    document = read_document(file, "policy")
     with operator_client(directory, endpoint) as client:
         query = {} if bucket is None else {"bucket": bucket}
         found = decode(_send(client, "POST", "/access/check", document, query), dict[str, Any])
@@ -108,7 +111,7 @@ def explain(
         if not equals or ":" not in name:
             raise click.UsageError(f"--context {each!r} is not KEY=VALUE, such as aws:SourceIp=10.0.0.1")
         query[name] = value
-    document = b"" if file is None else _read(file)
+    document = b"" if file is None else read_document(file, "policy")
     with operator_client(directory, endpoint) as client:
         found = decode(_send(client, "POST", "/access/explain", document, query), dict[str, Any])
     print_json(found) if as_json else click.echo(shown(found["reason"]))
@@ -116,18 +119,6 @@ def explain(
 
 def _path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/policy"
-
-
-def _read(file: str) -> bytes:
-    """The bytes of a policy: the server knows its encodings. Raises Refused (EmptyFile)."""
-    if file == "-":
-        document = sys.stdin.buffer.read(_BYTES_MAX)
-    else:
-        with Path(file).open("rb") as opened:
-            document = opened.read(_BYTES_MAX)
-    if not document.strip():
-        raise Refused("EmptyFile", f"{'standard input' if file == '-' else file} has no policy in it")
-    return document
 
 
 def _send(

@@ -11,6 +11,7 @@ import click
 
 from cluster.cli.options import Duration
 from cluster.cli.output import command, print_json, say
+from cluster.cli.shell.names import complete_name
 from cluster.client import names, objects
 from cluster.client.access import Access, find, require_endpoint
 from cluster.client.http import Client
@@ -18,7 +19,7 @@ from cluster.client.presigned import EXPIRES_S_MAX, presign
 
 
 @click.command()
-@click.argument("name")
+@click.argument("name", shell_complete=complete_name)
 @click.option("--expires", type=Duration(), default="1h", metavar="TIME", help="Default 1h, at most 7d.")
 @click.option("--put", is_flag=True, help="A link to upload the object: curl -T FILE LINK")
 @click.option("--version", metavar="ID", help="This version, not the current one.")

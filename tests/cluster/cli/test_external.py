@@ -24,6 +24,7 @@ class Replaced(Exception):
         (["snapshot", "check"], ["api.check"]),
         (["check", "--repair"], ["api.check.cluster", "--repair"]),
         (["chaos", "sim", "--seeds", "1-2"], ["chaos", "sim", "--seeds", "1-2"]),
+        (["import", "s3", "--help"], ["api.importing", "s3", "--help"]),
     ],
 )
 def test_a_command_runs_its_program_with_the_same_arguments(

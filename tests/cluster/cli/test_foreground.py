@@ -1,5 +1,6 @@
 """`trilith up`: when the cluster counts as ready, what is printed then, and the options of the detached process."""
 
+import os
 import shlex
 from pathlib import Path
 
@@ -9,10 +10,11 @@ import pytest
 from click.testing import CliRunner
 
 from cluster.cli import foreground, lifecycle, options
-from cluster.cli.main import main
+from cluster.cli.main import _MODULES, main
 from cluster.config import ApiConfig, Config, MemberConfig
 from cluster.errors import Refused
 from cluster.identity import make_cluster_key, make_credentials
+from cluster.local import create
 from cluster.local.create import Shape
 
 NONE_FAILED: frozenset[str] = frozenset()
@@ -60,14 +62,38 @@ def test_printed_example_commands_can_be_copied_unchanged() -> None:
 def test_the_detached_process_gets_the_same_options() -> None:
     given = {"members": "1", "port": 0, "listen": None, "insecure_listen": True, "transport": "tcp", "apis": None}
     assert lifecycle._options(given) == ["--members", "1", "--port", "0", "--insecure-listen", "--transport", "tcp"]
-    assert options.shape_of({"members": "5", "port": 0, "listen": None}) == Shape(members=5, port=0)
+
+
+@pytest.mark.parametrize(
+    ("cores", "quota", "apis"),
+    [
+        (None, None, 1),
+        (2, None, 1),
+        (4, "max 100000", 2),
+        (7, None, 3),
+        (64, None, 4),
+        (64, "100000 100000", 1),
+        (64, "450000 100000", 2),
+    ],
+)
+def test_a_new_cluster_has_api_processes_for_the_machine(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, cores: int | None, quota: str | None, apis: int
+) -> None:
+    if quota is not None:
+        (tmp_path / "cpu.max").write_text(f"{quota}\n")
+    monkeypatch.setattr(create, "_CPU_QUOTA", tmp_path / "cpu.max")
+    monkeypatch.setattr(os, "process_cpu_count", lambda: cores)
+    assert options.shape_of({"members": "5", "port": 0, "listen": None}) == Shape(members=5, port=0, apis=apis)
+    assert options.shape_of({"apis": 3}) == Shape(apis=3)
 
 
 def test_every_command_has_a_help_text() -> None:
     runner = CliRunner()
     commands = main.list_commands(click.Context(main))
     assert {"init", "up", "down", "status", "mb", "rb", "put", "get", "cp", "ls", "rm", "stat", "user"} <= set(commands)
-    for name in set(commands) - {"chaos", "check", "level", "member"}:  # programs of other packages
+    # These replace this process.
+    external = {"chaos", "import", *(name for name, module in _MODULES.items() if module == "external")}
+    for name in set(commands) - external:
         shown = runner.invoke(main, [name, "--help"])
         assert shown.exit_code == 0
         assert shown.output.startswith("Usage: ")

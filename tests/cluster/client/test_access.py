@@ -11,7 +11,17 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_credentials, make_node_certificate
 from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints, write_endpoints
 
-NAMES = ("TRILITH_DIR", "AWS_ENDPOINT_URL", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_CA_BUNDLE")
+NAMES = (
+    "TRILITH_DIR",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_CA_BUNDLE",
+    "AWS_PROFILE",
+    "AWS_CONFIG_FILE",
+    "AWS_SHARED_CREDENTIALS_FILE",
+)
 MEMBER = MemberConfig(name="meta-1", slot=1, incarnation="00" * 16, listen="unix:run/m", directory="meta-1")
 
 
@@ -76,6 +86,45 @@ def test_an_endpoint_needs_keys_from_the_environment(monkeypatch: pytest.MonkeyP
     keys_in_environment(monkeypatch)
     monkeypatch.setenv("AWS_CA_BUNDLE", "/ca.pem")
     assert access.find(None, "https://h/") == access.Access("https://h", "AK", "SK", "/ca.pem")
+
+
+def test_without_a_local_cluster_the_endpoint_of_the_environment_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://a:9000")
+    with pytest.raises(Refused, match=r"AWS_ENDPOINT_URL needs the keys.*trilith user add"):
+        access.find(None, None)
+    keys_in_environment(monkeypatch)
+    assert access.find(None, None) == access.Access("http://a:9000", "AK", "SK", confirmed=False)
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://b:9000")
+    assert access.find(None, None).endpoint == "http://b:9000"
+    for directory, operator in (("none", False), (None, True)):  # a folder decides; it is no operator port
+        with pytest.raises(Unavailable, match="trilith up"):
+            access.find(directory, None, operator=operator)
+
+
+def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws" / "config").write_text(
+        "[default]\nendpoint_url = http://d\n[profile p]\nendpoint_url = http://p\naws_access_key_id = OLD\n"
+    )
+    (tmp_path / ".aws" / "credentials").write_text(
+        "[default]\naws_access_key_id = D\naws_secret_access_key = S%D\n[p]\naws_access_key_id = P\n"
+        "aws_secret_access_key = SP\n"
+    )
+    with pytest.raises(Unavailable):
+        access.find(None, None)  # the profile `default` is not used unless it is named
+    for name, found in (("p", ("http://p", "P", "SP")), ("default", ("http://d", "D", "S%D"))):
+        monkeypatch.setenv("AWS_PROFILE", name)
+        assert access.find(None, None) == access.Access(*found, confirmed=False)
+    keys_in_environment(monkeypatch)
+    assert access.find(None, None).access_key == "AK"
+    monkeypatch.setenv("AWS_PROFILE", "none")
+    with pytest.raises(Refused, match="no profile 'none'"):
+        access.find(None, None)
+    (tmp_path / ".aws" / "credentials").write_text("aws_secret_access_key = SP\n")
+    with pytest.raises(Refused, match="not a file of profiles") as raised:
+        access.find(None, None)
+    assert "SP" not in raised.value.message
 
 
 def test_a_folder_and_an_endpoint_together_are_refused() -> None:

@@ -350,3 +350,24 @@ def test_keys_that_look_like_paths_are_unchanged_too(key: str) -> None:
 
 def test_a_bucket_is_one_segment_of_the_path() -> None:
     assert bucket_path("a/objects/b") == "/buckets/a%2Fobjects%2Fb"
+
+
+def test_an_endpoint_of_the_environment_gets_the_key_only_if_it_is_trilith() -> None:
+    with scripted(answering(403, b"<Error/>")) as script:
+        client = Client(Access(script.endpoint, "AK", "SK", confirmed=False))
+        with client, pytest.raises(Refused, match="did not get the key") as raised:
+            client.call("GET", "/buckets")
+    assert raised.value.code == "NotTrilith"
+    ours = answering(403, headers="X-Error-Code: AccessDenied\r\nConnection: close\r\n")
+    with scripted(ours, answering(200)) as script:
+        with Client(Access(script.endpoint, "AK", "SK", confirmed=False)) as client:
+            assert client.call("GET", "/buckets").status == 200
+        assert [seen.header("Authorization") for seen in script.seen] == ["", "Bearer AK:SK"]
+
+
+def test_a_local_cluster_that_cannot_be_reached_names_its_start(tmp_path: Path) -> None:
+    with scripted(answering(200)) as script, Client(Access(script.endpoint, "AK", "SK")) as client:
+        client.call("GET", "/buckets")
+    gone = Access(script.endpoint, "AK", "SK", directory=tmp_path / "a b")
+    with Client(gone, attempts=1) as client, pytest.raises(Unavailable, match=r"`trilith up '.*/a b'` starts"):
+        client.call("GET", "/buckets")

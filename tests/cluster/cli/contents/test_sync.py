@@ -1,0 +1,182 @@
+"""`trilith sync` and `put -r`: what is transferred, and what is not."""
+
+import json
+import os
+import shutil
+from pathlib import Path
+
+import pytest
+
+from cluster.cli.contents import sync as module
+from tests.cluster.cli.served import commands
+
+
+def make_tree(folder: Path) -> Path:
+    """A folder with two files."""
+    (folder / "deep").mkdir(parents=True)
+    (folder / "a.txt").write_text("one")
+    (folder / "deep" / "b ü.txt").write_text("two" * 5000)  # not stored inline
+    return folder
+
+
+def corrupt_chunks(folder: Path) -> None:
+    """Overwrite all replicas of all chunks of 15,000 bytes with zeros."""
+    replicas = [file for file in folder.glob("chunk-*/**/*") if file.is_file() and file.stat().st_size >= 15_000]
+    for file in replicas:
+        file.write_bytes(bytes(file.stat().st_size))
+    assert len(replicas) >= 2
+
+
+async def test_a_folder_and_a_prefix_are_made_equal_both_ways(tmp_path: Path) -> None:
+    tree, back = make_tree(tmp_path / "tree"), tmp_path / "back"
+    async with commands() as (trilith, cluster):
+
+        async def changes(*words: str) -> list[tuple[str, str]]:
+            facts = json.loads((await trilith("sync", *words, "--json")).stdout)
+            assert facts["failed"] == []
+            return [(each["action"], Path(each["name"]).name) for each in facts["changes"]]
+
+        await trilith("mb", "box")
+        up = (str(tree), "box/in")
+        assert await changes(*up, "--dry-run") == [("store", "a.txt"), ("store", "b ü.txt")]
+        assert json.loads((await trilith("ls", "-r", "box", "--json")).stdout)["objects"] == []
+        assert len(await changes(*up)) == 2
+        assert await changes(*up) == await changes(*up, "--checksum") == []
+
+        (tree / "a.txt").write_text("ONE")  # the same size
+        os.utime(tree / "a.txt", (1, 1))  # an old time does not hide the change
+        (tree / "deep" / "b ü.txt").unlink()
+        assert await changes(*up) == [("store", "a.txt")]
+        assert await changes(*up, "--delete", "-n") == await changes(*up, "--delete") == [("delete", "b ü.txt")]
+
+        (tree / "link").symlink_to("unmounted")
+        await trilith("put", str(tree / "a.txt"), "box/in/link")
+        assert (await cluster.call("PUT", "/buckets/box/objects/in/folder/", b"")).status == 201
+        assert await changes(*up, "--delete") == []
+        await trilith("rm", "box/in/link")
+
+        down = ("box/in", str(back))
+        assert await changes(*down) == [("fetch", "a.txt")]
+        assert (back / "a.txt").read_text() == "ONE"
+        assert await changes(*down) == []
+        (back / "a.txt").write_text("two")
+        (back / "more").mkdir()
+        (back / "more" / "c").touch()
+        assert await changes(*down, "--delete") == [("fetch", "a.txt"), ("delete", "c")]
+        assert [path.name for path in back.iterdir()] == ["a.txt"]
+
+        await trilith("get", "-r", "box/in/", str(tmp_path / "got"))
+        (tree / "a.txt").unlink()
+        assert "not mounted" in (await trilith("sync", *up, "--delete", code=1)).stderr
+        assert "nothing was deleted" in (await trilith("sync", "box/none", str(back), "--delete", code=3)).stderr
+        assert (await trilith("cat", "box/in/a.txt")).stdout == "ONE"
+
+
+async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tree = make_tree(tmp_path / "tree")
+    stored: list[str] = []
+
+    def put_file(_access: object, _client: object, file: Path, *_: object) -> None:
+        stored.append(file.name)
+        if (file.name == "a.txt" and stored.count("a.txt") == 1) or file.name != "a.txt":
+            file.write_text(f"{len(stored)}")
+
+    monkeypatch.setattr(module, "CLOCKS_S", 0)  # each upload is a long one
+    monkeypatch.setattr(module.multipart, "put_file", put_file)
+    async with commands() as (trilith, _):
+        done = await trilith("sync", str(tree), "default", code=8)
+    assert stored == ["a.txt"] * 2 + ["b ü.txt"] * 3
+    assert "changed whenever it was stored" in done.stderr
+
+
+async def test_files_older_than_the_object_are_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree = make_tree(tmp_path / "tree")
+    monkeypatch.setattr(module, "CLOCKS_S", -60)  # as if the files had been stored minutes after their last change
+    async with commands() as (trilith, _):
+        await trilith("sync", str(tree), "default/in")
+        monkeypatch.setattr(module.comparison, "has_bytes_of", None)
+        assert "0 changed, 2 unchanged" in (await trilith("sync", str(tree), "default/in")).stderr
+
+
+async def test_an_unreadable_object_does_not_stop_the_others(tmp_path: Path) -> None:
+    tree, back = make_tree(tmp_path / "tree"), tmp_path / "back"
+    (tree / "z.txt").write_text("last")
+    async with commands() as (trilith, cluster):
+        await trilith("put", "-r", str(tree), "default/in")
+        corrupt_chunks(Path(cluster.config.base))
+        for words in (("get", "-r", "default/in/"), ("sync", "default/in")):
+            done = await trilith(*words, str(back), code=8)
+            assert "fetched" in done.stdout
+            assert "1 could not be transferred:\n  in/deep/b ü.txt: " in done.stderr
+            assert sorted(path.name for path in back.glob("**/*.txt")) == ["a.txt", "z.txt"]
+            shutil.rmtree(back)
+        failed = json.loads((await trilith("get", "-r", "default/in/", str(back), "--json", code=8)).stdout)["failed"]
+        assert [each["name"] for each in failed] == ["in/deep/b ü.txt"]
+
+
+async def test_put_leaves_out_files_that_are_stored_already(tmp_path: Path) -> None:
+    tree = make_tree(tmp_path / "tree")
+    put = ("put", "-r", str(tree), "default/in")
+    async with commands() as (trilith, _):
+        assert (await trilith(*put)).stdout.count("stored ") == 2
+        again = await trilith(*put)
+        assert (again.stdout, again.stderr) == ("", "stored already: 2\n")
+        assert len(json.loads((await trilith(*put, "--json")).stdout)["unchanged"]) == 2
+        assert (await trilith(*put, "--content-type", "x/y")).stdout.count("stored ") == 2
+        (tree / "a.txt").write_text("two")
+        assert "in/a.txt" in (await trilith(*put, "--content-type", "x/y")).stdout
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "upload"),
+    [
+        ("tree", "box/in", True),
+        ("box/in", "tree", False),
+        ("./new", "box", True),
+        ("box", "./new", False),
+        ("box", ".", False),
+        ("tree", "s3://tree", True),
+        ("s3://tree", "tree", False),
+        ("nothing", "box", None),
+        ("tree", "tree", None),
+        ("./a", "/b", None),
+        ("s3://a", "s3://b", None),
+    ],
+)
+def test_which_side_is_the_folder(
+    source: str, target: str, upload: bool | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    Path("tree").mkdir()
+    if upload is None:
+        with pytest.raises(module.click.UsageError, match=r"write \./FOLDER"):
+            module._is_upload(source, target)
+    else:
+        assert module._is_upload(source, target) is upload
+
+
+async def test_objects_are_found_and_counted(tmp_path: Path) -> None:
+    tree = make_tree(tmp_path / "tree")
+    async with commands() as (trilith, _):
+        await trilith("put", "-r", str(tree), "default/in")
+        for words, keys in (
+            ((), ["in/a.txt", "in/deep/b ü.txt"]),
+            (("--name", "a.*"), ["in/a.txt"]),
+            (("--path", "*/deep/*"), ["in/deep/b ü.txt"]),
+            (("--larger", "3"), ["in/deep/b ü.txt"]),
+            (("--smaller", "4"), ["in/a.txt"]),
+            (("--older", "1d"), []),
+            (("--newer", "1d", "--name", "b*"), ["in/deep/b ü.txt"]),
+        ):
+            assert (await trilith("find", "default", *words)).stdout.splitlines() == [f"default/{key}" for key in keys]
+        found = json.loads((await trilith("find", "default/in/d", "--json")).stdout)["objects"]
+        assert [entry["size"] for entry in found] == [15_000]
+        facts = json.loads((await trilith("du", "default/in/", "--json")).stdout)
+        assert facts["total"] == {"objects": 2, "bytes": 15_003}
+        assert [each["name"] for each in facts["usage"]] == ["default/in/a.txt", "default/in/deep/"]
+        assert [line.split() for line in (await trilith("du")).stdout.splitlines()] == [
+            ["14.7", "KiB", "2", "default"],
+            ["14.7", "KiB", "2", "total"],
+        ]
