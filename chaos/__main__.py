@@ -10,12 +10,13 @@ from pathlib import Path
 import click
 import msgspec
 
-from chaos import fault_commands, sim_commands, storage_commands
+from chaos import fault_commands, fuzz_commands, sim_commands, storage_commands
+from chaos.bench import comparison, overload, throughput
 from chaos.bench import listings as listings_run
-from chaos.bench import overload, throughput
 from chaos.sim import campaign, simulate
 from chaos.sim.cluster.transcript import Transcript
 from chaos.storage_commands import disks_option, results_option, run_benchmark
+from cluster.cli.output import command as reports_errors
 
 SEEDS = 200
 """Number of seeds of `sim` by default."""
@@ -33,6 +34,7 @@ def main() -> None:
     fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;
                       ledger sums their runs
     crash recovery    crash-states
+    damaged input     fuzz requests, documents or frames
 
     Commands that need a cluster create their own, and stop it at the end.
     """
@@ -40,11 +42,22 @@ def main() -> None:
 
 @main.command()
 @click.option("--seconds", default=8.0, show_default=True, help="Length of each scenario.")
+@click.option(
+    "--against",
+    metavar="URL",
+    help="Compare with another S3 store, whose keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
+)
 @disks_option
 @results_option
-def bench(seconds: float, folder: Path | None, json_file: Path | None) -> None:
-    """Measure throughput and latency, compared with the machine's limits."""
-    report = run_benchmark(folder, functools.partial(throughput.run, seconds=seconds, say=click.echo))
+@reports_errors
+def bench(seconds: float, against: str | None, folder: Path | None, json_file: Path | None) -> None:
+    """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
+    report: object
+    if against is None:
+        report = run_benchmark(folder, functools.partial(throughput.run, seconds=seconds, say=click.echo))
+    else:
+        compare = functools.partial(comparison.run, url=against, seconds=seconds, say=click.echo)
+        report = run_benchmark(folder, compare)
     if json_file is not None:
         json_file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
 
@@ -147,7 +160,12 @@ def _seeds(seeds: str | None, seed: int | None, minutes: float | None) -> tuple[
     return sim_commands.first_and_last(seeds)
 
 
-for command in (*fault_commands.COMMANDS, *sim_commands.COMMANDS, *storage_commands.COMMANDS):
+for command in (
+    *fault_commands.COMMANDS,
+    *fuzz_commands.COMMANDS,
+    *sim_commands.COMMANDS,
+    *storage_commands.COMMANDS,
+):
     main.add_command(command)
 
 

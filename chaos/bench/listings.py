@@ -36,12 +36,12 @@ class PageCost(msgspec.Struct, kw_only=True):
     ratio: float
 
 
-def key_of(number: int, keys: int) -> str:
+def key_of(number: int, keys: int, folders: int = _FOLDERS) -> str:
     """The key with this number: in order, spread over the folders."""
-    return f"{number * _FOLDERS // keys}/{number:010d}"
+    return f"{number * folders // keys}/{number:010d}"
 
 
-async def load(config: Config, bucket: str, keys: int) -> None:
+async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) -> None:
     """Create a bucket with so many empty objects."""
     client = MetaClient(config, load_identity(config, config.api[0].name))
     async with trio.open_nursery() as running:
@@ -50,17 +50,17 @@ async def load(config: Config, bucket: str, keys: int) -> None:
             CreateBucket(name=bucket, owner="root", scheme=Replicated(config.copies)), deadline=trio.current_time() + 30
         )
         found = await client.read(GetBucket(name=bucket), deadline=trio.current_time() + 30)
-        numbers = iter(range(keys))
+        names = (key_of(number, keys, folders) for number in range(keys))
         async with trio.open_nursery() as loaders:
             for _ in range(_LOADERS):
-                loaders.start_soon(_write_objects, client, found.bucket, numbers, keys)
+                loaders.start_soon(_write_objects, client, found.bucket, names)
         running.cancel_scope.cancel()
 
 
-async def _write_objects(client: MetaClient, bucket: Bucket, numbers: Iterator[int], keys: int) -> None:
-    for number in numbers:
-        key, content_type = key_of(number, keys), "binary/octet-stream"
-        command = PutObject(bucket.name, bucket.bucket_id, key, 0, _EMPTY_ETAG, content_type, Inline(b""), owner="root")
+async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]) -> None:
+    for key in keys:
+        content_type, body = "binary/octet-stream", Inline(b"")
+        command = PutObject(bucket.name, bucket.bucket_id, key, 0, _EMPTY_ETAG, content_type, body, owner="root")
         await client.commit(command, deadline=trio.current_time() + 60)
 
 

@@ -6,7 +6,9 @@ Each scenario warms up and then runs for a fixed time. All clients are in this p
 import itertools
 import os
 import random
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass, field
+from functools import cache
 from pathlib import Path
 from urllib.parse import quote
 
@@ -14,7 +16,7 @@ import msgspec
 import trio
 
 from chaos.bench.machine_limits import Machine, measure
-from chaos.harness.http_client import Connection
+from chaos.harness.http_client import Connection, Response
 from chaos.harness.local_cluster import LocalCluster
 from cluster.client.access import Access
 from cluster.client.names import Name
@@ -55,7 +57,7 @@ class Report(msgspec.Struct, kw_only=True):
 
 
 async def timed(name: str, clients: int, size: int, seconds: float, make: MakeClient) -> Figure:
-    """Run the operations of `clients` clients in a loop, each with one request at a time."""
+    """Run the operations of `clients` clients in a loop, each with one request at a time, until one has ended."""
     latencies: list[float] = []
     counting = False
     operations = [make(client) for client in range(clients)]
@@ -74,12 +76,12 @@ async def timed(name: str, clients: int, size: int, seconds: float, make: MakeCl
         counting = True
         began = trio.current_time()
         await trio.sleep(seconds)
+        while not latencies:  # noqa: ASYNC110 - an operation may take longer than that
+            await trio.sleep(0.01)
         took = trio.current_time() - began
         nursery.cancel_scope.cancel()
     latencies.sort()
     count = len(latencies)
-    if count == 0:
-        return Figure(name=name, clients=clients)
     return Figure(
         name=name,
         clients=clients,
@@ -91,73 +93,106 @@ async def timed(name: str, clients: int, size: int, seconds: float, make: MakeCl
     )
 
 
-def _path(name: str, number: int, *, s3: bool) -> str:
-    """The path of a scenario's object, whose key needs no encoding."""
-    key = f"bench/{name}/{number:08d}"
-    return f"/default/{key}" if s3 else object_path(Name("default", key))
+@dataclass
+class Target:
+    """The bucket in which scenarios store their objects, by the REST API or by S3, and all connections to it."""
+
+    access: Access
+    bucket: str = "default"
+    s3: bool = False
+    _connections: list[Connection] = field(default_factory=list)
+    _numbers: Iterator[int] = field(default_factory=itertools.count)
+
+    def connection(self) -> Connection:
+        """A new connection, until `close`."""
+        self._connections.append(Connection(self.access, s3=self.s3))
+        return self._connections[-1]
+
+    def close(self) -> None:
+        """Close all connections."""
+        for connection in self._connections:
+            connection.close_nowait()
+
+    def new_key(self, prefix: str) -> str:
+        """A key that no object has, and that needs no encoding."""
+        return f"bench/{prefix}/{next(self._numbers):08d}"
+
+    def path(self, key: str) -> str:
+        """The path of such a key."""
+        return f"/{self.bucket}/{key}" if self.s3 else object_path(Name(self.bucket, key))
 
 
-def putter(access: Access, name: str, size: int, stored: list[int], *, s3: bool = False) -> MakeClient:
-    """PUT new keys with random content, so that nothing is deduplicated; acknowledged numbers are added to `stored`."""
-    numbers = itertools.count()
-    pool = random.randbytes(size)
+@cache
+def _pool(size: int) -> bytes:
+    return random.randbytes(size)
 
-    def make(client: int) -> Operation:
-        connection = Connection(access, s3=s3)
+
+def content(size: int) -> bytes | list[bytes]:
+    """Content that no other object has, so that nothing is deduplicated: each MiB begins with random bytes."""
+    pool = _pool(min(size, MIB))
+    if size <= MIB:
+        return os.urandom(16) + pool[16:]
+    return [os.urandom(16) + pool[16 : min(MIB, size - at)] for at in range(0, size, MIB)]
+
+
+async def send(connection: Connection, method: str, path: str, body: bytes | list[bytes] = b"") -> Response:
+    """A request that must succeed. Raises RuntimeError."""
+    size = len(body) if isinstance(body, bytes) else sum(map(len, body))
+    response = await connection.request(method, path, body=body, size=size)
+    if response.status >= 300:
+        raise RuntimeError(f"{method} {path} returned {response.status}: {response.body[:500]!r}")
+    return response
+
+
+def putter(target: Target, name: str, size: int, stored: list[str]) -> MakeClient:
+    """PUT new keys; those that were acknowledged are added to `stored`."""
+
+    def make(_client: int) -> Operation:
+        connection = target.connection()
 
         async def put() -> None:
-            number = next(numbers)
-            body: bytes | list[bytes]
-            if size <= MIB:
-                body = os.urandom(16) + pool[16:]
-            else:  # each MiB begins with random bytes, so that each chunk is new
-                body = [os.urandom(16) + pool[at + 16 : at + MIB] for at in range(0, size, MIB)]
-            response = await connection.request("PUT", _path(name, number, s3=s3), body=body, size=size)
-            if response.status >= 300:
-                raise RuntimeError(f"PUT returned {response.status}: {response.body!r}")
-            stored.append(number)
+            key = target.new_key(name)
+            await send(connection, "PUT", target.path(key), content(size))
+            stored.append(key)
 
         return put
 
     return make
 
 
-def getter(access: Access, name: str, stored: list[int], size: int, *, s3: bool = False) -> MakeClient:
-    """GET keys that a PUT scenario stored, in random order. The content is counted and dropped."""
+def getter(target: Target, stored: list[str], size: int, method: str = "GET") -> MakeClient:
+    """GET or HEAD keys that a PUT scenario stored, in random order. The content is counted and dropped."""
 
     def make(client: int) -> Operation:
-        connection = Connection(access, s3=s3)
+        connection = target.connection()
         rng = random.Random(client)
 
         async def get() -> None:
-            target = _path(name, rng.choice(stored), s3=s3)
-            response = await connection.request("GET", target, sink=lambda _: None)
-            if response.status != 200 or response.size != size:
-                raise RuntimeError(f"GET returned {response.status} and {response.size} bytes")
+            response = await connection.request(method, target.path(rng.choice(stored)), sink=lambda _: None)
+            if response.status != 200 or response.size != (size if method == "GET" else 0):
+                raise RuntimeError(f"{method} returned {response.status} and {response.size} bytes")
 
         return get
 
     return make
 
 
-def lister(access: Access, name: str) -> MakeClient:
+def lister(target: Target, name: str) -> MakeClient:
     """Request pages of 1,000 keys (ListObjectsV2), one after the other, and start again at the end."""
 
     def make(client: int) -> Operation:
-        connection = Connection(access, s3=True)
+        connection = target.connection()
         prefix = quote(f"bench/{name}/", safe="")
         after = ""
 
-        async def page() -> None:
+        async def list_page() -> None:
             nonlocal after
-            target = f"/default?list-type=2&max-keys=1000&prefix={prefix}&start-after={quote(after, safe='')}"
-            response = await connection.request("GET", target)
-            if response.status != 200:
-                raise RuntimeError(f"a listing returned {response.status}: {response.body!r}")
+            page = f"/{target.bucket}?list-type=2&max-keys=1000&prefix={prefix}&start-after={quote(after, safe='')}"
+            response = await send(connection, "GET", page)
             keys = response.body.rpartition(b"</Key>")[0].rpartition(b"<Key>")[2].decode()
             after = keys if b"<IsTruncated>true" in response.body else ""
 
-        return page
+        return list_page
 
     return make
 
@@ -200,32 +235,30 @@ async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> Re
         figures.append(figure)
         say(_figure_text(figure))
 
-    cluster = LocalCluster(folder / "cluster")
+    cluster = LocalCluster.for_machine(folder / "cluster")
     async with cluster.running():
-        access = cluster.access()
-        put = await timed("PUT 4 KiB", 1, SMALL_BYTES, seconds, putter(access, "one", SMALL_BYTES, []))
+        rest, s3 = Target(cluster.access()), Target(cluster.access(), s3=True)
+        put = await timed("PUT 4 KiB", 1, SMALL_BYTES, seconds, putter(rest, "one", SMALL_BYTES, []))
         done(put, f"p50 is {put.p50_ms / machine.fdatasync_4k_p50_ms:.1f} fdatasyncs")
-        small: list[int] = []
-        put = await timed("PUT 4 KiB", 16, SMALL_BYTES, seconds, putter(access, "small", SMALL_BYTES, small))
+        small: list[str] = []
+        put = await timed("PUT 4 KiB", 16, SMALL_BYTES, seconds, putter(rest, "small", SMALL_BYTES, small))
         done(put, f"{put.per_s * machine.fdatasync_4k_p50_ms / 1e3:.2f} PUTs per fdatasync time")
-        get = await timed("GET 4 KiB", 16, SMALL_BYTES, seconds, getter(access, "small", small, SMALL_BYTES))
+        get = await timed("GET 4 KiB", 16, SMALL_BYTES, seconds, getter(rest, small, SMALL_BYTES))
         done(get, f"{get.per_s / put.per_s:.1f} times PUT")
-        signed: list[int] = []
-        s3_put = await timed(
-            "S3 PUT 4 KiB", 16, SMALL_BYTES, seconds, putter(access, "s3", SMALL_BYTES, signed, s3=True)
-        )
+        signed: list[str] = []
+        s3_put = await timed("S3 PUT 4 KiB", 16, SMALL_BYTES, seconds, putter(s3, "s3", SMALL_BYTES, signed))
         done(s3_put, f"{s3_put.per_s / put.per_s:.0%} of the native one")
-        s3_get = await timed(
-            "S3 GET 4 KiB", 16, SMALL_BYTES, seconds, getter(access, "s3", signed, SMALL_BYTES, s3=True)
-        )
+        s3_get = await timed("S3 GET 4 KiB", 16, SMALL_BYTES, seconds, getter(s3, signed, SMALL_BYTES))
         done(s3_get, f"{s3_get.per_s / get.per_s:.0%} of the native one")
-        pages = await timed("S3 LIST 1,000", 4, 0, seconds, lister(access, "s3"))
+        pages = await timed("S3 LIST 1,000", 4, 0, seconds, lister(s3, "s3"))
         done(pages, "pages of up to 1,000 keys")
-        large: list[int] = []
-        put = await timed("PUT 64 MiB", 4, LARGE_BYTES, 3 * seconds, putter(access, "large", LARGE_BYTES, large))
+        large: list[str] = []
+        put = await timed("PUT 64 MiB", 4, LARGE_BYTES, 3 * seconds, putter(rest, "large", LARGE_BYTES, large))
         done(put, f"{put.mb_s / machine.three_synced_writers_mb_s:.0%} of three synced writers")
-        get = await timed("GET 64 MiB", 4, LARGE_BYTES, 2 * seconds, getter(access, "large", large, LARGE_BYTES))
+        get = await timed("GET 64 MiB", 4, LARGE_BYTES, 2 * seconds, getter(rest, large, LARGE_BYTES))
         done(get, f"{get.mb_s / machine.memory_copy_mb_s:.0%} of a memory copy")
+        rest.close()
+        s3.close()
         for figure in await metadata(cluster.config, seconds):
             done(figure, "64 in flight")
     return Report(machine=machine, figures=figures)

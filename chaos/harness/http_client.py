@@ -37,8 +37,9 @@ class Response:
 class _ResponseParser:
     """Callbacks of httptools for one response."""
 
-    def __init__(self, sink: Callable[[bytes], None] | None) -> None:
+    def __init__(self, sink: Callable[[bytes], None] | None, *, has_body: bool) -> None:
         self.response = Response()
+        self._has_body = has_body
         self.done = False
         self.close = False
         self._pieces: list[bytes] = []
@@ -50,6 +51,8 @@ class _ResponseParser:
 
     def on_headers_complete(self) -> None:
         self.response.status = self.parser.get_status_code()
+        if not self._has_body:  # the parser would wait for as many bytes as Content-Length says
+            self.on_message_complete()
 
     def on_body(self, body: bytes) -> None:
         self.response.size += len(body)
@@ -104,7 +107,7 @@ class Connection:
                     await stream.send_all(head)
                     for piece in body:
                         await stream.send_all(piece)
-                return await self._receive(stream, sink)
+                return await self._receive(stream, _ResponseParser(sink, has_body=method != "HEAD"))
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, httptools.HttpParserError) as error:
             self.close_nowait()
             raise ConnectionFailed(f"{method} {path}: {error!r}") from error
@@ -120,8 +123,7 @@ class Connection:
                 raise NotSent(f"no connection to {self._host}:{self._port}: {error!r}") from error
         return self._stream
 
-    async def _receive(self, stream: trio.SocketStream, sink: Callable[[bytes], None] | None) -> Response:
-        parsed = _ResponseParser(sink)
+    async def _receive(self, stream: trio.SocketStream, parsed: _ResponseParser) -> Response:
         while not parsed.done:
             data = await stream.receive_some(_READ_BYTES)
             if not data:

@@ -22,15 +22,22 @@ from cluster.client.access import Access, find
 from cluster.client.http import Client, decode
 from cluster.config import FILE_NAME, Config, dump, load
 from cluster.errors import TrilithError
+from cluster.local.create import default_apis
 from cluster.process import read_pid
 
 
 class LocalCluster:
-    """`trilith up --detach` in `folder`; a context manager that stops the cluster."""
+    """`trilith up --detach` in `folder`, by default with one API process, however large the machine is; a context
+    manager that stops the cluster."""
 
     def __init__(self, folder: Path, *options: str) -> None:
         self.folder = folder
-        self._options = options
+        self._options = ("--apis", "1", *options)  # the last one counts
+
+    @classmethod
+    def for_machine(cls, folder: Path) -> Self:
+        """With as many API processes as `trilith up` starts on this machine."""
+        return cls(folder, "--apis", str(default_apis()))
 
     def __enter__(self) -> Self:
         self.up()

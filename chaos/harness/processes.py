@@ -21,7 +21,7 @@ import trio
 from cluster import identity
 from cluster.client.access import Access
 from cluster.client.http import Client, decode
-from cluster.config import FILE_NAME, Config, dump, role_of
+from cluster.config import FILE_NAME, Config, dump, load, role_of
 from cluster.errors import Unavailable
 from cluster.local.create import Shape, create
 from cluster.local.supervisor import role_command
@@ -29,14 +29,23 @@ from cluster.ports import free_ports
 from cluster.process import end_with_parent
 
 
+def private_bytes(pid: int) -> int:
+    """Memory that only this process has: without mapped files (proc(5), statm)."""
+    resident, shared = map(int, Path(f"/proc/{pid}/statm").read_text().split()[1:3])
+    return (resident - shared) * os.sysconf("SC_PAGE_SIZE")
+
+
 class Roles:
-    """All roles of a cluster created in `folder` on free ports; a context manager that starts and stops them."""
+    """All roles of the cluster in `folder`, created on free ports if there is none; a context manager that starts and
+    stops them."""
 
     def __init__(self, folder: Path, shape: Shape | None = None, *, wrap: dict[str, list[str]] | None = None) -> None:
         self.folder = folder
-        port, admin_port = free_ports(2)
-        shape = dataclasses.replace(shape or Shape(), port=port, admin_port=admin_port)
-        self.config: Config = create(folder, shape)
+        if (folder / FILE_NAME).exists():
+            self.config: Config = load(folder / FILE_NAME)
+        else:
+            port, admin_port = free_ports(2)
+            self.config = create(folder, dataclasses.replace(shape or Shape(), port=port, admin_port=admin_port))
         self.processes: dict[str, subprocess.Popen[bytes]] = {}
         self.files: dict[str, Path] = {}  # by role, where it differs from the cluster's
         self._wrap = wrap or {}

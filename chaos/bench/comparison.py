@@ -1,0 +1,218 @@
+"""The same S3 workloads on a new cluster of ours and on another S3 store, each in turn, so that both see the same
+machine.
+
+Each store gets a bucket of its own, which is emptied and removed at the end. Every object has other bytes, so nothing
+is stored once for many.
+"""
+
+import random
+import re
+import secrets
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from typing import Self
+from urllib.parse import urlsplit
+
+import trio
+
+from chaos.bench.throughput import Figure, MakeClient, Operation, Target, content, getter, putter, send, timed
+from chaos.harness.http_client import Connection
+from chaos.harness.local_cluster import LocalCluster
+from cluster.client.access import Access, with_environment_keys
+from cluster.errors import Refused
+from cluster.limits import KIB, MIB
+
+PART_BYTES = 8 * MIB
+LISTED = 2500
+"""Keys below the prefix that is listed."""
+
+READ_SHARE = 0.7
+"""Share of reads in mixed load."""
+
+REMOVALS_MAX = 5
+"""Attempts to remove a bucket."""
+
+_UPLOAD = re.compile(rb"<UploadId>([^<]+)</UploadId>")
+_KEY = re.compile(rb"<Key>([^<]+)</Key>")
+
+
+@dataclass
+class Store(Target):
+    """An S3 store under test. `stored`: keys by size."""
+
+    name: str = ""
+    stored: defaultdict[int, list[str]] = field(default_factory=lambda: defaultdict(list))
+
+    @classmethod
+    def of(cls, name: str, access: Access) -> Self:
+        """The store with a bucket for this run."""
+        return cls(access, f"trilith-bench-{secrets.token_hex(4)}", s3=True, name=name)
+
+
+type Workload = Callable[[Store, int], MakeClient]
+"""The clients of a workload with objects of this size."""
+
+
+def _put(store: Store, size: int) -> MakeClient:
+    return putter(store, "objects", size, store.stored[size])
+
+
+def _get(store: Store, size: int) -> MakeClient:
+    return getter(store, store.stored[size], size)
+
+
+def _head(store: Store, size: int) -> MakeClient:
+    return getter(store, store.stored[size], size, "HEAD")
+
+
+def _mixed(store: Store, size: int) -> MakeClient:
+    def make(client: int) -> Operation:
+        write, read, rng = _put(store, size)(client), _get(store, size)(client), random.Random(client)
+
+        async def either() -> None:
+            await (read if store.stored[size] and rng.random() < READ_SHARE else write)()
+
+        return either
+
+    return make
+
+
+def _repeated(operation: Callable[[Store, Connection, int], Awaitable[None]]) -> Workload:
+    """A workload whose clients repeat one function."""
+    return lambda store, size: lambda _client: partial(operation, store, store.connection(), size)
+
+
+async def _replace(store: Store, connection: Connection, size: int) -> None:
+    """Store an object and delete it: a store cannot have enough objects for the fastest deletes alone."""
+    key = store.new_key("deleted")
+    await send(connection, "PUT", store.path(key), content(size))
+    await send(connection, "DELETE", store.path(key))
+
+
+async def _upload(store: Store, connection: Connection, size: int) -> None:
+    """A multipart upload."""
+    key = store.new_key("parts")
+    path = store.path(key)
+    found = _UPLOAD.search((await send(connection, "POST", f"{path}?uploads=")).body)
+    assert found is not None, "the store did not begin an upload"
+    upload_id, listed = found[1].decode(), ""
+    for number in range(1, size // PART_BYTES + 1):
+        target = f"{path}?partNumber={number}&uploadId={upload_id}"
+        response = await send(connection, "PUT", target, content(PART_BYTES))
+        listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.headers['etag']}</ETag></Part>"
+    body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
+    await send(connection, "POST", f"{path}?uploadId={upload_id}", body)
+    store.stored[size].append(key)
+
+
+async def _list(store: Store, connection: Connection, _size: int) -> None:
+    """List `LISTED` keys, a page after the other."""
+    if len(keys := await _keys(connection, store, "listed%2F")) != LISTED:
+        raise RuntimeError(f"a listing has {len(keys)} of {LISTED} keys")
+
+
+async def _keys(connection: Connection, store: Store, prefix: str) -> list[str]:
+    keys: list[str] = []
+    while True:
+        after = f"&start-after={keys[-1].replace('/', '%2F')}" if keys else ""
+        page = (await send(connection, "GET", f"/{store.bucket}?list-type=2&prefix={prefix}{after}")).body
+        keys += [key.decode() for key in _KEY.findall(page)]
+        if b"<IsTruncated>true" not in page:
+            return keys
+
+
+WORKLOADS: tuple[tuple[str, int, int, Workload], ...] = (
+    *(("PUT 4 KiB", clients, 4 * KIB, _put) for clients in (1, 16, 64)),
+    *(("GET 4 KiB", clients, 4 * KIB, _get) for clients in (1, 16, 64)),
+    ("HEAD", 16, 4 * KIB, _head),
+    ("PUT and DELETE 4 KiB", 16, 4 * KIB, _repeated(_replace)),
+    ("mixed 64 KiB", 16, 64 * KIB, _mixed),
+    *(("PUT 8 MiB", clients, 8 * MIB, _put) for clients in (1, 8)),
+    *(("GET 8 MiB", clients, 8 * MIB, _get) for clients in (1, 8)),
+    ("parts, 64 MiB", 4, 64 * MIB, _repeated(_upload)),
+    ("GET 64 MiB", 4, 64 * MIB, _get),
+    (f"list {LISTED:,} keys", 4, 0, _repeated(_list)),
+)
+"""Name, number of clients and size of the objects. A workload may read what an earlier one has stored."""
+
+
+@asynccontextmanager
+async def prepared(store: Store) -> AsyncIterator[None]:
+    """The store with a new bucket, which is removed after the context. Raises RuntimeError."""
+    await send(store.connection(), "PUT", f"/{store.bucket}")
+    try:
+        await _each(store, [f"listed/{number:05d}" for number in range(LISTED)], "PUT")
+        yield
+    finally:
+        with trio.CancelScope(shield=True):
+            await _remove(store)
+        store.close()
+
+
+async def _remove(store: Store) -> None:
+    """Remove the bucket. Raises RuntimeError. A store may complete the last writes although their clients have gone."""
+    connection = store.connection()  # stores close those that were idle during the workloads
+    for attempt in range(1, REMOVALS_MAX + 1):
+        await _each(store, await _keys(connection, store, ""), "DELETE")
+        try:
+            await send(connection, "DELETE", f"/{store.bucket}")
+            return
+        except RuntimeError:
+            if attempt == REMOVALS_MAX:
+                raise
+        await trio.sleep(attempt)
+
+
+async def _each(store: Store, keys: list[str], method: str) -> None:
+    left = iter(keys)
+
+    async def work(connection: Connection) -> None:
+        for key in left:
+            await send(connection, method, store.path(key))
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(16):
+            nursery.start_soon(work, store.connection())
+
+
+def other_store(url: str) -> Store:
+    """The store at a URL, with the keys of the environment. Raises Refused."""
+    parts = urlsplit(url)
+    if parts.scheme != "http" or not parts.hostname:
+        raise Refused("BadEndpoint", f"{url} is not an http:// URL, such as http://127.0.0.1:9000")
+    return Store.of(parts.netloc, with_environment_keys(url, "--against"))
+
+
+async def run(folder: Path, url: str, *, seconds: float, say: Callable[[str], object]) -> list[tuple[Figure, Figure]]:
+    """Compare a new cluster in `folder` with the store at a URL. Raises Refused, RuntimeError."""
+    other = other_store(url)
+    cluster = LocalCluster.for_machine(folder / "cluster")
+    async with cluster.running():
+        return await compare(Store.of("Trilith", cluster.access()), other, seconds=seconds, say=say)
+
+
+async def compare(
+    ours: Store, other: Store, *, seconds: float, say: Callable[[str], object]
+) -> list[tuple[Figure, Figure]]:
+    """Run each workload on our store, and then on the other one. Raises RuntimeError for a request that fails."""
+    figures = []
+    say(f"{'':<22} {'clients':>7}  {ours.name:>20} {other.name:>20}   ratio   p99 ms")
+    async with prepared(ours), prepared(other):
+        for name, clients, size, workload in WORKLOADS:
+            first, second = [
+                await timed(name, clients, size, seconds, workload(store, size)) for store in (ours, other)
+            ]
+            figures.append((first, second))
+            say(_line(first, second, in_bytes=size >= MIB))
+    return figures
+
+
+def _line(ours: Figure, other: Figure, *, in_bytes: bool) -> str:
+    values = [figure.mb_s if in_bytes else figure.per_s for figure in (ours, other)]
+    ratio = f"{values[0] / values[1]:>6.2f}" if values[1] else "     -"
+    shown = " ".join(f"{value:>15,.1f} {'MB/s' if in_bytes else '/s':<4}" for value in values)
+    return f"{ours.name:<22} {ours.clients:>7}  {shown}  {ratio}   {ours.p99_ms:,.1f} and {other.p99_ms:,.1f}"
