@@ -5,14 +5,19 @@ VENV := .venv
 BIN := $(VENV)/bin
 # Most tests wait, for processes and for disks: three at a time keep two cores busy.
 SIDE_BY_SIDE := -n 3 --dist loadscope --no-loadscope-reorder
-STAMP := $(VENV)/installed
+INSTALLED := $(VENV)/installed
+TOOLS := $(VENV)/installed-tools
 DIR ?= ./data
 # Every role is a Python that starts: a third quicker when its modules are compiled once and not each time.
 export PYTHONDONTWRITEBYTECODE :=
 ARGS ?=
 
+SHELL := bash
+# pip's output as one line, with the names of the packages.
+SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
+
 .DEFAULT_GOAL := help
-.PHONY: help setup up down lint types test compile-tests test-processes versions test-long compatibility test-clients bench clean
+.PHONY: help setup up down lint types test compile-tests test-processes versions test-long compatibility test-clients bench deb clean
 
 help:
 	@echo 'make up         a cluster under $(DIR), in the foreground until Ctrl-C'
@@ -23,20 +28,29 @@ help:
 	@echo 'make test-clients  clients that people use, a browser among them (chromium, chromedriver)'
 	@echo 'make bench      figures of a cluster on this machine, beside the limits of the machine'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
+	@echo 'make deb        a Debian package in dist'
 	@echo 'make setup      the environment in $(VENV)'
 
-setup: $(STAMP)
+setup: $(TOOLS)
 
-$(STAMP): pyproject.toml constraints.txt
+INSTALL = set -o pipefail; $(BIN)/python -m pip install --disable-pip-version-check -c constraints.txt -e
+
+$(INSTALLED): pyproject.toml constraints.txt
 	@$(BIN)/python -c 'import sys, pip; sys.exit(sys.version_info < (3, 13))' 2>/dev/null \
 	  || { python=$$(sh .ci/find-python) && "$$python" -m venv --clear $(VENV); }
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt -e '.[dev]'
-	@touch $(STAMP)
+	@echo 'installing into $(VENV), once:'
+	@$(INSTALL) . | $(SHORTENED)
+	@touch $@
 
-up: setup
+$(TOOLS): $(INSTALLED)
+	@echo 'installing the tools of developers:'
+	@$(INSTALL) '.[dev]' | $(SHORTENED)
+	@touch $@
+
+up: $(INSTALLED)
 	@exec $(BIN)/trilith up "$(DIR)" $(ARGS)
 
-down: setup
+down: $(INSTALLED)
 	$(BIN)/trilith down "$(DIR)"
 
 lint: setup
@@ -74,5 +88,8 @@ compatibility: setup
 bench: setup
 	$(BIN)/python -P -m chaos bench $(ARGS)
 
+deb: setup
+	.ci/deb/build $(BIN)/python dist
+
 clean:
-	rm -rf $(VENV) .clients build *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) .clients build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -1,4 +1,5 @@
-"""Installs the lowest, then the newest versions of our libraries that pyproject.toml allows, and has a cluster serve.
+"""Installs Trilith with the lowest, then the newest versions of its libraries that pyproject.toml allows, and has a
+cluster serve.
 
 Run by `make versions` with the Python that is to be tried. What is installed goes to a temporary folder.
 """
@@ -25,8 +26,8 @@ def serve(python: Path, folder: Path) -> None:
     """An object goes in and out. Raises CalledProcessError."""
 
     def trilith(*arguments: str, **options: object) -> bytes:
-        command = [python, "-P", "-m", "cluster.cli.main", *arguments]
-        ours = {"PYTHONPATH": str(ROOT), "TRILITH_DIR": str(folder), "PYTHONDONTWRITEBYTECODE": "1"}
+        command = [python.with_name("trilith"), *arguments]
+        ours = {"TRILITH_DIR": str(folder), "PYTHONDONTWRITEBYTECODE": "1"}
         return subprocess.run(command, check=True, stdout=subprocess.PIPE, env=os.environ | ours, **options).stdout
 
     try:
@@ -46,7 +47,7 @@ def main() -> None:
             python = folder / "venv" / "bin" / "python"
             wanted = [lowest(one) for one in requirements] if which == "lowest" else requirements
             subprocess.run(
-                [python, "-m", "pip", "install", "--quiet", "--no-compile", "--upgrade", *wanted], check=True
+                [python, "-m", "pip", "install", "--quiet", "--no-compile", "--upgrade", *wanted, ROOT], check=True
             )
             installed = subprocess.check_output([python, "-m", "pip", "freeze"], text=True).split()
             print(f"{which}: {' '.join(installed)}", flush=True)

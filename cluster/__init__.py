@@ -1,1 +1,37 @@
-"""Foundation: configuration, errors, limits, identity, disk access."""
+"""Foundation: configuration, errors, limits, identity, disk access.
+
+Each process of a cluster has its own copy of all that it imports. So what few of them use is imported at its first use.
+"""
+
+import importlib
+import sys
+from collections.abc import Mapping
+from types import ModuleType
+from typing import Any
+
+
+class _Later(ModuleType):
+    """Stands for a module, which is imported when one of its names is used."""
+
+    def __getattr__(self, name: str) -> Any:
+        if sys.modules.get(self.__name__) is self:  # `import_with` has not ended
+            del sys.modules[self.__name__]
+        return getattr(importlib.import_module(self.__name__), name)
+
+
+def import_lazily(name: str) -> ModuleType:
+    """A module that is imported when it is first used."""
+    return _Later(name)
+
+
+def import_with(others: Mapping[str, ModuleType | None], name: str) -> None:
+    """Import a module that gets these when it imports others; None: it is not installed. Those that are imported
+    already stay."""
+    replaced = {other: module for other, module in others.items() if other not in sys.modules}
+    sys.modules.update(replaced)  # type: ignore[arg-type] # None makes an import fail
+    try:
+        importlib.import_module(name)
+    finally:
+        for other, module in replaced.items():
+            if sys.modules.get(other) is module:
+                sys.modules.pop(other, None)

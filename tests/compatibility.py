@@ -22,8 +22,8 @@ from api.s3.routing import route
 from cluster.errors import TrilithError
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "compatibility.md"
-TESTS = "tests/api/s3"
-HOSTILE = f"{TESTS}/test_hostile.py"
+TESTS = ("tests/api/s3", "tests/security")
+HOSTILE = "tests/api/s3/test_hostile.py"
 
 
 DIFFERENCES = (
@@ -100,7 +100,7 @@ def record() -> tuple[Recorder, int]:
 
     S3Dialect.handle = noted  # type: ignore[method-assign]
     try:
-        code = pytest.main([TESTS, "-m", "not long and not probe and not clients"], plugins=[recorder])
+        code = pytest.main([*TESTS, "-m", "not long and not probe and not clients"], plugins=[recorder])
     finally:
         S3Dialect.handle = handle  # type: ignore[method-assign]
     return recorder, int(code)

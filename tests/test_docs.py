@@ -6,7 +6,18 @@ from pathlib import Path
 
 import pytest
 
-from cluster.config import ApiConfig, ChunkdConfig, Config, Identity, MemberConfig, OidcConfig, S3Config, StewardConfig
+from cluster.cli.monitoring.commands import ALERTS
+from cluster.config import (
+    ApiConfig,
+    ChunkdConfig,
+    Config,
+    Identity,
+    MemberConfig,
+    MetricsConfig,
+    OidcConfig,
+    S3Config,
+    StewardConfig,
+)
 from cluster.limits import GIB, KIB, MIB, RENAMED, Limits, Timings
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -55,7 +66,8 @@ def test_configuration_page_has_every_limit_and_timing_with_its_default(section:
 
 
 def test_configuration_page_has_every_other_key() -> None:
-    sections = (Config, MemberConfig, ChunkdConfig, ApiConfig, StewardConfig, Identity, S3Config, OidcConfig)
+    nodes = (MemberConfig, ChunkdConfig, ApiConfig, StewardConfig)
+    sections = (Config, *nodes, Identity, S3Config, OidcConfig, MetricsConfig)
     keys = {name for section in sections for name in section.__struct_fields__} - {"base"}
     assert [key for key in sorted(keys) if not re.search(rf"(`|\[){key}(`|\])", CONFIGURATION)] == []
 
@@ -65,6 +77,12 @@ def test_configuration_page_has_every_former_name() -> None:
     assert [row for row in rows if row not in CONFIGURATION] == []
 
 
+def test_each_alert_links_a_section_that_exists() -> None:
+    links = re.findall(r"runbook_url: (\S+)#(\S+)", ALERTS.read_text(encoding="utf-8"))
+    assert len(links) == ALERTS.read_text(encoding="utf-8").count("- alert:")
+    assert [(page, anchor) for page, anchor in links if anchor not in anchors(ROOT / page)] == []
+
+
 def test_log_events_on_the_troubleshooting_page_exist() -> None:
     page = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
     table = page.partition("## Log events\n")[2].partition("\n## ")[0]
@@ -72,3 +90,12 @@ def test_log_events_on_the_troubleshooting_page_exist() -> None:
     source = "".join(file.read_text(encoding="utf-8") for top in PRODUCT for file in (ROOT / top).rglob("*.py"))
     assert events
     assert [event for event in events if event.replace("`", '"') not in source] == []
+
+
+def test_each_guarantee_on_the_security_page_has_a_test() -> None:
+    page = (ROOT / "docs" / "security.md").read_text(encoding="utf-8")
+    rows = [int(number) for number in re.findall(r"^\| S(\d+) \|", page, re.MULTILINE)]
+    sources = "".join(file.read_text(encoding="utf-8") for file in (ROOT / "tests").rglob("test_*.py"))
+    tested = {int(number) for number in re.findall(r"def test_s(\d\d)_", sources)}
+    assert rows == list(range(1, 31))
+    assert tested == set(rows)

@@ -24,7 +24,8 @@ and nothing imports them."""
 
 LAYERS = """
 cluster < cluster.rpc
-cluster < cluster.local < cluster.client < cluster.cli < cluster.cli.access
+cluster < cluster.local < cluster.client < cluster.cli.shell < cluster.cli
+cluster.cli < cluster.cli.access, cluster.cli.contents, cluster.cli.monitoring
 metaraft.raft < metaraft.journal, metaraft.protocol
 metaraft.protocol.access < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
@@ -38,15 +39,18 @@ api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.operations < api.operations.access < api.native, api.s3.protocol
 api.native < api.operator
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.access < api.s3.buckets, api.s3.objects < api.s3
+api.s3.auth, api.s3.formats < api.importing
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
-api.data < api.steward.replication < api.steward < api.check < api.nodes
-api.edge, api.iam, api.operator, api.s3 < api
+api.data < api.steward.replication < api.steward < api.check < api.nodes < api.hosts
+api.operator < api.operator.metrics < api
+api.edge, api.iam, api.operator < api.console
+api.check, api.console, api.edge, api.iam, api.operator, api.s3 < api
 chaos.harness < chaos.load < chaos.faults
-chaos.harness < chaos.bench
+chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim
 chaos.sim.cluster < chaos.sim.chunks < chaos.sim
 chaos.faults < chaos.combined
-chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.sim < chaos
+chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.fuzz, chaos.sim < chaos
 """
 """`a < b`: b may import a and all that a may import. Other imports between packages of the same top-level folder are
 refused, so there is no cycle."""

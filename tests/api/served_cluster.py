@@ -1,4 +1,4 @@
-"""The object port of a whole cluster on a real socket, for clients that block."""
+"""The ports of a whole cluster on real sockets, for clients that block."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -13,14 +13,17 @@ from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 
 
 @asynccontextmanager
-async def served(cluster: WholeCluster) -> AsyncIterator[Access]:
-    """The endpoint and the root key."""
+async def served(cluster: WholeCluster, *, operator: bool = False) -> AsyncIterator[Access]:
+    """The endpoint of the object port, or of the operator port, and the root key."""
     bound = bind("127.0.0.1:0", shared=False)
     apps = cluster.apps
     stopping = trio.Event()
     start = partial(serve, stopping=stopping, graceful_s=5)
     async with trio.open_nursery() as nursery:
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
-        await nursery.start(start, "edge", apps.object, [listener], apps.connections, apps.ids)
+        if operator:
+            await nursery.start(start, "hypercorn", apps.operator, [listener], apps.operator_connections, apps.ids)
+        else:
+            await nursery.start(start, "edge", apps.object, [listener], apps.connections, apps.ids)
         yield Access(f"http://127.0.0.1:{bound.getsockname()[1]}", ACCESS, SECRET)
         nursery.cancel_scope.cancel()

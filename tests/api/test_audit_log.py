@@ -43,6 +43,9 @@ async def written(log: AuditLog) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(log.run)
         await trio.testing.wait_all_tasks_blocked()
+        while trio.to_thread.current_default_thread_limiter().borrowed_tokens:  # a thread is writing or posting
+            await trio.sleep(0.01)
+            await trio.testing.wait_all_tasks_blocked()
         nursery.cancel_scope.cancel()
 
 

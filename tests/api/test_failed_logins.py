@@ -1,11 +1,9 @@
 """Clients that guess keys get their answers later, all others at once."""
 
-import pytest
 import trio
 
 from api.failed_logins import ADDRESSES_MAX, FREE, HALF_LIFE_S, WAITING_MAX, FailedLogins
 from api.http.messages import Request, Response
-from tests.api.whole_cluster import running_cluster
 
 DELAY_S_MAX = 2.0
 
@@ -55,21 +53,3 @@ async def test_few_responses_wait_at_a_time(autojump_clock: trio.testing.MockClo
         for _ in range(WAITING_MAX + FREE + 50):
             nursery.start_soon(send)
     assert sum(seconds > 0 for seconds in ended) == WAITING_MAX - FREE
-
-
-async def test_both_ports_count_the_failures_of_both_dialects(monkeypatch: pytest.MonkeyPatch) -> None:
-    counted: list[str] = []
-    monkeypatch.setattr(FailedLogins, "failed", lambda _self, client, _now: counted.append(client) or 0)
-    wrong = {"authorization": "Bearer ROOTKEY:wrong"}
-    signed = {"authorization": "AWS NOBODY:c2lnbmF0dXJl", "date": "Thu, 01 Jan 1970 00:00:00 GMT"}
-    async with running_cluster() as cluster:
-        assert (await cluster.get("/buckets")).status == 200
-        assert counted == []
-        for app, path, headers in (
-            (cluster.apps.object, "/buckets", wrong),
-            (cluster.apps.operator, "/users", wrong),
-            (cluster.apps.object, "/", signed),
-        ):
-            answer = await cluster.call("GET", path, None, headers, key=None, app=app)
-            assert answer.status in (401, 403)
-    assert len(counted) == 3

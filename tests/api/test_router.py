@@ -178,7 +178,7 @@ def with_two_hosts(method: str, target: str, *headers: str) -> bytes:
 
 async def refusals(cluster: WholeCluster, by: Server) -> None:
     """Requests that are refused before they reach a dialect get an error in the format of theirs."""
-    async with edge(server=by, error_answer=cluster.apps.object.router.error) as server:
+    async with edge(server=by, error_answer=cluster.apps.router.error) as server:
         for raw, status, code in (
             (with_two_hosts("GET", "/bucket/k"), 400, "BadRequest"),
             (with_two_hosts("PUT", "/objects/k", f"Authorization: {V4}"), 400, "BadRequest"),
@@ -204,7 +204,7 @@ async def refusals(cluster: WholeCluster, by: Server) -> None:
 
 async def connection_over_the_cap(cluster: WholeCluster, by: Server) -> None:
     """Its request is not read, so the response is for S3 clients, with headers that others understand."""
-    answer = cluster.apps.object.router.error
+    answer = cluster.apps.router.error
     async with edge(server=by, error_answer=answer, connections_max=1) as server, await server.connect() as first:
         await first.send_all(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         await read_answer(first)

@@ -17,7 +17,7 @@ from api.app import Apps, compose
 from api.process import make_default_bucket
 from api.steward.process import run_steward
 from chunkd.server import ChunkServer
-from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, S3Config, StewardConfig
+from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
 from cluster.identity import Credentials, NodeIdentity
 from cluster.limits import Limits, Timings
 from metaraft.protocol.queries import GetObject, ObjectFound
@@ -175,22 +175,22 @@ async def call_asgi(
     return Answer(status, found, bytes(got))
 
 
-@asynccontextmanager
-async def running_cluster(
+def make_config(
+    root: Path,
     *,
     members: int = 1,
     chunkds: int = 3,
     stewards: int = 0,
     limits: Limits | None = None,
-    ready: bool = True,
     level: int = LEVEL,
     s3: S3Config | None = None,
+    metrics: MetricsConfig | None = None,
+    apis: int = 1,
     **timings: float,
-) -> AsyncIterator[WholeCluster]:
-    """A cluster with the default bucket; sockets and data in a short temporary folder. Stewards are not started."""
-    root = Path(tempfile.mkdtemp(prefix="tl-"))
+) -> Config:
+    """The configuration of a cluster in a folder, with its sockets in `run`."""
     (root / "run").mkdir(mode=0o700)
-    config = Config(
+    return Config(
         format=1,
         cluster_id="test-cluster",
         founding_level=level,
@@ -214,8 +214,9 @@ async def running_cluster(
             )
             for number in range(1, chunkds + 1)
         ),
-        api=(ApiConfig(name="api-1"),),
+        api=tuple(ApiConfig(name=f"api-{number}") for number in range(1, apis + 1)),
         s3=s3 or S3Config(),
+        metrics=metrics or MetricsConfig(),
         steward=tuple(StewardConfig(name=f"steward-{number}") for number in range(1, stewards + 1)),
         limits=limits or Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, map_bytes=1 << 30),
         timings=Timings(
@@ -229,6 +230,37 @@ async def running_cluster(
             }
         ),
         base=str(root),
+    )
+
+
+@asynccontextmanager
+async def running_cluster(
+    *,
+    members: int = 1,
+    chunkds: int = 3,
+    stewards: int = 0,
+    limits: Limits | None = None,
+    ready: bool = True,
+    level: int = LEVEL,
+    s3: S3Config | None = None,
+    metrics: MetricsConfig | None = None,
+    apis: int = 1,
+    **timings: float,
+) -> AsyncIterator[WholeCluster]:
+    """A cluster with the default bucket; sockets and data in a short temporary folder. Stewards are not started, and of
+    the APIs only the first."""
+    root = Path(tempfile.mkdtemp(prefix="tl-"))
+    config = make_config(
+        root,
+        members=members,
+        chunkds=chunkds,
+        stewards=stewards,
+        limits=limits,
+        level=level,
+        s3=s3,
+        metrics=metrics,
+        apis=apis,
+        **timings,
     )
     try:
         for member in config.member:
@@ -253,6 +285,8 @@ async def running_cluster(
             yield found
             nursery.cancel_scope.cancel()
     finally:
+        with trio.CancelScope(shield=True):  # threads of cancelled tasks still write there
+            await wait_while(lambda: trio.to_thread.current_default_thread_limiter().borrowed_tokens)
         subprocess.run(["rm", "-rf", "--", root], check=True)  # noqa: ASYNC221 - the run ends; faster than Python
 
 

@@ -12,6 +12,7 @@ need rclone /usr/bin/rclone
 need restic /usr/bin/restic
 need chromium /usr/bin/chromium
 need chromium-driver /usr/bin/chromedriver
+need prometheus /usr/bin/promtool
 command -v curl >/dev/null || missing="$missing curl"
 command -v java >/dev/null || missing="$missing default-jdk-headless"
 command -v npm >/dev/null || missing="$missing npm"
@@ -22,4 +23,7 @@ if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
   exit 1
 fi
 apt-get update -qq
+case $missing in *prometheus*) # only its programs are needed, not a running server
+  [ ! -d /run/systemd/system ] || systemctl mask --quiet prometheus.service ;;
+esac
 DEBIAN_FRONTEND=noninteractive $install >/dev/null

@@ -36,16 +36,20 @@ def blocks(language: str) -> list[str]:
 def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path: Path) -> None:
     (tmp_path / "secret.txt").write_text("a-secret-of-the-app\n")
     (tmp_path / "cat.jpg").write_bytes(b"a cat")
+    rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["https://a.example"]}
+    (tmp_path / "cors.json").write_text(json.dumps({"CORSRules": [rule]}))
     (policy,) = blocks("json")
     (tmp_path / "policy.json").write_text(policy)
     scripts = [block for block in blocks("") if block.startswith("trilith")]
-    assert len(scripts) == 4
-    done = []
+    outputs = {}
     for number, script in enumerate(scripts):
-        done.append(shell(cluster, tmp_path, script))
+        outputs[script] = shell(cluster, tmp_path, script)
         if number == 0:
             shell(cluster, tmp_path, "trilith put cat.jpg photos")
-    users, _, links, policies = done
+    users, links, policies = (
+        next(output for script, output in outputs.items() if command in script)
+        for command in ("trilith user add", "trilith share", "trilith policy")
+    )
     assert "app  all on photos" in users
     assert "ann  all in its own account" in users
     assert len(re.findall(r"^http://\S+$", links, re.MULTILINE)) == 2

@@ -2,6 +2,7 @@
 
 import json
 import os
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -49,6 +50,19 @@ def test_status_names_every_process_and_the_leader(cluster: LocalCluster) -> Non
     shown = trilith(cluster, "status", str(cluster.folder))
     assert "leader meta-" in shown
     assert all(name in shown for name in names)
+
+
+def test_single_nodes_are_restarted_while_the_cluster_serves(cluster: LocalCluster) -> None:
+    trilith(cluster, "node", "stop", "chunk-1")
+    assert "chunk-1    stopped" in trilith(cluster, "status")
+    assert "WouldStopWrites" in trilith(cluster, "node", "stop", "chunk-2", code=1)
+    trilith(cluster, "put", "/etc/hostname", "default/meanwhile")
+    trilith(cluster, "node", "start", "chunk-1")
+    for name in ("chunk-2", "meta-1", "meta-2", "steward-1", "api-1"):
+        trilith(cluster, "node", "restart", name)
+        trilith(cluster, "get", "default/meanwhile", "-")
+    states = {process["state"] for process in json.loads(trilith(cluster, "status", "--json"))["processes"]}
+    assert states == {"running"}
 
 
 def test_a_second_supervisor_is_refused_and_changes_nothing(cluster: LocalCluster) -> None:
@@ -196,3 +210,19 @@ def test_a_key_outside_the_target_folder_is_refused(cluster: LocalCluster, tmp_p
     assert http("PUT", "/objects/p/..%2F..%2Fescape", b"x").status == 201
     assert "UnsafeKey" in trilith(cluster, "get", "-r", "default/p/", str(tmp_path / "in"), code=1)
     assert list(tmp_path.iterdir()) == []
+
+
+def test_systemd_is_told_when_the_cluster_serves_and_when_it_stops(
+    cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster.down()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
+        manager.bind(str(tmp_path / "notify"))
+        manager.settimeout(5)
+        monkeypatch.setenv("NOTIFY_SOCKET", str(tmp_path / "notify"))
+        cluster.up()
+        assert manager.recv(100) == b"READY=1"
+        cluster.down()
+        assert manager.recv(100) == b"STOPPING=1"
+        monkeypatch.delenv("NOTIFY_SOCKET")
+    cluster.up()

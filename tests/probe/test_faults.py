@@ -146,8 +146,16 @@ def test_corrupt_replicas_are_skipped_and_never_served(
             reply = http_to("GET", "/objects/x")
             assert reply.status == 200
             assert reply.body == body
+    # while they are stopped, no daemon copies a good replica back
+    for node in nodes:
+        roles.stop(node)
+    for node in first:
+        for file in chunk_files(roles, node) - others[node]:
+            file.unlink()
     for file in files[last]:
         corrupt(file)
+    for node in nodes:
+        roles.start(node)
     status, received = raw_get(http_to, "/objects/x")
     # refused, or aborted before the first corrupt byte
     assert status in (500, 503) or (len(received) < len(body) and body.startswith(received))

@@ -64,7 +64,7 @@ def test_down_leaves_no_process_or_socket_and_the_next_start_has_the_data(small:
     assert alive(before) == []
     assert not (small.folder / "endpoints.json").exists()
     assert not sockets.exists()
-    assert {path.suffix for path in (small.folder / "run").iterdir()} <= {".log", ".lock", ".out"}
+    assert {path.suffix for path in (small.folder / "run").iterdir()} <= {".log", ".lock", ".out", ".keys"}
     assert "NotRunning" in small.command("status", str(small.folder), check=False).stderr
     small.command("down", str(small.folder))  # repeating it is no error
     small.up()
@@ -138,9 +138,11 @@ def test_foreground_prints_working_examples_and_ends_on_ctrl_c(small: LocalClust
     ) as up:
         assert up.stderr is not None
         try:
-            lines = [up.stderr.readline() for _ in range(9)]
-            assert lines[0] == "Trilith is ready.\n", lines
-            for command, shown in zip(lines[6:], ("stored default/hello.txt", "hello.txt", ""), strict=True):
+            assert up.stderr.readline() == "Trilith is ready.\n"
+            while up.stderr.readline() != "Try:\n":
+                pass
+            for shown in ("stored default/hello.txt", "hello.txt", ""):
+                command = up.stderr.readline()
                 done = subprocess.run(
                     command, shell=True, cwd=folder.parent, capture_output=True, text=True, check=True
                 )

@@ -1,0 +1,6 @@
+apiVersion: v2
+name: trilith
+description: S3-compatible distributed object store with three synced copies
+type: application
+version: 0.1.0
+appVersion: "0.1.0"

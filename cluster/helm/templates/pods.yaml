@@ -1,0 +1,104 @@
+{{- $name := include "trilith.name" . }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $name }}
+  labels: {{- include "trilith.labels" . | nindent 4 }}
+spec:
+  replicas: {{ .Values.replicas }}
+  serviceName: {{ $name }}-hosts
+  podManagementPolicy: Parallel  # the pods form the cluster together
+  minReadySeconds: 30  # a pod is ready with its API; its member and its disk follow
+  selector:
+    matchLabels: {{- include "trilith.selector" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- include "trilith.labels" . | nindent 8 }}
+    spec:
+      automountServiceAccountToken: false
+      terminationGracePeriodSeconds: 90
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 1000
+        runAsGroup: 1000
+        fsGroup: 1000
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      {{- if .Values.spread }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "trilith.selector" . | nindent 18 }}
+      {{- end }}
+      {{- with .Values.nodeSelector }}
+      nodeSelector: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      {{- with .Values.tolerations }}
+      tolerations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+      containers:
+        - name: trilith
+          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          args: [host, /data/store, --listen, 0.0.0.0, --admin-listen, 0.0.0.0, --insecure-listen]
+          env:
+            - {name: TRILITH_DIR, value: /data/store}
+            - {name: TRILITH_HOSTS, value: /etc/trilith/hosts/hosts}
+            - {name: TRILITH_SECRET_FILE, value: /etc/trilith/secret/secret}
+            {{- with .Values.env }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
+          ports:
+            - {name: objects, containerPort: 9000}
+            - {name: operator, containerPort: 9001}
+          startupProbe:
+            httpGet: {path: /minio/health/live, port: objects}
+            periodSeconds: 5
+            failureThreshold: 120
+          livenessProbe:
+            httpGet: {path: /minio/health/live, port: objects}
+            timeoutSeconds: 10
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /minio/health/ready, port: objects}
+            timeoutSeconds: 5
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tmp, mountPath: /tmp}
+            - {name: hosts, mountPath: /etc/trilith/hosts, readOnly: true}
+            - {name: secret, mountPath: /etc/trilith/secret, readOnly: true}
+      volumes:
+        - name: tmp
+          emptyDir: {}
+        - name: hosts
+          configMap: {name: {{ $name }}}
+        - name: secret
+          secret: {secretName: {{ include "trilith.secret" . }}}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.storage.className }}
+        storageClassName: {{ . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.storage.size }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ $name }}
+  labels: {{- include "trilith.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "trilith.selector" . | nindent 6 }}

@@ -1,0 +1,37 @@
+# A cluster of three containers: openssl rand -hex 32 > secret && docker compose up
+x-host: &host
+  image: trilith
+  build: {context: ., dockerfile: Containerfile}
+  command: [host, --listen, 0.0.0.0, --insecure-listen]
+  environment:
+    TRILITH_HOSTS: trilith-1,trilith-2,trilith-3
+    TRILITH_SECRET_FILE: /run/secrets/trilith
+  secrets: [trilith]
+  restart: unless-stopped
+  stop_grace_period: 1m
+
+services:
+  trilith-1:
+    <<: *host
+    hostname: trilith-1
+    ports: ["127.0.0.1:9000:9000"]
+    volumes: [data-1:/data]
+  trilith-2:
+    <<: *host
+    hostname: trilith-2
+    ports: ["127.0.0.1:9100:9000"]
+    volumes: [data-2:/data]
+  trilith-3:
+    <<: *host
+    hostname: trilith-3
+    ports: ["127.0.0.1:9200:9000"]
+    volumes: [data-3:/data]
+
+secrets:
+  trilith:
+    file: ./secret
+
+volumes:
+  data-1:
+  data-2:
+  data-3:
