@@ -242,8 +242,16 @@ def _kinds(_context: click.Context, _option: click.Parameter, text: str | None) 
 @click.option("--minutes", default=5.0, show_default=True, help="How long faults are injected.")
 @click.option("--faults", "kinds", callback=_kinds, help="Kinds of faults, with commas (default: all).")
 @click.option("--pauses", default=1.0, show_default=True, help="Factor for the pauses between faults.")
+@click.option(
+    "--interval",
+    type=click.FloatRange(0, 5),
+    default=0.0,
+    help="Seconds between two operations of a client (default: none).",
+)
 @_common_options
-def run_all(seed: int | None, file: Path | None, kinds: list[str], minutes: float, pauses: float, clients: int) -> None:
+def run_all(
+    seed: int | None, file: Path | None, kinds: list[str], minutes: float, pauses: float, interval: float, clients: int
+) -> None:
     """Inject faults of many kinds at the same time, while clients use everything that they can do with objects.
 
     Checks afterwards that the cluster has recovered, no acknowledged write is lost, all responses were consistent, and
@@ -261,7 +269,7 @@ def run_all(seed: int | None, file: Path | None, kinds: list[str], minutes: floa
     node       a chunk daemon is added, then one is drained and removed
     """
     options = RunOptions(seed=_drawn(seed), clients=clients, say=_say)
-    _run("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, **options))
+    _run("run", file, lambda folder: combined.run(folder, kinds, minutes, pauses, interval, **options))
 
 
 @click.command("ledger")

@@ -59,10 +59,16 @@ def unavailable(kind: str) -> str | None:
 
 
 async def run(
-    folder: Path, kinds: Sequence[str], minutes: float, pauses: float = 1.0, **options: Unpack[RunOptions]
+    folder: Path,
+    kinds: Sequence[str],
+    minutes: float,
+    pauses: float = 1.0,
+    interval_s: float = 0.0,
+    **options: Unpack[RunOptions],
 ) -> Run:
     """Inject faults of these kinds into a new cluster in `folder`, and check it. `pauses`: factor for those between
-    faults, for slow machines. After a violation the history and an account of it are beside the folder."""
+    faults, for slow machines. `interval_s`: between two operations of a client. After a violation the history
+    and an account of it are beside the folder."""
     async with Site.running(folder, ",".join(kinds), **options) as site:
         context = site.context
         permanent, shared = PermanentObjects(site), SharedContents(site)
@@ -70,8 +76,8 @@ async def run(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
             async with trio.open_nursery() as loading:
-                loading.start_soon(context.load.run)
-                loading.start_soon(shared.run)
+                loading.start_soon(context.load.run, interval_s)
+                loading.start_soon(shared.run, interval_s)
                 with trio.move_on_after(FIRST_WRITES_S_MAX):
                     while context.load.progress.acknowledged < FIRST_WRITES:
                         await context.load.progress.acknowledged_since(trio.current_time())

@@ -14,6 +14,7 @@ import trio
 
 from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
+from chaos.load.load import next_tick
 from chunkd.protocol.chunk_format import name_chunk
 from cluster.client.names import Name
 from cluster.client.paths import bucket_path, copy_headers, object_path
@@ -63,14 +64,14 @@ class SharedContents:
         ]
         self._abandoned: set[str] = set()
 
-    async def run(self) -> None:
-        """Create the bucket, and run all clients until cancelled."""
+    async def run(self, interval_s: float) -> None:
+        """Create the bucket, and run all clients until cancelled; each begins one request in `interval_s` at most."""
         await _repeat(self._succeeds, self._owners[0].connection, "PUT", bucket_path(_BUCKET))
         async with trio.open_nursery() as nursery:
             for owner in self._owners:
                 for _ in range(KEYS):
                     owner.add_key()
-                nursery.start_soon(self._work, owner)
+                nursery.start_soon(self._work, owner, interval_s)
 
     async def check(self) -> None:
         """Read all objects, delete them, and wait until their chunks are gone. Differences are violations."""
@@ -92,8 +93,9 @@ class SharedContents:
             await _repeat(self._succeeds, owner.connection, "DELETE", _path(key))
         owner.connection.close_nowait()
 
-    async def _work(self, owner: _Owner) -> None:
+    async def _work(self, owner: _Owner, interval_s: float) -> None:
         while True:
+            await next_tick(interval_s)
             key = owner.rng.choice(list(owner.keys))
             match owner.rng.choices(list(_MIX), list(_MIX.values()))[0]:
                 case "get":

@@ -59,6 +59,13 @@ _READ_BACK_S = 60.0  # without a response for any key, after which the rest is n
 _decode_page = msgspec.json.Decoder(Page).decode
 
 
+async def next_tick(interval_s: float) -> None:
+    """Wait for the next multiple of an interval, if there is one. All clients wake together, so that their requests
+    overlap although the load is light."""
+    if interval_s:
+        await trio.sleep(interval_s - trio.current_time() % interval_s)
+
+
 class Load:
     """`clients` that each send one request after the other until cancelled, to any of the API processes.
 
@@ -99,16 +106,17 @@ class Load:
         self._groups.setdefault(group, []).append(key)
         return key
 
-    async def run(self) -> None:
-        """Run all clients until cancelled."""
+    async def run(self, interval_s: float = 0.0) -> None:
+        """Run all clients until cancelled; each begins one operation in `interval_s` at most."""
         async with trio.open_nursery() as nursery:
             for client in range(self._clients):
-                nursery.start_soon(self._client, client)
+                nursery.start_soon(self._client, client, interval_s)
 
-    async def _client(self, client: int) -> None:
+    async def _client(self, client: int, interval_s: float) -> None:
         connections = [Connection(access) for access in self._accesses]
         try:
             while True:
+                await next_tick(interval_s)
                 key = self._choose_key()
                 connection = self._random.choice(connections)
                 match self._random.choices(list(self._mix), list(self._mix.values()))[0]:
