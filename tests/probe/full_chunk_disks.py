@@ -1,7 +1,7 @@
 """Fills the disks of a cluster's chunk daemons, deletes objects, and writes again: for `test_full_chunk_disks`.
 
-`python -P -m tests.probe.full_chunk_disks FOLDER [horizon_full_s]` runs in its own mount namespace, with the disks on
-small file systems (tmpfs), and prints a `Report` as JSON.
+`python -P -m tests.probe.full_chunk_disks FOLDER objects|orphans [horizon_full_s]` runs in its own mount namespace,
+with the disks on small file systems (tmpfs), and prints a `Report` as JSON.
 """
 
 import os
@@ -9,6 +9,7 @@ import shutil
 import subprocess
 import sys
 import time
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -39,7 +40,6 @@ class Report(msgspec.Struct):
     deleted: list[int] = []
     freed_s: float = 0.0
     failed_uploads: int = 0
-    freed_of_orphans_s: float = 0.0
     damaged: list[str] = []
     restarted: bool = False
 
@@ -64,13 +64,24 @@ class Disks:
         return sum(1 for folder in self.folders for _ in folder.glob("space-1/??/*"))
 
 
-def run(cluster: LocalCluster, disks: Disks) -> Report:
-    """What happens to the requests of a client."""
-    http, report = Http(cluster.access()), Report()
-    pids = {name: cluster.pid(name) for name in ("api-1", "steward-1", *(f"chunk-{n + 1}" for n in range(NODES)))}
+def content(word: str) -> bytes:
+    """About a chunk."""
+    return word.encode() * (CHUNK_BYTES // len(word))
 
-    def put(key: str, **headers: str) -> Reply:
-        return http("PUT", f"/objects/{key}", key.encode() * (CHUNK_BYTES // len(key)), **headers)
+
+def put_chunk(http: Http, key: str, **headers: str) -> Reply:
+    return http("PUT", f"/objects/{key}", content(key), **headers)
+
+
+def damaged(http: Http, words: dict[str, str]) -> list[str]:
+    """The keys that do not have the content of their word."""
+    return [key for key, word in words.items() if http("GET", f"/objects/{key}").body != content(word)]
+
+
+def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
+    """Objects take all space, and half of them are deleted."""
+    http, report = Http(cluster.access()), Report()
+    put = partial(put_chunk, http)
 
     def states() -> list[str]:
         return [node["state"] for node in cluster.status()["chunkds"]]
@@ -104,23 +115,27 @@ def run(cluster: LocalCluster, disks: Disks) -> Report:
     cluster.wait_until(lambda: put("again").status == 201, timeout_s=480)
     report.freed_s = time.monotonic() - began
 
-    objects = report.stored - len(deleted) + 2
-    cluster.wait_until(lambda: disks.chunks() <= 3 * objects and states() == ["ok"] * NODES)
-    while put(f"bad-{report.failed_uploads:04}", Content_MD5=WRONG_MD5).status == 400:
-        report.failed_uploads += 1
-    began = time.monotonic()
-    cluster.wait_until(lambda: put("last").status == 201, timeout_s=480)
-    report.freed_of_orphans_s = time.monotonic() - began
-
-    for key in ("one", "copy", "again", "last", *(f"key-{number:04}" for number in range(len(deleted), report.stored))):
-        content = "one" if key == "copy" else key
-        if http("GET", f"/objects/{key}").body != content.encode() * (CHUNK_BYTES // len(content)):
-            report.damaged.append(key)
-    report.restarted = any(cluster.pid(name) != pid for name, pid in pids.items())
+    kept = ("one", "again", *(f"key-{number:04}" for number in range(len(deleted), report.stored)))
+    report.damaged = damaged(http, {key: key for key in kept} | {"copy": "one"})
     return report
 
 
-def main(folder: str, horizon_full_s: str = "") -> None:
+def fill_with_orphans(cluster: LocalCluster, _disks: Disks) -> Report:
+    """Uploads that fail take all space. The cluster has no other garbage, which could make room instead."""
+    http, report = Http(cluster.access()), Report()
+    put = partial(put_chunk, http)
+    cluster.wait_until(lambda: put("one").status == 201)
+    while (status := put(f"bad-{report.failed_uploads:04}", Content_MD5=WRONG_MD5).status) == 400:
+        report.failed_uploads += 1
+    report.refused_put = status
+    began = time.monotonic()
+    cluster.wait_until(lambda: put("last").status == 201, timeout_s=480)
+    report.freed_s = time.monotonic() - began
+    report.damaged = damaged(http, {"one": "one", "last": "last"})
+    return report
+
+
+def main(folder: str, filling: str, horizon_full_s: str = "") -> None:
     """Run from the command line."""
     cluster = LocalCluster(Path(folder))
     cluster.command("init", folder, "--chunkds", str(NODES))
@@ -133,7 +148,9 @@ def main(folder: str, horizon_full_s: str = "") -> None:
     except subprocess.CalledProcessError:
         sys.exit(NOT_MOUNTED)
     with cluster:
-        report = run(cluster, disks)
+        pids = {name: cluster.pid(name) for name in ("api-1", "steward-1", *(f"chunk-{n + 1}" for n in range(NODES)))}
+        report = {"objects": fill_with_objects, "orphans": fill_with_orphans}[filling](cluster, disks)
+        report.restarted = any(cluster.pid(name) != pid for name, pid in pids.items())
     sys.stdout.write(msgspec.json.encode(report).decode())
 
 
