@@ -91,6 +91,7 @@ class ChunkServer:
             Method.STATUS: self._status,
             Method.PRESENT: self._present,
             Method.FILES: self._files,
+            Method.SET_CAPACITY: self._set_capacity,
         }
         service = traced(
             Service(
@@ -311,6 +312,15 @@ class ChunkServer:
         self._store.seen.set_current_revision(_space(request), body.boot, body.revision)
         return b""
 
+    async def _set_capacity(self, request: Request) -> bytes:
+        body = _decode(request, messages.CapacityRequest)
+        self._check_disk(body.disk_id)
+        try:
+            await self._write(self._store.capacity.set, body.bytes_max)
+        except OSError as error:
+            raise self._store.health.classify_error(error, "storing the capacity") from error
+        return b""
+
     async def _status(self, request: Request) -> bytes:
         _decode(request, messages.StatusRequest)
         state, reason, total, free = await self._read(self._store.state)
@@ -332,6 +342,8 @@ class ChunkServer:
                 nearly_full=await self._read(self._store.is_nearly_full),
                 scrubbed_ms=0 if self._scrub is None else self._scrub.done_ms,
                 scrub_share=0.0 if self._scrub is None else self._scrub.share,
+                bad_bytes=self._store.quarantined_bytes,
+                errors=self._store.health.errors,
             )
         )
 

@@ -81,6 +81,7 @@ _METHODS: dict[str, dict[int, Any]] = {
         _CHUNKD.STATUS: chunk_messages.StatusRequest,
         _CHUNKD.PRESENT: chunk_messages.PresentRequest,
         _CHUNKD.FILES: chunk_messages.FilesRequest,
+        _CHUNKD.SET_CAPACITY: chunk_messages.CapacityRequest,
     },
 }
 _TRANSFERS: dict[str, tuple[int, ...]] = {"metaraft": (_MEMBER.BACKUP,), "chunkd": (_CHUNKD.PUT, _CHUNKD.GET)}

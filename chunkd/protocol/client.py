@@ -294,6 +294,12 @@ class ChunkClient:
         """
         await self._send(Method.PRESENT, messages.PresentRequest(boot, revision), deadline, trace_id, space)
 
+    async def set_capacity(self, bytes_max: int, *, deadline: float, trace_id: str = "", space: int = 1) -> None:
+        """Limit the bytes of all chunk files, durably; 0: no limit. For a first limit the daemon sums up its files."""
+        await self._send(
+            Method.SET_CAPACITY, messages.CapacityRequest(bytes_max, self.disk_id), deadline, trace_id, space
+        )
+
     async def list(
         self, after: bytes = b"", limit: int = 1000, *, deadline: float, trace_id: str = "", space: int = 1
     ) -> tuple[tuple[bytes, ...], bool]:

@@ -50,6 +50,7 @@ class Method(IntEnum):
     STATUS = 10
     PRESENT = 11
     FILES = 12
+    SET_CAPACITY = 13
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -190,6 +191,13 @@ class ReplicaFiles(msgspec.Struct, frozen=True, array_like=True):
     files: tuple[ReplicaFile | None, ...]
 
 
+class CapacityRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Limit the bytes of all chunk files of the disk; 0: no limit."""
+
+    bytes_max: Count
+    disk_id: bytes
+
+
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True):
     """Read the status; no fields."""
 
@@ -205,7 +213,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """A daemon and its disk. `boot` changes at each start; `bad` has the first 1,000 of `bad_count` replicas in
     quarantine, `missing` some that a reader did not find. `nearly_full`: garbage on the disk must be deleted soon
     (`cluster.limits.Limits.is_nearly_full`). `scrubbed_ms`: the end of the last complete scrub (0: none), and
-    `scrub_share` how much of the present one is done."""
+    `scrub_share` how much of the present one is done. `errors`: failed disk calls and corrupt replicas since the
+    start."""
 
     name: str
     disk_id: bytes
@@ -222,3 +231,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     nearly_full: bool = False
     scrubbed_ms: int = 0
     scrub_share: float = 0.0
+    bad_bytes: int = 0
+    errors: int = 0

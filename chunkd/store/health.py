@@ -18,11 +18,12 @@ OUT_OF_RESOURCES = (errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 class Health:
     """The lasting state of a disk. A full disk is not part of it: `Store` reads the free space
-    each time."""
+    each time. `errors`: failed calls and corrupt replicas since the start."""
 
     def __init__(self, on_change: Callable[[DiskState, str], None] | None = None) -> None:
         self.state: DiskState = "ok"
         self.reason = ""
+        self.errors = 0
         self._on_change = on_change
 
     def check_writable(self) -> None:
@@ -45,6 +46,7 @@ class Health:
             return Unavailable("DiskFull", f"no space left: {what}")
         if error.errno in OUT_OF_RESOURCES:
             return Unavailable("Overloaded", f"out of files or memory: {what}")
+        self.errors += 1
         if error.errno == errno.EROFS:
             self._change("read_only", what)
             return Unavailable("DiskReadOnly", f"the disk's file system is read-only: {what}")

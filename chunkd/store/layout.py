@@ -1,6 +1,7 @@
 """The folder of one disk: its layout, its format file, and how a new disk is prepared.
 
     format                  JSON: format version, cluster id, disk id; on a disk that replaced another one, its node
+    capacity                the most bytes that chunk files may take, as a decimal number; no limit if 0 or missing
     temp/                   files being written; emptied at every start
     space-N/00 ... ff/      chunk files of space N, named by the chunk id's 64 hex digits
     quarantine/             corrupt replicas, `N-ID`; readable block by block until a good one replaces them
@@ -14,7 +15,7 @@ from the network is ever part of one.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -58,6 +59,7 @@ class Layout:
         self.format = root / "format"
         self.temp = root / "temp"
         self.quarantine = root / "quarantine"
+        self.capacity = root / "capacity"
         self.trash = root / "trash"
         self._spaces: dict[int, Path] = {}
 
@@ -218,14 +220,14 @@ def chunk_names(disk: Disk, layout: Layout) -> Iterator[Name]:
                     yield space, name
 
 
-def sweep(disk: Disk, folder: Path) -> int:
-    """Remove everything in a folder; returns the number of its entries."""
+def sweep(disk: Disk, folder: Path, erase: Callable[[Path], None] | None = None) -> int:
+    """Remove everything in a folder, files by `erase` if it is given; returns the number of its entries."""
     names = disk.names(folder)
     for name in names:
         path = folder / name
         if disk.is_directory(path):
-            sweep(disk, path)
+            sweep(disk, path, erase)
             disk.remove_directory(path)
         else:
-            disk.unlink(path)
+            (erase or disk.unlink)(path)
     return len(names)

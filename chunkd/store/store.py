@@ -25,6 +25,7 @@ from pathlib import Path
 from chunkd.protocol.chunk_format import DATA_OFFSET, invalid
 from chunkd.protocol.messages import DiskState, ReplicaFile, Verdict
 from chunkd.store import layout
+from chunkd.store.capacity import Capacity, file_size
 from chunkd.store.health import OUT_OF_RESOURCES, Health
 from chunkd.store.layout import Layout
 from chunkd.store.locks import GroupFsync, NameLocks
@@ -70,7 +71,8 @@ class Store:
         self._limits = limits
         self.health = health or Health()
         self.seen = Seen(os.urandom(16))
-        self._trash = Trash(self._disk, self._layout, timings.trash_s, wall)
+        self.capacity = Capacity(self._disk, self._layout)
+        self._trash = Trash(self._disk, self._layout, self.capacity, timings.trash_s, wall)
         self._wall = wall
         self._started_at = wall()
         self._locks = NameLocks()
@@ -100,7 +102,8 @@ class Store:
         except OSError as error:  # what an earlier process wrote may not be durable, and would count as if it were
             self.health.mark_failed(error, "syncing the file system at startup")
         quarantined = [layout.parse_flat(text) for text in self._disk.names(self._layout.quarantine)]
-        self._quarantined = {name for name in quarantined if name is not None}
+        self._quarantined = {name: file_size(self._layout.quarantined(name)) for name in quarantined if name}
+        self.capacity.load()
         self._spaces = set(layout.spaces(self._disk, self._layout))
         self._count = sum(1 for _ in layout.chunk_names(self._disk, self._layout))
 
@@ -166,7 +169,7 @@ class Store:
             existed = self._disk.exists(path)
             with self._guard:
                 self._hidden.add(name)
-            self._disk.rename(writer.path, path)
+            self.capacity.rename(writer.path, path, is_new=True)
             writer.moved()
             try:
                 self._syncs.sync(path.parent)
@@ -175,7 +178,7 @@ class Store:
                     self._show(name, 0)
                 else:
                     with suppress(OSError):  # hidden in any case: it stays in `_hidden`
-                        self._disk.unlink(path)
+                        self.capacity.erase(path)
                 raise
         except OSError as error:
             if writer.open:  # the rename failed; an earlier file is unchanged
@@ -222,10 +225,10 @@ class Store:
         needed = length + DATA_OFFSET + self._limits.disk_reserve_bytes
 
         def enough() -> bool:
-            return self._disk.space(self._layout.root)[1] - self._reserved_bytes >= needed
+            return self.capacity.space()[1] - self._reserved_bytes >= needed
 
         def reserve() -> bool:
-            free = self._disk.space(self._layout.root)[1]
+            free = self.capacity.space()[1]
             with self._guard:
                 if free - self._reserved_bytes < needed:
                     return False
@@ -390,25 +393,26 @@ class Store:
 
     def _quarantine(self, name: Name) -> None:
         try:
-            self._disk.rename(self._layout.chunk(name), self._layout.quarantined(name))
+            self.capacity.rename(self._layout.chunk(name), self._layout.quarantined(name))
         except OSError as error:
             with self._guard:
                 self._hidden.add(name)
             self.note_missing(name)
             raise self.health.classify_error(error, f"moving chunk {name[1].hex()} to quarantine") from error
+        self.health.errors += 1
+        size = file_size(self._layout.quarantined(name))
         with self._guard:
-            self._quarantined.add(name)
+            self._quarantined[name] = size
             self._count -= 1
 
     def _clear_fault(self, name: Name) -> None:
         """A replica was stored again or deleted: it is not missing, and a corrupt one is removed."""
         with self._guard:
             self._missing.pop(name, None)
-            if name not in self._quarantined:
+            if self._quarantined.pop(name, None) is None:
                 return
-            self._quarantined.discard(name)
         with suppress(OSError):  # if it stays, the next start lists it again
-            self._disk.unlink(self._layout.quarantined(name))
+            self.capacity.erase(self._layout.quarantined(name))
 
     # ---- upkeep
 
@@ -421,7 +425,7 @@ class Store:
             raise self.health.classify_error(error, "emptying the trash") from error
 
     def _is_low(self) -> bool:
-        return self._limits.is_nearly_full(*self._disk.space(self._layout.root))
+        return self._limits.is_nearly_full(*self.capacity.space())
 
     def is_nearly_full(self) -> bool:
         """Whether the disk needs its garbage deleted soon: space is low, and the trash is empty."""
@@ -456,6 +460,12 @@ class Store:
             return sorted(self._quarantined)
 
     @property
+    def quarantined_bytes(self) -> int:
+        """The size of all files in quarantine."""
+        with self._guard:
+            return sum(self._quarantined.values())
+
+    @property
     def count(self) -> int:
         """Number of chunks in all spaces."""
         return self._count
@@ -474,7 +484,7 @@ class Store:
         empty: then clients are refused before they send a body."""
         reserve = self._limits.disk_reserve_bytes
         try:
-            total, free = self._disk.space(self._layout.root)
+            total, free = self.capacity.space()
             full = free < reserve + CHUNK_BYTES + DATA_OFFSET and self._trash.is_empty()
         except OSError as error:
             self.health.classify_error(error, "reading free space")

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from chunkd.store.capacity import Capacity
 from chunkd.store.layout import Layout, flat, sweep
 from chunkd.store.seen_revisions import Name
 from cluster.disk import FULL, Disk
@@ -19,9 +20,12 @@ HOUR_S = 3600
 class Trash:
     """The trash folder of one disk. `wall` returns seconds since 1970; with a `trash_s` of 0 nothing is kept."""
 
-    def __init__(self, disk: Disk, layout: Layout, trash_s: float, wall: Callable[[], float]) -> None:
+    def __init__(
+        self, disk: Disk, layout: Layout, capacity: Capacity, trash_s: float, wall: Callable[[], float]
+    ) -> None:
         self._disk = disk
         self._layout = layout
+        self._capacity = capacity
         self._trash_s = trash_s
         self._wall = wall
 
@@ -35,7 +39,7 @@ class Trash:
             except OSError as error:
                 if error.errno not in FULL:
                     raise
-        return self._disk.unlink(source)
+        return self._capacity.erase(source)
 
     def _move(self, source: Path, name: Name) -> None:
         while True:
@@ -44,7 +48,7 @@ class Trash:
                 with suppress(FileExistsError):  # another thread was first
                     self._disk.make_new_directory(folder)
             try:
-                return self._disk.rename(source, folder / flat(name))
+                return self._capacity.rename(source, folder / flat(name))
             except FileNotFoundError:
                 if not self._disk.exists(source):
                     raise  # else another thread has just emptied and removed the folder
@@ -68,7 +72,7 @@ class Trash:
                 break
             folder = self._layout.trash / str(hour)
             try:
-                count += sweep(self._disk, folder)
+                count += sweep(self._disk, folder, self._capacity.erase)
                 self._disk.remove_directory(folder)
             except OSError as error:  # another thread empties it too, or adds files: the next call erases the rest
                 if error.errno not in (errno.ENOENT, errno.ENOTEMPTY):
