@@ -239,7 +239,7 @@ class Nodes:
 
     def _active(self, space: SpaceInfo) -> list[Disk]:
         up = {node.disk_id for node in self.up()}
-        return [disk for disk in space.disks if disk.state == "active" and disk.disk_id in up]
+        return [disk for disk in space.disks if disk.state == "active" and disk.weight and disk.disk_id in up]
 
     def _is_up(self, node: ChunkClient) -> bool:
         return node.connected and node.name not in self._unused

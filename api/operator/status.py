@@ -13,7 +13,7 @@ import trio
 
 from api.access.principal import Principal
 from api.data.nodes import Nodes, NodeState
-from api.data.space import is_absent
+from api.data.space import disks_in_use, is_absent
 from api.http.messages import Request, Response
 from api.native.bodies import json_response
 from api.native.errors import no_route
@@ -59,7 +59,8 @@ class ChunkdFacts(msgspec.Struct):
     """A chunk daemon and its disk. `bad`: corrupt replicas that are not restored yet. `down_since_ms`: by state time,
     from which its replicas are `absent` after a while. `draining`: how many chunks a draining disk still has (None: it
     is not draining, or they are not counted yet). `latency_ms`: average time to the first byte of recent reads.
-    `scrubbed_ms`: end of the last scrub by the wall clock; `scrub_percent` of the present one are done."""
+    `scrubbed_ms`: end of the last scrub by the wall clock; `scrub_percent` of the present one are done, and it ends in
+    about `scrub_seconds_left`. `errors`: failed disk calls and corrupt replicas since the daemon's start."""
 
     name: str
     up: bool
@@ -80,6 +81,9 @@ class ChunkdFacts(msgspec.Struct):
     latency_ms: float = 0.0
     scrubbed_ms: int = 0
     scrub_percent: float = 0.0
+    scrub_seconds_left: int = 0
+    bad_bytes: int = 0
+    errors: int = 0
 
 
 class ApiFacts(msgspec.Struct):
@@ -217,12 +221,9 @@ class StatusHandler:
         space: SpaceInfo | None,
     ) -> tuple[list[str], list[str]]:
         """Why the cluster is unavailable, and what else is not as it should be."""
-        blocked, degraded = [], []
-        up, needed = sum(chunkd.up for chunkd in chunkds), self._config.copies // 2 + 1
+        blocked, degraded = _too_few_disks(chunkds, space, self._config.copies)
         if leader is None or space is None:
-            blocked.append("no leader has a majority of the members")
-        if up < needed:
-            blocked.append(f"{up} chunk daemons are up; a write needs {needed}")
+            blocked.insert(0, "no leader has a majority of the members")
         for member in members:
             reason = ("" if leader is None else leader.differing.get(member.slot, "")) or member.refusal or member.error
             if member.role == "unreachable":
@@ -245,6 +246,20 @@ class StatusHandler:
                     f"{found.lost} chunks have no replica; {check(self._config.base)} names the affected objects"
                 )
         return blocked, degraded
+
+
+def _too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int) -> tuple[list[str], list[str]]:
+    """Why writes fail for lack of disks, and why they get too few replicas."""
+    up, needed = sum(chunkd.up for chunkd in chunkds), copies // 2 + 1
+    if up < needed:
+        return [f"{up} chunk daemons are up; a write needs {needed}"], []
+    disks = () if space is None else disks_in_use(space)
+    closed = {disk.disk_id.hex() for disk in disks if disk.state == "draining" or not disk.weight}
+    taking = sum(chunkd.up and chunkd.disk_id not in closed for chunkd in chunkds)
+    text = f"{taking} disks take new chunks, and {len(closed)} are draining or have weight 0"
+    if taking < needed:
+        return [f"{text}; a write needs {needed}"], []
+    return [], [f"{text}; chunks need {copies} replicas"] if closed and taking < copies else []
 
 
 def _because(reason: str) -> str:
@@ -303,6 +318,11 @@ def _chunkd(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: in
         latency_ms=round(1000 * node.latency_s, 2),
         scrubbed_ms=0 if status is None else status.scrubbed_ms,
         scrub_percent=0.0 if status is None else round(100 * status.scrub_share, 1),
+        scrub_seconds_left=int((1 - status.scrub_share) * config.timings.chunk_scrub_s)
+        if status and status.chunks
+        else 0,
+        bad_bytes=0 if status is None else status.bad_bytes,
+        errors=0 if status is None else status.errors,
     )
 
 

@@ -119,7 +119,7 @@ def _print_status(facts: dict[str, Any]) -> None:
         click.echo(
             f"  {chunkd['name']:<10} {chunkd['state']:<10} {chunkd['chunks']} chunks"
             f"  {human_bytes(chunkd['bytes_free'])} free of {human_bytes(chunkd['bytes_total'])}"
-            f"{_corrupt(chunkd)}{_draining(chunkd)}"
+            f"{''.join(f'  {fact}' for fact in _disk_facts(chunkd))}{_draining(chunkd)}"
         )
     _print_processes(facts.get("processes", []))
 
@@ -141,9 +141,18 @@ def _scrub(member: dict[str, Any]) -> str:
     return f"  rows checked {100 * scrubbed // rows} %" if 0 < scrubbed < rows else ""
 
 
-def _corrupt(chunkd: dict[str, Any]) -> str:
-    """The number of a daemon's corrupt replicas, if it has some."""
-    return f"  {chunkd['bad']} corrupt" if chunkd["bad"] else ""
+def _disk_facts(chunkd: dict[str, Any]) -> Iterator[str]:
+    """Latency, faults and scrub of a daemon, as far as it has any."""
+    if chunkd.get("latency_ms"):
+        yield f"{chunkd['latency_ms']:g} ms"
+    if chunkd.get("errors"):
+        yield f"{chunkd['errors']} errors"
+    if chunkd["bad"]:
+        yield f"{chunkd['bad']} corrupt"
+    if chunkd.get("scrub_seconds_left"):
+        yield f"scrub {chunkd['scrub_percent']:.0f} %, {human_seconds(chunkd['scrub_seconds_left'])} left"
+    if chunkd.get("scrubbed_ms"):
+        yield f"last scrub {time.strftime('%Y-%m-%d', time.localtime(chunkd['scrubbed_ms'] / 1000))}"
 
 
 def _draining(chunkd: dict[str, Any]) -> str:
