@@ -16,6 +16,7 @@ import trio
 from api.check.session import operate
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use
+from api.nodes.change import WEIGHT
 from api.nodes.movement import DIRECTORY_HELP, deadline, rebalancing
 from api.nodes.replace import pid_file, wait_started
 from chunkd.protocol.client import ChunkClient
@@ -43,7 +44,7 @@ _LEVEL = 2
 @click.argument("name", required=False)
 @click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
 @click.option("--zone", help="Its failure zone (default: a new one, or that of this host).")
-@click.option("--weight", type=click.IntRange(0), default=100, help="Its share of the chunks (default 100).")
+@click.option("--weight", type=WEIGHT, default=100, help="Its share of the chunks (default 100).")
 @click.option("--listen", metavar="ADDRESS", help="tcp:HOST:PORT or unix:PATH (default: like the other nodes here).")
 @click.option("--remote", metavar="ADDRESS", help="Register NAME, which runs at this address of another host.")
 @click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")

@@ -1,5 +1,7 @@
 """`trilith node set` and `trilith node drain`: change a disk while the cluster runs."""
 
+import sys
+
 import click
 import msgspec
 import trio
@@ -8,14 +10,21 @@ from api.check.session import operate
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use, disks_of_node
 from api.nodes.movement import DIRECTORY_HELP, copies_needed, deadline, leaving, rebalancing
+from cluster.cli.options import Size
 from cluster.cli.output import command, human_bytes, meter
 from cluster.client.access import directory_of
 from cluster.client.progress import Meter
 from cluster.config import FILE_NAME, Config, load
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
+from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
+
+WEIGHT = click.IntRange(0, 2**63 - 1)
+
+COUNT_S = 600.0
+"""How long a daemon may take to sum up the sizes of its files (chosen)."""
 
 
 def first_disk(config: Config, name: str) -> bytes:
@@ -38,38 +47,75 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
 
 @click.command("set")
 @click.argument("name")
-@click.option("--weight", type=click.IntRange(0), help="Its share of the chunks, relative to other nodes.")
+@click.option("--weight", type=WEIGHT, help="Its share of the chunks, relative to other nodes.")
 @click.option("--zone", help="Its failure zone.")
+@click.option("--capacity", type=Size(), help="The most that it stores, such as 500G; 0: all that its disk has.")
+@click.option("--force", is_flag=True, help="Set weight 0 even if the other disks are too few or too full.")
 @click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
 @click.option("--dir", "directory", help=DIRECTORY_HELP)
 @command
-def change(name: str, weight: int | None, zone: str | None, plan: bool, directory: str | None) -> None:
-    """Change the weight or the zone of chunk daemon NAME.
+def change(
+    name: str,
+    weight: int | None,
+    zone: str | None,
+    capacity: int | None,
+    force: bool,
+    plan: bool,
+    directory: str | None,
+) -> None:
+    """Change the weight, the zone or the capacity of chunk daemon NAME.
 
-    The steward moves the replicas that belong elsewhere then. The cluster keeps the values: they win over those in
-    cluster.toml.
+    After a change of weight or zone the steward moves the replicas that belong elsewhere. The cluster keeps the values:
+    they win over those in cluster.toml. A node at its capacity is full, and keeps the chunks that it has.
     """
-    if weight is None and zone is None:
-        raise click.UsageError("give --weight or --zone")
+    if weight is None and zone is None and capacity is None:
+        raise click.UsageError("give --weight, --zone or --capacity")
     config = load(directory_of(directory) / FILE_NAME)
     with meter(quiet=not plan) as progress:
 
-        async def act(meta: MetaClient, nodes: Nodes) -> str:
+        async def act(meta: MetaClient, nodes: Nodes) -> list[str]:
             info = await nodes.space.read(since=trio.current_time())
             disk = find_disk(info, name, config)
+            risk = (await _check_drain(meta, nodes, config, disk, progress))[1] if weight == 0 else None
+            if risk is not None and not (plan or force):
+                raise _cannot_drain(risk)
+            lines = [] if capacity is None else [await _set_capacity(nodes, config, disk, capacity, plan=plan)]
+            if weight is None and zone is None:
+                return lines
             changed = msgspec.structs.replace(
                 disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone
             )
             if not plan:
                 await meta.commit(ChangeDisk(disk.disk_id, weight=weight, zone=zone), deadline=deadline(config))
-                return f"{name} has weight {changed.weight} and zone {changed.zone}"
+                return [*lines, f"{name} has weight {changed.weight} and zone {changed.zone}"]
             after = [changed if other is disk else other for other in info.disks]
             progress.start("chunks", None)
             found = await rebalancing(meta, config, info.disks, after, progress.add)
-            return f"{name} would have weight {changed.weight} and zone {changed.zone}; {found.describe(config)}"
+            lines.append(f"{name} would have weight {changed.weight} and zone {changed.zone}; {found.describe(config)}")
+            return lines if risk is None else [*lines, f"at risk: {risk}"]
 
-        text = operate(config, act)
+        text = "\n".join(operate(config, act))
     click.echo(text)
+
+
+async def _set_capacity(nodes: Nodes, config: Config, disk: Disk, capacity: int, *, plan: bool) -> str:
+    """Send the capacity to the disk's daemon. Raises Refused (CapacityTooSmall), Unavailable (NotConnected)."""
+    least = config.limits.disk_reserve_bytes + 2 * CHUNK_BYTES
+    if 0 < capacity < least:
+        raise Refused(
+            "CapacityTooSmall",
+            f"a capacity is at least {human_bytes(least)}, not {human_bytes(capacity)}: limits.disk_reserve_bytes "
+            "of it stay free",
+        )
+    node = nodes.node(disk.disk_id)
+    if node is None or not node.connected:
+        raise Unavailable(
+            "NotConnected", f"{disk.node} stores its capacity on its disk, and does not respond: start it"
+        )
+    if not plan:
+        await node.set_capacity(min(capacity, sys.maxsize), deadline=trio.current_time() + COUNT_S)
+    what = f"a capacity of {human_bytes(capacity)}" if capacity else "the capacity of its disk"
+    return f"{disk.node} {'would have' if plan else 'has'} {what}"
 
 
 @click.command()
@@ -98,12 +144,16 @@ def drain(name: str, cancel: bool, force: bool, plan: bool, directory: str | Non
             if plan:
                 return text if reason is None else f"{text}\nat risk: {reason}"
             if reason is not None and not force:
-                raise Refused("CannotDrain", f"{reason}. Add a node first, or use --force")
+                raise _cannot_drain(reason)
             await meta.commit(ChangeDisk(disk.disk_id, state="draining"), deadline=deadline(config))
             return f"{name} is being drained: {text}"
 
         text = operate(config, act)
     click.echo(text)
+
+
+def _cannot_drain(reason: str) -> Refused:
+    return Refused("CannotDrain", f"{reason}. Add a node first, or use --force")
 
 
 async def _check_drain(

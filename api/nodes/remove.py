@@ -25,6 +25,7 @@ from cluster.cli.output import command, meter, say
 from cluster.client.access import directory_of
 from cluster.config import FILE_NAME, ChunkdConfig, Config, load
 from cluster.errors import Refused
+from cluster.local.hints import status
 from cluster.local.hosts import local_nodes_only
 from cluster.local.sections import remove_section
 from cluster.local.supervisor import RUN_NAME, ask_to_end
@@ -187,7 +188,7 @@ def _forget(config: Config, node: ChunkdConfig) -> None:
             say(f"process {pid} of {node.name} still runs; end it")
     remove_section(config.base, node.name)
     if is_here:
-        click.echo(f"its folder {config.path(node.directory)} stays; delete it when nobody needs it")
+        click.echo(f"its folder {config.path(node.directory)} stays; keep it until {status(config.base)} reports ok")
     else:
         say(f"{node.name} runs on another host: stop it there, and remove its section from {FILE_NAME}")
 

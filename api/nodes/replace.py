@@ -115,6 +115,7 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
     left = plan.report.chunks - plan.report.missing
     if left:
         say(f"{left} chunks had a replica on the old one; the steward makes new ones, see {status(config.base)}")
+        say("keep the old disk until that reports ok: the other replicas are verified as they are copied")
 
 
 def pid_file(config: Config, node: ChunkdConfig) -> Path:
@@ -221,8 +222,9 @@ def _prepare(config: Config, node: ChunkdConfig) -> None:
     if node not in local_nodes_only(config).chunkd:
         raise Refused(
             "OtherHost",
-            f"{node.name} is on another host. Make the new disk there with `python -P -m chunkd --config cluster.toml "
-            f"--node {node.name} --prepare`, start {node.name}, and run this again",
+            f"{node.name} is on another host: run this command there. If that host has only chunk daemons, make the "
+            f"new disk there with `python -P -m chunkd --config cluster.toml --node {node.name} --prepare`, "
+            f"start {node.name}, and run this again",
         )
     done = subprocess.run(  # noqa: S603 - ourselves
         command_line, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False

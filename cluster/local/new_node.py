@@ -125,7 +125,8 @@ def add_node(
     command = [sys.executable, "-P", "-m", "chunkd.prepare", str(folder), "--cluster-id", config.cluster_id, "--json"]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603 - ourselves
     if done.returncode != 0:
-        raise Refused("PrepareFailed", f"no disk was made for {node.name}: {done.stderr.decode(errors='replace')}")
+        reason = done.stderr.decode(errors="replace").strip().removeprefix("trilith: ")
+        raise Refused("PrepareFailed", f"no disk was made for {node.name}: {reason}")
     found = msgspec.json.decode(done.stdout, type=Prepared)
     owner = ({other.disk_id: other.name for other in config.chunkd} | {**(in_use or {})}).get(found.disk_id)
     if owner is not None:

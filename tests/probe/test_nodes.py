@@ -176,3 +176,20 @@ def test_a_node_is_set_up_on_a_host_without_other_keys_and_registered_from_anoth
                 cluster.wait_for_nodes(3)
             finally:
                 daemon.terminate()
+
+
+def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path) -> None:
+    with Nodes(folder, "--members", "1") as cluster:
+        http = Http(cluster.access())
+        assert "CapacityTooSmall" in cluster.node("set", "chunk-1", "--capacity", "1M", check=False)
+        assert "capacity of 300.0 MiB" in cluster.node("set", "chunk-1", "--capacity", "300M")
+        cluster.wait_until(lambda: cluster.status()["chunkds"][0]["bytes_total"] == 300 << 20)
+
+        assert "at risk: 2 other disks" in cluster.node("set", "chunk-1", "--weight", "0", "--plan")
+        assert "CannotDrain" in cluster.node("set", "chunk-1", "--weight", "0", check=False)
+        cluster.node("set", "chunk-1", "--weight", "0", "--force")
+        assert cluster.status()["state"] == "degraded"
+        cluster.node("drain", "chunk-2", "--force")
+        assert cluster.status()["state"] == "unavailable"
+        cluster.wait_until(lambda: http("PUT", "/objects/a", os.urandom(SIZE)).status == 503)
+        cluster.wait_until(lambda: http("GET", "/minio/health/cluster", key=False).status == 503)
