@@ -177,6 +177,7 @@ class FrameFuzzer:
             chunk_id, hashes = name_chunk(content)
             known = {"chunk_id": chunk_id, "hashes": hashes, "length": len(content), "ids": (chunk_id,), "offset": 0}
             known["disk_id"] = bytes.fromhex(node.disk_id)
+            known["bytes_max"] = random.choice((0, 1 << 40))  # a full disk would refuse all puts
             fields = {name: known[name] for name in value.__struct_fields__ if name in known}
             value = msgspec.structs.replace(value, **fields)
             if isinstance(value, chunk_messages.PutRequest):
