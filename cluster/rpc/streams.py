@@ -7,6 +7,7 @@ and the task waits only if it must, one read takes many records, and bytes are r
 Sources: unix(7), tcp(7), trio.lowlevel, ssl.SSLObject.
 """
 
+import mmap
 import socket
 import ssl
 import struct
@@ -40,7 +41,7 @@ class Connection:
 
     @cached_property
     def _buffer(self) -> memoryview:
-        return memoryview(bytearray(READ_BYTES))
+        return _read_buffer()
 
     @property
     def closed(self) -> bool:
@@ -233,7 +234,7 @@ class TlsConnection(Connection):
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=peer is None, server_hostname=peer)
-        self._cipher = memoryview(bytearray(READ_BYTES))
+        self._cipher = _read_buffer()
         self._tail = memoryview(b"")
         self._records = TlsRecords()
         self._record_s_max = inf
@@ -378,3 +379,9 @@ class TlsConnection(Connection):
             self._tail = self._tail[size:]
             if self._tail:
                 return
+
+
+def _read_buffer() -> memoryview:
+    """A buffer whose pages take memory only once they are written. Most connections receive small frames, and the
+    tracebacks of broken ones keep hundreds of buffers until the next collection of cycles."""
+    return memoryview(mmap.mmap(-1, READ_BYTES, flags=mmap.MAP_PRIVATE))
