@@ -2,6 +2,7 @@
 
 They become IAM users in the account of the root key, which also owns the buckets that it imports: in MinIO, too, all
 buckets belong to one account. A name that exists already is kept as it is, so the command can be repeated.
+Keys are created last, and not for a user who lacks a policy with a Deny: that user would have more rights than before.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,7 +17,7 @@ import click
 import msgspec
 
 from api.importing.client import S3Client, root_of
-from api.importing.iam_export import BUILT_IN, Export, ExportedKey, ExportedUser, convert_policy, read_export
+from api.importing.iam_export import BUILT_IN, Export, ExportedKey, ExportedUser, convert_policy, has_deny, read_export
 from api.s3.protocol import xml
 from cluster.cli.access.keys import send
 from cluster.cli.output import command, print_json
@@ -73,6 +74,8 @@ class Creation:
         self._access = access
         self._export = export
         self._arns: dict[str, str] = {}
+        self._empty_policies: set[str] = set()
+        self._missing_denies: dict[str, str] = {}  # by user, the name of a policy
         self.created = {"users": 0, "keys": 0, "groups": 0, "policies": 0}
         self.existing: list[str] = []
         self.left_out: dict[str, str] = {}
@@ -89,17 +92,19 @@ class Creation:
                 self.left_out[f"policy {name}"] = "built into MinIO, and nobody has it"
             else:
                 self._try(f"policy {name}", partial(self._policy, name, document, account))
-        for name, user in export.users.items():
-            self._try(f"user {name}", partial(self._user, name, user))
-        for name in export.groups:
-            self._try(f"group {name}", partial(self._group, name))
+        users = [name for name in export.users if self._try(f"user {name}", partial(self._user, name))]
+        for name, group in export.groups.items():
+            if not self._try(f"group {name}", partial(self._group, name)):
+                self._note_missing(group.members or (), self._group_policies(name))
+        for name in users:
+            self._try(f"key {name}", partial(self._own_key, name, export.users[name]))
         for access_key, key in export.keys.items():
             self._try(f"key {access_key}", partial(self._key, access_key, key))
         for name in export.external:
             self.left_out[name] = "a user or group of LDAP, OpenID Connect or an identity plugin"
 
-    def _try(self, what: str, create: Callable[[], None]) -> None:
-        """Create one thing; a refusal is a reason to leave it out."""
+    def _try(self, what: str, create: Callable[[], object]) -> bool:
+        """Create one thing, and return whether it exists now; a refusal is a reason to leave it out."""
         try:
             create()
         except Refused as error:
@@ -107,6 +112,8 @@ class Creation:
                 raise
             self.left_out[what] = error.message.removeprefix("POST /: ")
             self.is_incomplete = True
+            return False
+        return True
 
     def _call(self, action: str, **parameters: str) -> xml.Node:
         body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()
@@ -141,28 +148,45 @@ class Creation:
                 f"policy {name}", "policies", lambda: self._call("CreatePolicy", PolicyName=name, PolicyDocument=text)
             )
             self._arns[name] = f"arn:aws:iam::{account}:policy/{name}"
+        else:
+            self._empty_policies.add(name)
 
-    def _attach(self, kind: str, name: str, policies: tuple[str, ...]) -> None:
+    def _attach_all(self, kind: str, name: str, policies: tuple[str, ...], users: tuple[str, ...]) -> None:
         for policy in policies:
-            if policy in self._arns:
-                self._call(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": self._arns[policy]})
-            elif f"in policy {policy}" not in self.left_out:  # else nothing of it has remained
-                raise Refused("NoSuchPolicy", f"its policy {policy} was not imported")
+            if not self._try(f"policy {policy} of {kind.lower()} {name}", partial(self._attach, kind, name, policy)):
+                self._note_missing(users, (policy,))
 
-    def _user(self, name: str, user: ExportedUser) -> None:
+    def _attach(self, kind: str, name: str, policy: str) -> None:
+        if policy in self._arns:
+            self._call(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": self._arns[policy]})
+        elif policy not in self._empty_policies:
+            raise Refused("NoSuchPolicy", "the policy was not imported")
+
+    def _note_missing(self, users: tuple[str, ...], policies: tuple[str, ...]) -> None:
+        for policy in policies:
+            if has_deny(self._export.policies.get(policy, {})):
+                self._missing_denies |= dict.fromkeys(users, policy)
+
+    def _user(self, name: str) -> None:
         self._new(f"user {name}", "users", lambda: self._call("CreateUser", UserName=name))
-        self._attach("User", name, self._export.user_policies.get(name, ()))
-        self._add_key(name, {"access_key": name, "secret_key": user.secret}, active=user.status == "enabled")
+        self._attach_all("User", name, self._export.user_policies.get(name, ()), (name,))
 
     def _group(self, name: str) -> None:
-        group = self._export.groups[name]
+        group, policies = self._export.groups[name], self._group_policies(name)
         self._new(f"group {name}", "groups", lambda: self._call("CreateGroup", GroupName=name))
         for member in group.members or ():
-            self._call("AddUserToGroup", GroupName=name, UserName=member)
-        if group.status == "enabled":
-            self._attach("Group", name, self._export.group_policies.get(name, ()))
-        else:
+            add = partial(self._call, "AddUserToGroup", GroupName=name, UserName=member)
+            if not self._try(f"member {member} of group {name}", add):
+                self._note_missing((member,), policies)
+        self._attach_all("Group", name, policies, group.members or ())
+        if group.status != "enabled":
             self.left_out[f"policies of group {name}"] = "the group is disabled"
+
+    def _group_policies(self, name: str) -> tuple[str, ...]:
+        return self._export.group_policies.get(name, ()) if self._export.groups[name].status == "enabled" else ()
+
+    def _own_key(self, name: str, user: ExportedUser) -> None:
+        self._add_key(name, {"access_key": name, "secret_key": user.secret}, active=user.status == "enabled")
 
     def _key(self, access_key: str, key: ExportedKey) -> None:
         """A further key of a user. One of MinIO's root user becomes a user of its own with all rights on buckets,
@@ -181,8 +205,8 @@ class Creation:
         text = convert_policy(key.session_policy)[0] if key.session_policy else ""
         if key.session_policy and not text:
             raise Refused("NoRights", "its policy has only actions of MinIO")
-        owner = key.parent
-        if owner not in self._export.users:
+        owner, parent = key.parent, self._export.users.get(key.parent)
+        if parent is None:
             owner = access_key
             self._new(f"user {owner}", "users", lambda: self._call("CreateUser", UserName=owner))
             if text:
@@ -191,10 +215,12 @@ class Creation:
                 self._call("AttachUserPolicy", UserName=owner, PolicyArn=_FULL_ACCESS)
         elif text:
             body["policy"] = msgspec.json.decode(text)
-        self._add_key(owner, body, active=key.status == "on")
+        self._add_key(owner, body, active=key.status == "on" and (parent is None or parent.status == "enabled"))
 
     def _add_key(self, user: str, body: dict[str, Any], *, active: bool) -> None:
         """Add a key. One that exists must have the same secret, unless it is inactive."""
+        if (policy := self._missing_denies.get(user)) is not None:
+            raise Refused("MissingDeny", f"its user {user} would have more rights without the policy {policy}")
         access_key, existing = body["access_key"], len(self.existing)
         path = f"/users/{quote(user, safe='')}/keys"
         self._new(f"key {access_key}", "keys", lambda: self._send("POST", path, body))

@@ -11,6 +11,7 @@
 """
 
 import json
+import re
 import zipfile
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -29,6 +30,19 @@ _FILE_BYTES_MAX = 256 * MIB
 
 BUILT_IN = frozenset({"consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"})
 """Policies that every MinIO cluster has."""
+
+_ON_VERSIONS = {
+    "s3:DeleteObject": "s3:DeleteObjectVersion",
+    "s3:DeleteObjectTagging": "s3:DeleteObjectVersionTagging",
+    "s3:GetObject": "s3:GetObjectVersion",
+    "s3:GetObjectTagging": "s3:GetObjectVersionTagging",
+    "s3:ListBucket": "s3:ListBucketVersions",
+    "s3:PutObjectTagging": "s3:PutObjectVersionTagging",
+}
+"""Actions that also cover versions in MinIO, with the action that IAM has for that."""
+
+_ALL_OBJECTS = re.compile(r"(arn:aws:s3:::[^/]+)/\*+")
+"""MinIO matches a request for a bucket as `BUCKET/`, so this resource also covers the bucket."""
 
 
 class ExportedUser(msgspec.Struct, frozen=True):
@@ -127,22 +141,50 @@ def read_export(path: Path) -> Export:
 
 
 def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
-    """A policy as IAM accepts it, and the actions that were left out, because only MinIO has them (`admin:*`). The
-    policy is empty if nothing remains."""
-    statements, dropped = [], []
-    given = document.get("Statement") or []
-    for statement in [given] if isinstance(given, dict) else given:
-        kept = dict(statement)
+    """A policy that means in IAM what it means in MinIO, and the actions that were left out, because only MinIO has
+    them (`admin:*`). The policy is empty if nothing remains."""
+    statements: list[dict[str, Any]] = []
+    dropped = []
+    for statement in _listed(document.get("Statement")):
+        kept = {name: value for name, value in statement.items() if value}
+        sid = re.sub(r"[^A-Za-z0-9]", "", str(kept.pop("Sid", "")))
+        if sid and all(sid != each.get("Sid") for each in statements):
+            kept = {"Sid": sid, **kept}
         for element in ("Action", "NotAction"):
             if element in kept:
-                actions = [kept[element]] if isinstance(kept[element], str) else kept[element]
-                kept[element] = [action for action in actions if _is_known(action)]
+                actions = _listed(kept[element])
+                kept[element] = _with_versions([action for action in actions if _is_known(action)])
                 dropped += [action for action in actions if action not in kept[element]]
+        for element in ("Resource", "NotResource"):
+            if element in kept:
+                grants = (kept.get("Effect") == "Allow") == (element == "Resource")
+                kept[element] = _with_buckets(_listed(kept[element]), grants=grants)
         if kept.get("Action") or "NotAction" in kept:
-            statements.append({name: value for name, value in kept.items() if value not in ("", None)})
+            statements.append(kept)
     version = document.get("Version") or "2012-10-17"
     text = json.dumps({"Version": version, "Statement": statements}) if statements else ""
     return text, tuple(dict.fromkeys(dropped))
+
+
+def has_deny(document: Mapping[str, Any]) -> bool:
+    """Whether a user may have more rights without this policy."""
+    return any(statement.get("Effect") == "Deny" for statement in _listed(document.get("Statement")))
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value] if value else []
+
+
+def _with_versions(actions: list[str]) -> list[str]:
+    matched = frozenset[str]().union(*map(matching_actions, actions))
+    return actions + [added for action, added in _ON_VERSIONS.items() if action in matched and added not in matched]
+
+
+def _with_buckets(resources: list[str], *, grants: bool) -> list[str]:
+    buckets = [found[1] for resource in resources if (found := _ALL_OBJECTS.fullmatch(str(resource)))]
+    if grants:  # `*-logs` would also match the object `other/x-logs`
+        buckets = [bucket for bucket in buckets if not re.search(r"[*?]", bucket.rstrip("*"))]
+    return resources + [bucket for bucket in buckets if bucket not in resources]
 
 
 def _is_known(action: object) -> bool:

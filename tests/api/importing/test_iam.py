@@ -90,9 +90,12 @@ ASSETS: dict[str, Any] = {
 
 @pytest.fixture
 def export(tmp_path: Path) -> Path:
-    path = tmp_path / "minio-iam-info.zip"
+    return write_export(tmp_path / "minio-iam-info.zip", ASSETS)
+
+
+def write_export(path: Path, assets: dict[str, Any]) -> Path:
     with zipfile.ZipFile(path, "w") as archive:
-        for name, content in ASSETS.items():
+        for name, content in assets.items():
             archive.writestr(f"iam-assets/{name}.json", json.dumps(content))
     return path
 
@@ -149,6 +152,61 @@ async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytes
 
     async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
         await trio.to_thread.run_sync(test, access, operator)
+
+
+async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    deny = {"Effect": "Deny", "Action": ["s3:GetObject", "s3:ListenNotification"], "Resource": "arn:aws:s3:::a/*"}
+    names, secret = ["jürgen", "fine", "direct", "member", "odd-member", "off"], "the-secret"
+    assets = {
+        "policies": {
+            "list": {"Statement": [LISTING]},
+            "deny": {"Statement": [deny]},
+            "refused": {"Statement": [deny | {"Resource": "arn:aws:s3:::${jwt:sub}/*"}]},
+        },
+        "users": {name: {"secretKey": secret, "status": "disabled" if name == "off" else "enabled"} for name in names},
+        "groups": {"all": {"members": names}, "few": {"members": ["member"]}, "ö": {"members": ["odd-member"]}},
+        "svcaccts": {f"of-{name}": {"parent": name, "secretKey": secret} for name in names[1:]},
+        "user_mappings": {"direct": {"policy": "refused"}},
+        "group_mappings": {"all": {"policy": "deleted,list"}, "few": {"policy": "refused"}, "ö": {"policy": "deny"}},
+    }
+
+    def test(access: Access, operator: Access) -> None:
+        file = write_export(tmp_path / "x.zip", assets)
+        line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint]
+        assert CliRunner().invoke(iam, line).exit_code == 8
+        for prefix in ("", "of-"):
+            assert allowed(access, f"{prefix}fine", secret, "GET", "/")
+            for name in names[2:]:
+                with pytest.raises(Refused) as refused:
+                    allowed(access, prefix + name, secret, "GET", "/")
+                assert refused.value.code == "InvalidAccessKeyId"
+
+    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
+        await trio.to_thread.run_sync(test, access, operator)
+
+
+@pytest.mark.parametrize(
+    ("effect", "element", "given", "added"),
+    [
+        ("Allow", "Action", "s3:GetObject", ["s3:GetObjectVersion"]),
+        ("Deny", "Action", "s3:Del*Object", ["s3:DeleteObjectVersion"]),
+        ("Allow", "Action", "s3:Get*", []),
+        ("Allow", "Resource", "arn:aws:s3:::box/*", ["arn:aws:s3:::box"]),
+        ("Allow", "Resource", "arn:aws:s3:::box/folder/*", []),
+        ("Allow", "Resource", "arn:aws:s3:::*-logs/*", []),
+        ("Deny", "Resource", "arn:aws:s3:::*-logs/*", ["arn:aws:s3:::*-logs"]),
+    ],
+)
+def test_a_statement_covers_what_it_covers_in_minio(effect: str, element: str, given: str, added: list[str]) -> None:
+    text, _ = convert_policy({"Statement": LISTING | {"Effect": effect, element: given}})
+    assert json.loads(text)["Statement"][0][element] == [given, *added]
+
+
+def test_ids_of_statements_become_valid_and_unique() -> None:
+    text, _ = convert_policy({"Statement": [LISTING | {"Sid": sid} for sid in ("my rule-1", "myrule1", "-")]})
+    assert [each.get("Sid") for each in json.loads(text)["Statement"]] == ["myrule1", None, None]
 
 
 def test_actions_that_only_minio_has_are_left_out() -> None:
