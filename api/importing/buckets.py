@@ -82,6 +82,7 @@ class Import:
 
     def run(self, names: Iterable[str]) -> None:
         """One pass through the buckets. Raises Refused, Unavailable and Corrupt if no further object can be copied."""
+        self._workers.reset()
         self._report.begin_pass()
         for name in names:
             self._copy(name)
@@ -93,9 +94,16 @@ class Import:
         present = versioning(self._target, name)
         if present is None:
             self._record.forget(name)
-            self._target.call("PUT", path_of(name)).body()
-        if state and present != "Enabled":
-            set_versioning(self._target, name, "Enabled")  # until all versions are there
+            try:
+                self._target.call("PUT", path_of(name)).body()
+            except Refused as error:
+                if error.code != "InvalidBucketName":  # MinIO allows names that S3 reserves
+                    raise
+                self._report.add_failed(name, f"{error.code}: {error.message}")
+                return
+        if state and state != present:
+            set_versioning(self._target, name, state)
+        is_suspended = state == "Suspended"
         bucket = Bucket(name, versioned=bool(state))
         source = keys(self._source, name)
         first = next(source, None)
@@ -106,24 +114,27 @@ class Import:
             copies = self._record.scan(name)
             for key, ours, theirs in side_by_side(source, keys(self._target, name)):
                 known = copies(key) if theirs else {}
-                self._compare(bucket, key, ours, theirs, known)
+                if self._differs(bucket, key, ours, theirs, known):
+                    if is_suspended:  # only now: Ctrl-C in a pass without changes must leave it suspended
+                        set_versioning(self._target, name, "Enabled")
+                        is_suspended = False
+                    self._workers.submit(partial(self._copy_key, bucket, key, ours, theirs))
         self._workers.wait()
-        self._report.settings += self._settings.copy(name)
-        if state == "Suspended":
+        if state == "Suspended" and not is_suspended:
             set_versioning(self._target, name, state)
+        self._report.settings += self._settings.copy(name)
 
-    def _compare(self, bucket: Bucket, key: str, source: Versions, target: Versions, copies: Mapping[str, str]) -> None:
-        """Count what is equal, and let a worker do the rest."""
+    def _differs(self, bucket: Bucket, key: str, source: Versions, target: Versions, copies: Mapping[str, str]) -> bool:
+        """Count what is equal; whether there is something to store or to delete."""
         difference = compare(source, target, copies, versioned=bucket.versioned)
         if difference.found:
             self._record.add(bucket.name, key, difference.found)
         equal = source[: len(source) - len(difference.missing)]
         self._report.equal += len(equal)
         self._report.equal_bytes += sum(version.size for version in equal)
-        if difference.missing or (difference.stale and self._deletes):
-            self._workers.submit(partial(self._copy_key, bucket, key, source, target))
         if not self._deletes and (bucket.versioned or not difference.missing):
             self._report.outdated += len(difference.stale)
+        return bool(difference.missing or (difference.stale and self._deletes))
 
     def _difference(self, bucket: Bucket, key: str, source: Versions, target: Versions) -> Difference:
         copies = self._record.copies(bucket.name, key) if target else {}

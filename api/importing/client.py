@@ -4,11 +4,12 @@ All `x-amz-` headers are signed, and the body by its Content-MD5 or its SHA-256.
 Calculations for the Authorization Header'.
 """
 
+import contextlib
 import hashlib
 import io
 import time
 from collections.abc import Mapping
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote, unquote, urlsplit
 
 from api.s3.auth.canonical_request import canonical_headers, canonical_queries
 from api.s3.auth.signing_key import ALGORITHM, Scope, format_timestamp, signature, signing_key, string_to_sign
@@ -23,6 +24,8 @@ _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
 _TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests"})
 """Codes of errors with a status of 4xx or 503 that are worth another attempt."""
+_QUOTED = "quoted:"
+"""Before the name of a header whose value is percent-encoded until it is signed: `Client` accepts only ASCII."""
 
 
 class S3Client(Client):
@@ -41,6 +44,8 @@ class S3Client(Client):
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
         """The headers of a request, signed. The idempotency key has the name that AWS's SDKs use."""
         sent = {name.lower(): value for name, value in headers.items()}
+        for name in [name for name in sent if name.startswith(_QUOTED)]:
+            sent[name.removeprefix(_QUOTED)] = unquote(sent.pop(name))
         sent.pop("authorization", None)  # that of other clients has the secret key itself
         if (key := sent.pop("idempotency-key", None)) is not None:
             sent["amz-sdk-invocation-id"] = key
@@ -57,7 +62,7 @@ class S3Client(Client):
         made = signature(signing_key(self._keys.secret_key, scope), string_to_sign(timestamp, scope, request))
         credential = f"Credential={self._keys.access_key}/{scope}"
         sent["authorization"] = f"{ALGORITHM} {credential}, SignedHeaders={signed}, Signature={made}"
-        return sent
+        return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
         """The error that an error response means."""
@@ -91,6 +96,13 @@ class S3Client(Client):
 def path_of(bucket: str, key: str = "") -> str:
     """The path of a bucket or an object, encoded as it is signed."""
     return f"/{quote(bucket, safe='')}" + (f"/{quote(key, safe='/')}" if key else "")
+
+
+def forwarded_header(name: str, value: str) -> tuple[str, str]:
+    """A header of a response, for a request of `S3Client`. UTF-8 keeps its bytes; other text is read as Latin-1."""
+    with contextlib.suppress(UnicodeDecodeError):
+        value = value.encode("latin-1").decode()
+    return _QUOTED + name, quote(value)
 
 
 def root_of(document: bytes) -> str:

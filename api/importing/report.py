@@ -62,6 +62,16 @@ class Report:
         self.conflicts = Names()
         self.settings: list[str] = []
 
+    @contextlib.contextmanager
+    def restoring(self) -> Iterator[None]:
+        """If the pass within does not finish, keep the findings of the pass before it, which are complete."""
+        before = self.equal, self.equal_bytes, self.outdated, self.failed, self.conflicts, self.settings
+        try:
+            yield
+        except BaseException:
+            self.equal, self.equal_bytes, self.outdated, self.failed, self.conflicts, self.settings = before
+            raise
+
     def transferred(self, size: int) -> None:
         """A piece of an object was sent."""
         with self._lock:

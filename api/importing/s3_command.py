@@ -3,7 +3,7 @@
 import contextlib
 import os
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -87,7 +87,7 @@ def s3(
             passes = Import(reader, writer, workers, record, report, deletes=follow)
             if follow:
                 with contextlib.suppress(KeyboardInterrupt):
-                    _follow(passes, names, report)
+                    _follow(passes, lambda: buckets or tuple(_buckets(reader)), report)
             else:
                 passes.run(names)
     _print_report(report, as_json=as_json)
@@ -117,18 +117,25 @@ def _buckets(client: S3Client) -> Iterator[str]:
         yield bucket.value("Name") or ""
 
 
-def _follow(passes: Import, names: Sequence[str], report: Report) -> None:
+def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report) -> None:
     """Pass after pass, until Ctrl-C. Each that changed something is printed, and one in `_LINE_S` in any case."""
     printed_s = -_LINE_S
+    seen: set[str] = set()
     while True:
         began, started_s = datetime.now().astimezone(), time.monotonic()
         copied, deleted = report.copied, report.deleted
         try:
-            passes.run(names)
+            with report.restoring() if seen else contextlib.nullcontext():
+                names = _run_pass(passes, buckets)
         except Unavailable as error:
             say(f"trying again in {_AWAY_S:.0f} s: {shown(error.message)}")
             time.sleep(_AWAY_S)
             continue
+        seen.update(names)
+        report.settings += [
+            f"{name}: it was deleted at the source, and stays in this cluster"
+            for name in sorted(seen.difference(names))
+        ]
         ended_s, changes = time.monotonic(), (report.copied - copied, report.deleted - deleted)
         if any(changes) or ended_s - printed_s >= _LINE_S:
             missing = report.failed.count + report.conflicts.count
@@ -138,6 +145,19 @@ def _follow(passes: Import, names: Sequence[str], report: Report) -> None:
             say(f"{state} {began:%H:%M:%S} ({facts})")
             printed_s = ended_s
         time.sleep(_FOLLOW_S)
+
+
+def _run_pass(passes: Import, buckets: Callable[[], Sequence[str]]) -> Sequence[str]:
+    """One pass through the present buckets, which it returns. It starts again if one is deleted meanwhile."""
+    while True:
+        names = buckets()
+        try:
+            passes.run(names)
+        except Refused as error:
+            if error.code != "NoSuchBucket" or buckets() == names:
+                raise
+        else:
+            return names
 
 
 # ---- the plan

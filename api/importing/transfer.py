@@ -15,7 +15,7 @@ from functools import partial
 from urllib.parse import quote, urlencode
 
 from api.importing.alignment import mark_of_copy, mark_of_source
-from api.importing.client import S3Client, path_of
+from api.importing.client import S3Client, forwarded_header, path_of
 from api.importing.listing import NULL, Version
 from api.importing.record import Record
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
@@ -28,6 +28,9 @@ _MD5 = re.compile(r"[0-9a-f]{32}")
 _IN_PARTS = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
 _PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB)
 """Sizes of parts that clients use, to try where the source does not tell them."""
+
+_NO_SUCH_PART = frozenset({"InvalidPartNumber", "InvalidRange"})
+"""MinIO's errors for a part that is empty, and for parts whose numbers have gaps."""
 
 _SINGLE_BYTES_MAX = 5 * GIB
 """Of one request (S3). A larger object is stored in parts of `_LARGE_PART_BYTES`."""
@@ -161,14 +164,24 @@ class Transfer:
     # ---- stored in parts
 
     def _in_parts(self) -> Copied:
-        first = self._get(_by_number(1))
-        count = int(first.headers.get("x-amz-mp-parts-count") or 0)
-        parts = [_by_number(number) for number in range(1, count + 1)] or self._ranges()
-        if not count:
-            self._stores.source.close()
-            first = self._get(parts[0])
-        headers, lost = self._description(first)
         source = mark_of_source(self._version)
+        try:
+            first = self._get(_by_number(1))
+            if count := int(first.headers.get("x-amz-mp-parts-count") or 0):
+                return self._upload([_by_number(number) for number in range(1, count + 1)], first, source)
+        except Refused as error:
+            if error.code not in _NO_SUCH_PART:
+                raise
+            if (upload := self._record.upload(self._bucket, self._version.key, source)) is not None:
+                self._abort(upload, source)
+            source += " in ranges"  # so that a later run never continues it with numbered parts
+        self._stores.source.close()
+        parts = self._ranges()
+        return self._upload(parts, self._get(parts[0]), source)
+
+    def _upload(self, parts: list[_Part], first: Response, source: str) -> Copied:
+        """Store the parts, of which `first` is open. The upload is recorded under the mark `source`."""
+        headers, lost = self._description(first)
         upload, stored = self._open_upload(headers, source)
         if 1 in stored:
             self._stores.source.close()  # `first` is not read
@@ -218,9 +231,12 @@ class Transfer:
         """Compare each part with a second reading. Raises Corrupt (ChecksumMismatch) after the upload is aborted."""
         for number, (part, etag) in enumerate(zip(parts, etags, strict=True), 1):
             if _read(self._get(part)) != etag:
-                self._stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
-                self._record.set_upload(self._bucket, self._version.key, source, None)
+                self._abort(upload, source)
                 raise self._mismatch(f"two readings of part {number} differ")
+
+    def _abort(self, upload: str, source: str) -> None:
+        self._stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
+        self._record.set_upload(self._bucket, self._version.key, source, None)
 
     def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
         inner = [
@@ -245,7 +261,9 @@ class Transfer:
         """The headers of the copy, and what the object has besides."""
         given = {name.lower(): value for name, value in response.headers.items()}
         names = ("content-type", *CONTENT_HEADERS, REDIRECT)
-        headers = {name: _ascii(value) for name, value in given.items() if name in names or name.startswith(METADATA)}
+        headers = dict(
+            forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA)
+        )
         if int(given.get("x-amz-tagging-count") or 0):
             tags = self._stores.extra.document(self._path, self._which | {"tagging": ""}).find("TagSet")
             pairs = {
@@ -316,10 +334,3 @@ def _stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[in
 
 def _etag(response: Response) -> str:
     return str(response.headers.get("ETag", "")).strip('"')
-
-
-def _ascii(value: str) -> str:
-    """A header as it was received. Text that is not ASCII becomes an encoded word (RFC 2047), as S3 returns it."""
-    if value.isascii():
-        return value
-    return f"=?UTF-8?B?{b64encode(value.encode('latin-1')).decode()}?="

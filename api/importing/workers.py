@@ -14,7 +14,7 @@ type Job = Callable[[Stores], None]
 
 class Workers:
     """A bounded queue of jobs, and threads with clients of their own. After an error that a job raises, no further job
-    is run."""
+    is run until `reset`."""
 
     def __init__(self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client]) -> None:
         self._jobs: queue.Queue[Job] = queue.Queue(count * _WAITING_PER_THREAD)
@@ -32,6 +32,11 @@ class Workers:
         """Wait until all jobs are done. Raises the error of one."""
         self._jobs.join()
         self._check()
+
+    def reset(self) -> None:
+        """Wait for the jobs of a pass that has failed, and forget its error."""
+        self._jobs.join()
+        self._error = None
 
     def _check(self) -> None:
         if self._error is not None:

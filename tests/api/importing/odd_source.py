@@ -14,7 +14,7 @@ from cluster.client.access import Access
 @dataclass
 class Stored:
     """An object. `broken`: this many responses end in the middle of the body; `later`: the bytes after `changes_after`
-    responses."""
+    responses; `first_part_bytes`: the size of part 1, while other numbers get the error `part_error`."""
 
     body: bytes
     etag: str
@@ -22,6 +22,8 @@ class Stored:
     broken: int = 0
     later: bytes | None = None
     changes_after: int = 1
+    first_part_bytes: int = 0
+    part_error: str = ""
 
 
 def _listing(objects: dict[str, Stored], *, has_versions: bool) -> bytes:
@@ -64,6 +66,11 @@ def odd_source(objects: dict[str, Stored], *, has_versions: bool = True) -> Iter
                 )
             elif "versioning" in query:
                 self.answer(200, xml.document("VersioningConfiguration", []))
+            elif "partNumber" in query and (found := objects[key]).part_error:
+                if query["partNumber"] == ["1"]:
+                    self.answer(206, found.body[: found.first_part_bytes], {"x-amz-mp-parts-count": "2"})
+                else:
+                    self.answer(416, xml.document("Error", [xml.element("Code", found.part_error)]))
             elif key in objects:
                 self.object(objects[key])
             else:

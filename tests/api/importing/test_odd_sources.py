@@ -26,12 +26,63 @@ def run(source: Access, target: Access) -> Result:
     return CliRunner().invoke(s3, [source.endpoint, "odd", "--json", "--endpoint", target.endpoint])
 
 
-async def test_each_object_is_verified(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.fixture(autouse=True)
+def _environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
     monkeypatch.setenv("SOURCE_ACCESS_KEY_ID", "AK")
     monkeypatch.setenv("SOURCE_SECRET_ACCESS_KEY", "SECRET")
+
+
+@pytest.mark.parametrize("error", ["InvalidPartNumber", "InvalidRange"])
+async def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(error: str) -> None:
+    stored = Stored(b"0123456789", f"{'e' * 32}-2", first_part_bytes=4, part_error=error)
+
+    def test(target: Access) -> None:
+        with odd_source({"x": stored}) as source, S3Client(target) as client:
+            assert run(source, target).exit_code == 0
+            assert client.call("GET", "/odd/x").body() == stored.body
+            assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_a_bucket_with_a_reserved_name_does_not_stop_the_others() -> None:
+    def test(target: Access) -> None:
+        with odd_source({"x": Stored(b"x", md5(b"x"))}) as source:
+            done = CliRunner().invoke(
+                s3, [source.endpoint, "a-s3alias", "odd", "--json", "--endpoint", target.endpoint]
+            )
+            found = json.loads(done.stdout)
+            assert (done.exit_code, found["copied"], list(found["errors"])) == (8, 1, ["a-s3alias"])
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_headers_that_are_not_printable_ascii_keep_their_bytes() -> None:
+    texts = {
+        "content-disposition": 'attachment; filename="Åü%20.txt"',
+        "content-type": "text/plain; name=à",
+        "x-amz-website-redirect-location": "/ü",
+        "x-amz-meta-tab": "a\tb",
+    }
+    headers = {name: text.encode().decode("latin-1") for name, text in texts.items()}
+
+    def test(target: Access) -> None:
+        with odd_source({"x": Stored(b"x", md5(b"x"), headers)}) as source, S3Client(target) as client:
+            done = run(source, target)
+            assert done.exit_code == 0, done.output
+            found = client.call("HEAD", "/odd/x").headers
+            assert {name: found[name] for name in headers} == headers
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_each_object_is_verified() -> None:
     kms = {"x-amz-server-side-encryption": "aws:kms"}
     large = os.urandom(11 << 20)
     parts = [large[start : start + (5 << 20)] for start in range(0, len(large), 5 << 20)]

@@ -4,7 +4,7 @@ import contextlib
 import json
 import os
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -12,6 +12,7 @@ import pytest
 import trio
 from click.testing import CliRunner, Result
 
+from api.importing import s3_command
 from api.importing.buckets import Import
 from api.importing.client import S3Client
 from api.importing.listing import keys, versions_of
@@ -22,7 +23,7 @@ from api.importing.settings import Settings, set_versioning, versioning
 from api.importing.transfer import Stores, Transfer
 from api.importing.workers import Workers
 from cluster.client.access import Access
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from tests.api.importing.buckets import content, put, put_parts
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
@@ -185,6 +186,72 @@ async def test_following_copies_what_is_stored_changed_and_deleted() -> None:
             following.run(["box", "history"])
             assert len(list(keys(theirs, "box"))) == 3
             assert "nothing is deleted" in report.settings[0]
+
+    async with two_clusters() as stores:
+        await in_thread(test, *stores)
+
+
+def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: pytest.MonkeyPatch) -> Result:
+    """Run `--follow` with a step each time before it lists the source's bucket `box`; the last one ends with Ctrl-C."""
+
+    def listing(client: S3Client, bucket: str) -> object:
+        if bucket == "box" and client._keys.endpoint == source.endpoint and next(steps, "end"):
+            raise KeyboardInterrupt
+        return keys(client, bucket)
+
+    monkeypatch.setattr("api.importing.buckets.keys", listing)
+    monkeypatch.setattr(s3_command, "_FOLLOW_S", 0)
+    return run(source, target, "--follow", "--json")
+
+
+async def test_following_notices_new_and_deleted_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
+    def steps(ours: S3Client) -> Iterator[None]:
+        yield
+        ours.call("DELETE", "/gone").body()
+        ours.call("PUT", "/new").body()
+        put(ours, "new", "x", b"1")
+        yield
+        yield
+
+    def test(source: Access, target: Access) -> None:
+        with S3Client(source) as ours, S3Client(target) as theirs:
+            for path in ("/box", "/gone"):
+                ours.call("PUT", path).body()
+            done = follow(source, target, steps(ours), monkeypatch)
+            assert "gone: it was deleted at the source" in done.stdout, done.output
+            assert theirs.call("GET", "/new/x").body() == b"1"
+
+    async with two_clusters() as stores:
+        await in_thread(test, *stores)
+
+
+async def test_ctrl_c_within_a_pass_keeps_the_report_and_suspended_versioning(monkeypatch: pytest.MonkeyPatch) -> None:
+    def test(source: Access, target: Access) -> None:
+        with S3Client(source) as ours, S3Client(target) as theirs:
+            for client, body in ((ours, b"there"), (theirs, b"here")):
+                client.call("PUT", "/box").body()
+                put(client, "box", "both", body)
+            set_versioning(ours, "box", "Suspended")
+            done = follow(source, target, iter([None]), monkeypatch)
+            assert (done.exit_code, list(json.loads(done.stdout)["errors"])) == (8, ["box/both"])
+            assert versioning(theirs, "box") == "Suspended"
+
+    async with two_clusters() as stores:
+        await in_thread(test, *stores)
+
+
+async def test_the_pass_after_an_outage_copies_again() -> None:
+    def away(_: Stores) -> None:
+        raise Unavailable("CannotConnect", "the source is away")
+
+    def test(source: Access, target: Access) -> None:
+        with S3Client(source) as ours, S3Client(target) as theirs, Record("a", "b") as record:
+            ours.call("PUT", "/box").body()
+            put(ours, "box", "x", b"1")
+            workers = Workers(1, lambda: S3Client(source), lambda: S3Client(target))
+            workers.submit(away)
+            Import(ours, theirs, workers, record, Report()).run(["box"])
+            assert theirs.call("GET", "/box/x").body() == b"1"
 
     async with two_clusters() as stores:
         await in_thread(test, *stores)

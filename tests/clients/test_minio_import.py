@@ -1,0 +1,93 @@
+"""docs/migration.md with a real MinIO: `mc` fills it, and reads both stores. conda-forge has both programs."""
+
+import json
+import os
+import shutil
+import sys
+from base64 import b64encode
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from cluster.ports import free_ports
+from tests.clients.files import large_file
+from tests.clients.programs import Client, Programs
+from tests.clients.scenarios.steps import MIB, new_name
+from tests.clients.store import Store
+
+pytestmark = [
+    pytest.mark.clients,
+    pytest.mark.skipif(not (shutil.which("minio") and shutil.which("mc")), reason="needs minio and mc on PATH"),
+]
+
+ROOT, SECRET = "old-root", "old-secret"
+
+
+@pytest.fixture
+def store(cluster: Store) -> Store:
+    """One run is enough: the test is about the source."""
+    return cluster
+
+
+@pytest.fixture
+def minio(programs: Programs) -> Iterator[str]:
+    """The URL of a MinIO that compresses and can encrypt. For `mc` it is `old`."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    programs.environ |= {
+        "MINIO_UPDATE": "off",
+        "MINIO_BROWSER": "off",
+        "MINIO_ROOT_USER": ROOT,
+        "MINIO_ROOT_PASSWORD": SECRET,
+        "MINIO_COMPRESSION_ENABLE": "on",
+        "MINIO_KMS_SECRET_KEY": f"key:{b64encode(os.urandom(32)).decode()}",
+        "SOURCE_ACCESS_KEY_ID": ROOT,
+        "SOURCE_SECRET_ACCESS_KEY": SECRET,
+        "MC_HOST_old": f"http://{ROOT}:{SECRET}@{address}",
+    }
+    with programs.popen("minio", "server", "--address", address, "disk") as server:
+        try:
+            assert any(line.startswith("API:") for line in server.stdout or ())
+            yield f"http://{address}"
+        finally:
+            server.kill()
+
+
+def test_buckets_and_users_of_minio_are_imported(programs: Programs, minio: str) -> None:
+    mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
+    endpoint, bucket = programs.store.access.endpoint, new_name("import")
+    importing = Client(programs, Path(sys.executable).with_name("trilith"), "import")
+    old, new = f"old/{bucket}", f"new/{bucket}"
+    large_file(mc.folder / "large", 17 * MIB)
+    (mc.folder / "text").write_text("text" * 5000)
+    mc("mb", "--with-versioning", old)
+    mc("cp", "--enc-s3", old, "large", old)
+    mc("cp", "text", f"{old}/ü +.txt")
+    mc("rm", f"{old}/ü +.txt")
+    mc("cp", "--attr", "Content-Disposition=ü;a=b", "--tags", "c=d", "text", f"{old}/ü +.txt")
+    mc("ilm", "rule", "add", "--expire-days", "30", old)
+    statement = {"Sid": "a b", "Effect": "Allow", "Action": ["s3:*"], "Resource": [f"arn:aws:s3:::{bucket}/*"]}
+    (mc.folder / "policy").write_text(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    mc("admin", "policy", "create", "old", bucket, "policy")
+    mc("admin", "user", "add", "old", "moved-user", SECRET)
+    mc("admin", "policy", "attach", "old", bucket, "--user", "moved-user")
+    mc("admin", "user", "svcacct", "add", "old", "moved-user", "--access-key", "moved-key", "--secret-key", SECRET)
+    mc("admin", "cluster", "iam", "export", "old")
+
+    operator = programs.store.roles.access(operator=True).endpoint
+    importing("iam", "old-iam-info.zip", "--endpoint", endpoint, "--operator-endpoint", operator)
+    assert "lifecycle rules" in importing("s3", minio, "--endpoint", endpoint, "--plan")
+    assert importing("s3", minio, "--endpoint", endpoint).startswith("4 objects copied")
+    assert importing("s3", minio, "--endpoint", endpoint).startswith("0 objects copied")
+
+    def described(place: str) -> list[object]:
+        versions = map(json.loads, mc("ls", "--versions", "--json", place).splitlines())
+        metadata = json.loads(mc("stat", "--json", f"{place}/ü +.txt"))["metadata"]
+        tags = json.loads(mc("tag", "list", "--json", f"{place}/ü +.txt"))["tagset"]
+        return [metadata, tags, *((each["key"], each["size"], each["etag"]) for each in versions)]
+
+    programs.environ["MC_HOST_new"] = endpoint.replace("//", f"//moved-key:{SECRET}@")
+    assert described(new) == described(old)
+    mc("mirror", new, "back")
+    for name, key in (("large", "large"), ("text", "ü +.txt")):
+        assert (mc.folder / "back" / key).read_bytes() == (mc.folder / name).read_bytes()
