@@ -1,6 +1,7 @@
 """`trilith put get cp rm stat`: objects."""
 
 import contextlib
+import errno
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,9 @@ from cluster.client.access import find
 from cluster.client.http import Client
 from cluster.client.progress import shown
 from cluster.errors import Refused
+
+_ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
+"""Errors that concern one file. After others, such as a full disk, the next file would fail too."""
 
 
 @click.command()
@@ -66,7 +70,7 @@ def put(
         if source == "-":
             stored.append(objects.put_stream(client, names.with_key(target), progress, headers))
         elif recursive:
-            files = files_below(Path(source), names.parse(target))
+            files, _ = files_below(Path(source), names.parse(target))
             find_stored = comparison.finder(client, names.parse(target))
             for file, name in files:
                 entry = find_stored(name)
@@ -93,8 +97,8 @@ def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
         yield line
 
 
-def files_below(folder: Path, target: names.Name) -> list[tuple[Path, names.Name]]:
-    """All regular files (or links to them) below a folder, with their names; prints what is skipped."""
+def files_below(folder: Path, target: names.Name) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
+    """All regular files (or links to them) below a folder, with their names; and what is left out, which is printed."""
     if not folder.is_dir():
         raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a folder")
 
@@ -102,14 +106,17 @@ def files_below(folder: Path, target: names.Name) -> list[tuple[Path, names.Name
         raise error  # else an unreadable folder would look empty
 
     found: list[Path] = []
+    left_out: set[Path] = set()
     for root, folders, files in folder.walk(on_error=fail):
         for path in [root / name for name in folders + files]:
             if path.is_file():
                 found.append(path)
             elif path.is_symlink() or not path.is_dir():
+                left_out.add(path)
                 say(f"left out: {shown(str(path))} ({'a link to no file' if path.is_symlink() else 'no file'})")
     prefix = names.as_folder(target.key)
-    return [(path, names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())) for path in sorted(found)]
+    named = [(path, names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())) for path in sorted(found)]
+    return named, left_out
 
 
 @click.command()
@@ -132,7 +139,8 @@ def get(
 
     TARGET is by default the current folder; - is standard output.
 
-    With --recursive, an object that cannot be read does not stop the others; the exit code is 8 then.
+    With --recursive, an object that cannot be read, or whose key cannot be a file, does not stop the others; the
+    exit code is 8 then.
     """
     name = names.parse(source)
     if recursive and target == "-":
@@ -148,20 +156,53 @@ def get(
         if target == "-":
             objects.get_stream(client, names.with_key(source, version), progress)
             return
-        for key, file in _plan(client, name, target) if recursive else [_single(names.with_key(source), target)]:
-            with skipped.errors_of(key) if recursive else contextlib.nullcontext():
-                size = objects.get_file(client, names.Name(name.bucket, key, version), file, progress)
-                fetched.append({"key": key, "file": str(file), "size": size})
+
+        def fetch(key: str, file: Path) -> None:
+            size = objects.get_file(client, names.Name(name.bucket, key, version), file, progress)
+            fetched.append({"key": key, "file": str(file), "size": size})
+
+        if recursive:
+            fetch_each([entry.key for entry in keys_of_files(client, name)], name.key, Path(target), skipped, fetch)
+        else:
+            fetch(*_single(names.with_key(source), target))
     if as_json:
         print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
     skipped.finish()
 
 
-def _plan(client: Client, name: names.Name, target: str) -> list[tuple[str, Path]]:
-    """Every key with its file; all are checked before the first download."""
-    plan = [(entry.key, names.file_for(Path(target), entry.key, name.key)) for entry in keys_of_files(client, name)]
-    names.refuse_file_and_folder(file for _, file in plan)
-    return plan
+def fetch_each(
+    keys: Sequence[str], prefix: str, folder: Path, skipped: Skipped, fetch: Callable[[str, Path], None]
+) -> None:
+    """Call `fetch` with each key and its file below the folder. What fails for one key only is added to `skipped`.
+
+    Raises Refused (NotAFolder).
+    """
+    _require_folder(folder)
+    folders = names.folders_for(folder, keys, prefix)
+    for key in keys:
+        with skipped.errors_of(key):
+            file = names.file_for(folder, key, prefix, folders)
+            try:
+                _require_folder(file.parent)
+                if file.is_symlink() and not file.exists():
+                    _require_folder(file.resolve().parent, exists=True)
+                fetch(key, file)
+            except OSError as error:
+                if error.errno not in _ONE_FILE:
+                    raise
+                raise Refused("CannotWrite", str(error)) from error
+
+
+def _require_folder(folder: Path, *, exists: bool = False) -> None:
+    """Raises Refused (NotAFolder) unless it is a folder or, without `exists`, can be created.
+
+    No folder is created behind a broken link: its disk may not be mounted.
+    """
+    for path in (folder, *folder.parents):
+        if path.is_dir():
+            return
+        if exists or path.exists(follow_symlinks=False):
+            raise Refused("NotAFolder", f"{path} is neither a folder nor a link to one; move it, or mount its disk")
 
 
 def keys_of_files(client: Client, name: names.Name) -> Iterator[listings.Entry]:

@@ -4,9 +4,10 @@ A key is any text: only the first slash separates it from the bucket. A key that
 folder, or has no valid file name, is refused and never changed.
 """
 
-from collections.abc import Iterable
+import contextlib
+from collections.abc import Container, Iterable
 from dataclasses import dataclass
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 
 import click
 
@@ -72,22 +73,29 @@ def relative_to(prefix: str, key: str) -> str:
     return key[prefix.rfind("/") + 1 :]
 
 
-def file_for(folder: Path, key: str, prefix: str) -> Path:
-    """The file below `folder` for a key found under `prefix`. Raises Refused (UnsafeKey)."""
+def file_for(folder: Path, key: str, prefix: str, folders: Container[Path] = ()) -> Path:
+    """The file below `folder` for a key found under `prefix`.
+
+    Raises Refused (UnsafeKey), also if it is one of the `folders` that other keys need (`a` beside `a/b`).
+    """
     parts = relative_to(prefix, key).split("/")
-    if any(part in ("", ".", "..") or len(part.encode()) > 255 for part in parts):
+    if any(part in ("", ".", "..") or "\0" in part or len(part.encode()) > 255 for part in parts):
         raise Refused(
             "UnsafeKey", f"key {key!r} cannot be a file below {folder}; get it by itself: trilith get BUCKET/KEY FILE"
         )
-    return folder.joinpath(*parts)
+    file = folder.joinpath(*parts)
+    if file in folders:
+        raise Refused(
+            "UnsafeKey",
+            f"{file} would be a file and the folder of other keys; get it by itself: trilith get BUCKET/KEY FILE",
+        )
+    return file
 
 
-def refuse_file_and_folder(files: Iterable[Path]) -> None:
-    """Raises Refused (UnsafeKey) where one file would have to be the folder of another (keys `a` and `a/b`)."""
-    names = {PurePosixPath(file) for file in files}
-    for name in names:
-        for parent in name.parents:
-            if parent in names:
-                raise Refused(
-                    "UnsafeKey", f"{parent} would be a file and the folder of {name}; get one of them by itself"
-                )
+def folders_for(folder: Path, keys: Iterable[str], prefix: str) -> set[Path]:
+    """All folders that the files of these keys are in. An unsafe key has no file."""
+    found: set[Path] = set()
+    for key in keys:
+        with contextlib.suppress(Refused):
+            found.update(file_for(folder, key, prefix).parents)
+    return found

@@ -208,8 +208,9 @@ def test_a_key_outside_the_target_folder_is_refused(cluster: LocalCluster, tmp_p
     http = Http(cluster.access())
     assert http("PUT", "/objects/p/ok", b"x").status == 201
     assert http("PUT", "/objects/p/..%2F..%2Fescape", b"x").status == 201
-    assert "UnsafeKey" in trilith(cluster, "get", "-r", "default/p/", str(tmp_path / "in"), code=1)
-    assert list(tmp_path.iterdir()) == []
+    assert "UnsafeKey" in trilith(cluster, "get", "-r", "default/p/", str(tmp_path / "in"), code=8)
+    assert sorted(tmp_path.rglob("*")) == [tmp_path / "in", tmp_path / "in" / "ok"]
+    assert not (tmp_path.parent / "escape").exists()
 
 
 def test_systemd_is_told_when_the_cluster_serves_and_when_it_stops(

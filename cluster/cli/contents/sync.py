@@ -8,6 +8,9 @@ A file and an object of the same size count as equal without reading them
 
 Otherwise, and for all files with --checksum, their checksums are compared. The clocks of client and server may differ
 by CLOCKS_S. Nothing is deleted before all else has succeeded.
+
+What is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content: --delete keeps
+it, and all objects at and below its name.
 """
 
 import os
@@ -20,7 +23,7 @@ from typing import Literal
 
 import click
 
-from cluster.cli.objects import files_below, keys_of_files
+from cluster.cli.objects import fetch_each, files_below, keys_of_files
 from cluster.cli.options import reaches_cluster
 from cluster.cli.output import Skipped, command, human_bytes, meter, print_json, say
 from cluster.cli.shell.names import complete_name_or_file
@@ -139,7 +142,7 @@ def _upload(
     access: Access, client: Client, folder: Path, target: Name, options: Options, result: Result, progress: Meter
 ) -> None:
     there = _objects_below(client, target)
-    files = files_below(folder, target)
+    files, left_out = files_below(folder, target)
     if options.delete and not files and there:
         raise Refused(
             "EmptyFolder",
@@ -160,8 +163,9 @@ def _upload(
                 raise Refused("CannotRead", str(error)) from error
     prefix = names.as_folder(target.key)
     for entry in there.values() if options.delete and not result.skipped.errors else ():
-        if os.path.islink(folder / entry.key.removeprefix(prefix)):
-            continue  # the disk that it leads to may not be mounted
+        path = folder / entry.key.removeprefix(prefix)
+        if not left_out.isdisjoint((path, *path.parents)):
+            continue
         if not options.dry_run:
             objects.remove(client, Name(target.bucket, entry.key))
         result.done.append(("delete", f"{target.bucket}/{entry.key}", entry.size))
@@ -192,23 +196,26 @@ def _is_uploaded(client: Client, bucket: str, entry: Entry, file: Path, options:
 def _download(client: Client, source: Name, folder: Path, options: Options, result: Result, progress: Meter) -> None:
     prefix = names.as_folder(source.key)
     there = _objects_below(client, source)
-    plan = [(names.file_for(folder, key, prefix), entry) for key, entry in there.items()]
-    names.refuse_file_and_folder(file for file, _ in plan)
-    if options.delete and not plan:
+    if options.delete and not there:
         message = f"there are no objects below {source}; nothing was deleted"
         raise Refused("NoSuchKey", message, detail={"status": "404"})
-    for file, entry in plan:
-        with result.skipped.errors_of(entry.key):
-            if file.is_file() and _is_downloaded(client, source.bucket, entry, file, options):
-                result.unchanged += 1
-                continue
-            if not options.dry_run:
-                objects.get_file(client, Name(source.bucket, entry.key), file, progress)
-                time_ns = round(_created_s(entry) * 1000) * 1_000_000
-                os.utime(file, ns=(time_ns, time_ns))
-            result.done.append(("fetch", str(file), entry.size))
-    if options.delete and not result.skipped.errors:
-        _delete_files(folder, {file for file, _ in plan}, options, result)
+    kept: list[Path] = []
+
+    def fetch(key: str, file: Path) -> None:
+        entry = there[key]
+        kept.append(file)
+        if file.is_file() and _is_downloaded(client, source.bucket, entry, file, options):
+            result.unchanged += 1
+            return
+        if not options.dry_run:
+            objects.get_file(client, Name(source.bucket, key), file, progress)
+            time_ns = round(_created_s(entry) * 1000) * 1_000_000
+            os.utime(file, ns=(time_ns, time_ns))
+        result.done.append(("fetch", str(file), entry.size))
+
+    fetch_each(list(there), prefix, folder, result.skipped, fetch)
+    if options.delete and not result.skipped.errors and folder.is_dir():  # a dry run does not create it
+        _delete_files(folder, kept, options, result)
 
 
 def _is_downloaded(client: Client, bucket: str, entry: Entry, file: Path, options: Options) -> bool:
@@ -220,10 +227,18 @@ def _is_downloaded(client: Client, bucket: str, entry: Entry, file: Path, option
     return comparison.has_bytes_of(client, bucket, entry, file)
 
 
-def _delete_files(folder: Path, kept: set[Path], options: Options, result: Result) -> None:
+def _delete_files(folder: Path, kept: list[Path], options: Options, result: Result) -> None:
     """Delete all other files below the folder, and the folders that this leaves empty."""
-    for root, _, files in folder.walk(top_down=False):
-        others = [root / name for name in files if root / name not in kept]
+
+    def leave_out(error: OSError) -> None:
+        say(f"left out: {shown(str(error.filename))} ({error.strerror})")
+
+    needed = {file.resolve() for file in kept}  # a link may lead to another place in the folder
+    plan = [  # before any deletion, which would break links
+        (root, [file for file in map(root.joinpath, files) if file.is_file() and file.resolve() not in needed])
+        for root, _, files in folder.walk(top_down=False, on_error=leave_out)
+    ]
+    for root, others in plan:
         for file in others:
             result.done.append(("delete", str(file), file.lstat().st_size))
             if not options.dry_run:

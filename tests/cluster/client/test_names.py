@@ -87,7 +87,7 @@ def test_relative_names_start_after_the_last_slash_of_the_prefix(prefix: str, ke
     assert names.file_for(FOLDER, key, prefix) == FOLDER / relative
 
 
-@pytest.mark.parametrize("key", ["../x", "a/../../x", "/etc/passwd", "a//b", "a/", ".", "..", "a/./b", "ü" * 128])
+@pytest.mark.parametrize("key", ["../x", "a/../../x", "/etc/passwd", "a//b", "a/", ".", "..", "a/./b", "\0", "ü" * 128])
 def test_a_key_that_is_no_file_name_is_refused(key: str) -> None:
     with pytest.raises(Refused) as raised:
         names.file_for(FOLDER, key, "")
@@ -111,9 +111,11 @@ def test_the_file_has_the_path_of_its_key(key: str) -> None:
 
 
 def test_keys_that_need_a_file_and_a_folder_of_one_name_are_refused() -> None:
-    names.refuse_file_and_folder([FOLDER / "a", FOLDER / "b" / "c", FOLDER / "bb"])
+    folders = names.folders_for(FOLDER, ["a", "a//unsafe", "b", "b/c/d", "bb"], "")
+    for key in ("a", "b/c/d", "bb"):
+        assert names.file_for(FOLDER, key, "", folders) == FOLDER / key
     with pytest.raises(Refused, match="would be a file and the folder of"):
-        names.refuse_file_and_folder([FOLDER / "b" / "c" / "d", FOLDER / "a", FOLDER / "b"])
+        names.file_for(FOLDER, "b", "", folders)
 
 
 def test_a_prefix_as_a_folder_ends_with_a_slash() -> None:

@@ -1,5 +1,6 @@
 """`trilith sync` and `put -r`: what is transferred, and what is not."""
 
+import errno
 import json
 import os
 import shutil
@@ -70,6 +71,65 @@ async def test_a_folder_and_a_prefix_are_made_equal_both_ways(tmp_path: Path) ->
         assert "not mounted" in (await trilith("sync", *up, "--delete", code=1)).stderr
         assert "nothing was deleted" in (await trilith("sync", "box/none", str(back), "--delete", code=3)).stderr
         assert (await trilith("cat", "box/in/a.txt")).stdout == "ONE"
+
+
+async def test_objects_below_what_is_left_out_are_not_deleted(tmp_path: Path) -> None:
+    tree = make_tree(tmp_path / "tree")
+    (tree / "disk").symlink_to(tmp_path / "unmounted")
+    (tree / "deep" / "linked").symlink_to(make_tree(tmp_path / "mounted"))
+    os.mkfifo(tree / "pipe")
+    async with commands() as (trilith, cluster):
+        for key in ("disk/f", "disk/g/h", "deep/linked/f", "pipe", "disk2/f"):
+            await cluster.put(f"/objects/in/{key}", b"x")
+        done = await trilith("sync", str(tree), "default/in", "--delete")
+    assert [line for line in done.stdout.splitlines() if "deleted" in line] == ["deleted default/in/disk2/f 1 B"]
+
+
+async def test_an_unreadable_folder_does_not_count_as_empty(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    tree, scandir = make_tree(tmp_path / "tree"), os.scandir
+
+    def refusing(path: str) -> object:  # root can read a folder of any mode
+        if str(path) == str(tree / "deep"):
+            raise PermissionError(errno.EACCES, "Permission denied", path)
+        return scandir(path)
+
+    async with commands() as (trilith, _):
+        await trilith("sync", str(tree), "default/in")
+        with monkeypatch.context() as patch:
+            patch.setattr(os, "scandir", refusing)
+            assert "Permission denied" in (await trilith("sync", str(tree), "default/in", "--delete", code=1)).stderr
+            done = await trilith("sync", "default/in", str(tree), "--delete")
+    assert done.stderr == f"left out: {tree}/deep (Permission denied)\n0 changed, 2 unchanged\n"
+
+
+async def test_a_download_keeps_links_and_the_files_that_it_fetched_through_them(tmp_path: Path) -> None:
+    tree, disk = make_tree(tmp_path / "tree"), make_tree(tmp_path / "disk")
+    for name, target in {"disk": disk, "inner": "deep", "file": "a.txt", "broken": "unmounted"}.items():
+        (tree / name).symlink_to(target)
+    keys, down = ("disk/f", "inner/f", "file"), ("sync", "default/in", str(tree), "--delete")
+    async with commands() as (trilith, cluster):
+        for key in keys:
+            await cluster.put(f"/objects/in/{key}", b"x")
+        assert (await trilith(*down)).stdout.count("deleted") == 1
+        assert not (tree / "deep" / "b ü.txt").exists()
+        assert "0 changed, 3 unchanged" in (await trilith(*down)).stderr
+        assert [(tree / key).read_text() for key in (*keys, "disk/a.txt")] == ["x", "x", "x", "one"]
+        shutil.rmtree(disk)
+        assert "in/disk/f: NotAFolder" in (await trilith(*down, code=8)).stderr
+        assert not disk.exists()
+
+
+@pytest.mark.parametrize("words", [("get", "-r"), ("sync", "--delete")])
+async def test_keys_that_cannot_be_files_do_not_stop_the_others(tmp_path: Path, words: tuple[str, ...]) -> None:
+    tree = make_tree(tmp_path / "tree")
+    bad = dict.fromkeys(("../out", "b//c", "n" * 256, "x"), "UnsafeKey") | {"a.txt/f": "NotAFolder", "deep": "NotAFile"}
+    async with commands() as (trilith, cluster):
+        for key in (*bad, "x/y", "z"):
+            await cluster.put(f"/objects/in/{key.replace('/', '%2F')}", b"x")
+        done = await trilith(*words, "default/in/", str(tree), "--json", code=8)
+    assert {each["name"].removeprefix("in/"): each["code"] for each in json.loads(done.stdout)["failed"]} == bad
+    assert "in/x: UnsafeKey" in done.stderr
+    assert {path.name for path in tree.parent.rglob("*") if path.is_file()} == {"a.txt", "b ü.txt", "y", "z"}
 
 
 async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
