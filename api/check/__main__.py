@@ -8,6 +8,7 @@ import click
 from api.check.consistency import ConsistencyCheck, Report
 from api.check.session import operate, silent
 from api.data.nodes import Nodes
+from cluster.cli.options import directory_argument
 from cluster.cli.output import command, meter, print_json, say
 from cluster.client.access import directory_of
 from cluster.client.progress import shown
@@ -20,7 +21,7 @@ _SHOWN_MAX = 1000
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.argument("directory", required=False)
+@directory_argument()
 @click.option("--repair", is_flag=True, help="Make missing replicas, and add unknown ones to the metadata.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @command

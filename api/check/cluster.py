@@ -14,6 +14,7 @@ from api.check.lost import delete_lost, require_all
 from api.check.replicas import Fault
 from api.check.session import operate
 from api.data.nodes import Nodes
+from cluster.cli.options import directory_argument
 from cluster.cli.output import command, confirm, human_bytes, meter, print_json, say
 from cluster.client.access import directory_of
 from cluster.client.progress import shown
@@ -30,7 +31,7 @@ _CHUNKS_SHOWN_MAX = 3
 
 
 @click.command(context_settings={"help_option_names": ["-h", "--help"]})
-@click.argument("directory", required=False)
+@directory_argument()
 @click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
 @click.option("--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks.")
 @click.option("--yes", is_flag=True, help="Do not ask for confirmation.")

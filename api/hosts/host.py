@@ -22,6 +22,7 @@ from api.hosts.join import STATE_FILE, is_admitted
 from api.hosts.places import hosts_of_disks, read_members
 from api.hosts.protocol import PORTS, Token, encode_token
 from api.hosts.shared_secret import read_secret, shared_token
+from cluster.cli.options import directory_argument
 from cluster.cli.output import command, say
 from cluster.client.access import directory_of
 from cluster.config import FILE_NAME, load
@@ -50,7 +51,7 @@ _SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @click.command()
-@click.argument("directory", required=False)
+@directory_argument()
 @click.option(
     "--hosts",
     envvar="TRILITH_HOSTS",

@@ -29,6 +29,7 @@ from api.data.nodes import Nodes
 from api.hosts.exchange import connected
 from api.hosts.places import MemberPlace, describe_survival, follow_members, read_members
 from api.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
+from cluster.cli.options import directory_argument
 from cluster.cli.output import command, say
 from cluster.client.access import directory_of
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress, load
@@ -72,7 +73,7 @@ class State(msgspec.Struct, frozen=True):
 
 @click.command()
 @click.argument("token")
-@click.argument("directory", required=False)
+@directory_argument()
 @click.option("--listen", metavar="ADDRESS", help="Where other hosts reach this one (default: as it reaches them).")
 @click.option("--name", help="Name of this host as a failure zone (default: its address).")
 @command

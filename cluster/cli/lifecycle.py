@@ -17,7 +17,7 @@ import msgspec
 import trio
 
 from cluster.cli import foreground
-from cluster.cli.options import shape_of, shape_options
+from cluster.cli.options import directory_argument, shape_of, shape_options
 from cluster.cli.output import command, say
 from cluster.client.access import directory_of
 from cluster.config import FILE_NAME, Config, load
@@ -36,7 +36,7 @@ from cluster.process import opened_process, read_pid, send_signal
 
 
 @click.command()
-@click.argument("directory", required=False)
+@directory_argument()
 @shape_options()
 @command
 def init(directory: str | None, **shape: Any) -> None:
@@ -67,7 +67,7 @@ def _shape_for_hosts(given: dict[str, Any]) -> Shape | None:
 
 
 @click.command()
-@click.argument("directory", required=False)
+@directory_argument()
 @click.option("--detach", is_flag=True, help="Run in the background; return when it is ready.")
 @shape_options()
 @command
@@ -98,7 +98,7 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
 
 
 @click.command()
-@click.argument("directory", required=False)
+@directory_argument()
 @click.option("--user", default="", help="Run as this user (default: the owner of DIRECTORY).")
 @command
 def service(directory: str | None, user: str) -> None:
@@ -251,7 +251,7 @@ def _options(shape: dict[str, Any]) -> list[str]:
 
 
 @click.command()
-@click.argument("directory", required=False)
+@directory_argument()
 @command
 def down(directory: str | None) -> None:
     """Stop the cluster in DIRECTORY (default ./data)."""

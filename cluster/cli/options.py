@@ -1,5 +1,6 @@
 """Options that several commands share."""
 
+import functools
 import re
 import sys
 from collections.abc import Callable
@@ -81,6 +82,26 @@ class Aliases(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """The command of that name."""
         return super().get_command(ctx, {"list": "ls", "remove": "rm"}.get(cmd_name, cmd_name))
+
+
+def directory_argument(*, required: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """The argument DIRECTORY, which can also be given by --dir, as for all other commands."""
+
+    def decorate(function: Callable[..., None]) -> Callable[..., None]:
+        @functools.wraps(function)
+        def run(*, directory: str | None, dir_option: str | None, **others: Any) -> None:
+            given = [text for text in (directory, dir_option) if text is not None]
+            if len(set(map(Path, given))) > 1:
+                raise click.UsageError("DIRECTORY and --dir name two clusters; give one of them")
+            if required and not given:
+                raise click.UsageError("Missing argument 'DIRECTORY'.")
+            function(directory=given[0] if given else None, **others)
+
+        option = click.option("--dir", "dir_option", shell_complete=complete_folder, help="The same as DIRECTORY.")
+        metavar = "DIRECTORY" if required else None
+        return click.argument("directory", required=False, metavar=metavar, shell_complete=complete_folder)(option(run))
+
+    return decorate
 
 
 def reaches_operator[**P, R](function: Callable[P, R]) -> Callable[P, R]:

@@ -15,7 +15,7 @@ import msgspec
 
 from cluster import identity
 from cluster.cli.external import external_command
-from cluster.cli.options import shape_of, shape_options
+from cluster.cli.options import directory_argument, shape_of, shape_options
 from cluster.cli.output import command, print_json, say
 from cluster.client.access import directory_of
 from cluster.client.progress import shown
@@ -72,7 +72,7 @@ for _command in (
 
 @snapshot.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
-@click.argument("directory")
+@directory_argument(required=True)
 @click.option(
     "--cluster-key-file",
     type=click.Path(path_type=Path, dir_okay=False),
