@@ -47,6 +47,7 @@ from api.operations.operations import Operations
 from api.operations.users import Users
 from api.operator import status
 from api.operator.access import AccessHandlers
+from api.operator.events import Events, EventsHandler
 from api.operator.health import HealthHandlers
 from api.operator.metrics.handler import PATH as METRICS
 from api.operator.metrics.handler import MetricsHandler
@@ -100,6 +101,7 @@ class Apps:
     siblings: Siblings
     ids: Iterator[str]
     console: Console
+    events: Events
 
     async def read_revision(self) -> None:
         """Read the newest revision, which uploads store their chunks under."""
@@ -175,8 +177,9 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
     object_app.is_s3 = router.is_s3
     users = UserHandlers(Users(meta, keyring, sealer, root.access_key), meta, limits).handle
     state = StatusHandler(config, meta, nodes, process)
+    events = Events(state.read)
     ports = {"object": (port, connections)}
-    siblings = Siblings(config, me, metrics_reader(name, counters, ports, buffers, nodes))
+    siblings = Siblings(config, me, metrics_reader(name, counters, ports, buffers, nodes, events))
     metrics = MetricsHandler(config, name, meta, state, siblings)
     handlers = {
         b"access": AccessHandlers(authorizer, access, meta).handle,
@@ -185,9 +188,10 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
         b"status": state.handle,
         b"users": users,
     }
+    of_console = {b"events": EventsHandler(events, name).handle, b"traffic": TrafficHandler(traffic, name).handle}
     apis = Apis(
         rest=native.handle,
-        operator=OperatorRoutes(authenticator, {**handlers, b"traffic": TrafficHandler(traffic, name).handle}).handle,
+        operator=OperatorRoutes(authenticator, {**handlers, **of_console}).handle,
         s3=s3.dialect.handle,
         iam=iam.handle,
     )
@@ -200,11 +204,7 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
         polled=(status.PATH, METRICS),
     )
     ports["operator"] = operator_app.port, operator_connections
-    request_log = RequestLog()
-    for app in (object_app, operator_app):
-        app.config["MAX_CONTENT_LENGTH"] = limits.json_body_bytes_max
-        for path, answer in zip(_HEALTH_PATHS, (health.live, health.ready, health.cluster), strict=True):
-            _route(app, path.decode(), answer, ids, deadline_s, request_log)
+    _route_health((object_app, operator_app), health, config, ids, deadline_s)
     return Apps(
         object_app,
         operator_app,
@@ -225,6 +225,7 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
         siblings,
         ids,
         console,
+        events,
     )
 
 
@@ -239,6 +240,16 @@ def _with_server(handler: Handler) -> Handler:
         return Response(200, _METHODS, length=0) if request.path == SERVER else await handler(request)
 
     return handle
+
+
+def _route_health(
+    apps: tuple[PortApp, ...], health: HealthHandlers, config: Config, ids: Iterator[str], deadline_s: float
+) -> None:
+    request_log = RequestLog()
+    for app in apps:
+        app.config["MAX_CONTENT_LENGTH"] = config.limits.json_body_bytes_max
+        for path, answer in zip(_HEALTH_PATHS, (health.live, health.ready, health.cluster), strict=True):
+            _route(app, path.decode(), answer, ids, deadline_s, request_log)
 
 
 def _route(

@@ -8,6 +8,7 @@ from api.data.nodes import Nodes
 from api.edge.asgi import ObjectPort
 from api.edge.connection_limits import Connections
 from api.http.counters import RequestCounters
+from api.operator.events import Events
 from api.operator.metrics.process import Buffers, Port, ProcessMetrics, Requests
 
 
@@ -17,6 +18,7 @@ def metrics_reader(
     ports: Mapping[str, tuple[ObjectPort, Connections]],
     buffers: BufferPool,
     nodes: Nodes,
+    events: Events,
 ) -> Callable[[], ProcessMetrics]:
     """A function that returns the present metrics. `ports` are by name, and may still be added."""
     program = version("trilith")
@@ -29,6 +31,7 @@ def metrics_reader(
             ports={port: _port(*parts) for port, parts in ports.items()},
             buffers=Buffers(buffers.lent_bytes, buffers.bytes_max, buffers.waiting),
             latencies_s={node.name: node.latency_s for node in nodes.status()},
+            events=dict(events.counts),
         )
 
     return read

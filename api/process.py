@@ -122,6 +122,7 @@ async def run_api(
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
         services.start_soon(apps.key_uses.run)
         services.start_soon(apps.console.traffic.run)
+        services.start_soon(apps.events.run)
         services.start_soon(apps.siblings.run)
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)
         async with trio.open_nursery() as serving:

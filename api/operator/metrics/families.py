@@ -95,6 +95,11 @@ def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]
     latency: Row[float] = ("trilith_disk_latency_seconds", "Average time to the first byte of recent reads.", float)
     latencies = [((process.name, disk), value) for process in processes for disk, value in process.latencies_s.items()]
     yield from gauges(("process", "disk"), (latency,), latencies)
+    events = CounterMetricFamily("trilith_events", "Cluster events that it has observed.", labels=("process", "kind"))
+    for process in processes:
+        for kind, count in process.events.items():
+            events.add_metric((process.name, kind), count)
+    yield events
 
 
 def _requests(processes: list[ProcessMetrics]) -> Iterator[Metric]:

@@ -60,7 +60,8 @@ class Buffers(msgspec.Struct):
 
 
 class ProcessMetrics(msgspec.Struct):
-    """The metrics of one process. `latencies_s`: the average time to the first byte of its recent reads, by disk."""
+    """The metrics of one process. `latencies_s`: the average time to the first byte of its recent reads, by disk.
+    `events`: how many events of the cluster it has observed, by kind; a sibling of an older version sends none."""
 
     name: str
     version: str
@@ -68,3 +69,4 @@ class ProcessMetrics(msgspec.Struct):
     ports: dict[str, Port]
     buffers: Buffers
     latencies_s: dict[str, float]
+    events: dict[str, int] = {}

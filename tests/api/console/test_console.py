@@ -51,7 +51,7 @@ async def test_a_session_may_do_what_its_key_may() -> None:
         assert [each["name"] for each in (await ann.call("GET", "/rest/buckets")).json["buckets"]] == ["anns"]
         refused(await ann.call("GET", "/rest/buckets/default/objects"), 403, "AccessDenied")
         refused(await ann.call("PUT", "/s3/default?cors", {"CORSRule": []}), 403, "AccessDenied")
-        for path in ("/operator/status", "/operator/users", "/operator/traffic"):
+        for path in ("/operator/status", "/operator/users", "/operator/traffic", "/operator/events"):
             refused(await ann.call("GET", path), 403, "AccessDenied")
             assert (await root.call("GET", path)).status == 200
         policies = {"Action": "ListPolicies", "Scope": "Local"}

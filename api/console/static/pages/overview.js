@@ -1,4 +1,4 @@
-// The state of the cluster at a glance: what needs attention, live charts, disks, and members of the metadata.
+// The state of the cluster at a glance: what needs attention, live charts, disks, members of the metadata, and events.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { call } from "../parts/api.js";
@@ -7,6 +7,7 @@ import { Badge, Waiting } from "../parts/fields.js";
 import { ago, count, duration, plural, size } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { failed } from "../parts/notices.js";
+import { Events } from "./events.js";
 
 const SAMPLES_MAX = 360;
 const FIELDS = ["at_s", "requests", "errors", "received_bytes", "sent_bytes", "median_ms", "p99_ms", "used_bytes", "total_bytes"];
@@ -146,6 +147,7 @@ export function Overview({ status }) {
         <${Charts} />
         <${Disks} disks=${found.chunkds} />
         <${Members} members=${found.members} />
+        <${Events} />
       `}<//>
     </main>
   `;

@@ -1,0 +1,147 @@
+"""Recent events of the cluster: the differences between its states, which this API process reads every `STEP_S`.
+
+They are kept in memory, so each process has its own, since its start. A change that is undone within a step is missed.
+"""
+
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterator
+from typing import Literal, get_args
+
+import msgspec
+import trio
+
+from api.access.principal import Principal
+from api.http.messages import Request, Response
+from api.native.bodies import json_response
+from api.native.errors import no_route
+from api.operator.status import RepairFacts, StatusFacts
+
+STEP_S = 5
+"""A step costs a call to each member, and one query (chosen, not measured)."""
+
+EVENTS_MAX = 100
+"""Older events are only counted (chosen: a rolling restart of ten hosts)."""
+
+type Kind = Literal[
+    "node_up",
+    "node_down",
+    "node_full",
+    "node_failed",
+    "leader_changed",
+    "health_changed",
+    "repair_begun",
+    "repair_done",
+]
+
+type _Change = tuple[Kind, str]
+
+_NODE_STATES: dict[str, _Change] = {
+    "ok": ("node_up", "is up"),
+    "down": ("node_down", "is down"),
+    "full": ("node_full", "is full"),
+    "failed": ("node_failed", "has failed"),
+    "read_only": ("node_failed", "is read-only"),
+    "new_disk": ("node_failed", "has a new disk that is not in use"),
+    "refusing": ("node_failed", "refuses commands"),
+}
+"""Other states, such as `starting`, are transient."""
+
+
+class Event(msgspec.Struct, frozen=True):
+    """A change that was observed at `at_ms` (Unix time)."""
+
+    at_ms: int
+    kind: Kind
+    text: str
+
+
+class Events:
+    """Records the events. `now` is the wall clock; `counts` has the number of all events by kind."""
+
+    def __init__(self, read: Callable[[], Awaitable[StatusFacts]], now: Callable[[], float] = time.time) -> None:
+        self._read = read
+        self._now = now
+        self._recent: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self.counts: dict[str, int] = dict.fromkeys(get_args(Kind.__value__), 0)
+        self._health: str | None = None
+        self._nodes: dict[str, str] = {}
+        self._leader_term = 0
+        self._is_repairing = False
+        self._made: tuple[int, int] | None = None
+
+    def recent(self) -> list[Event]:
+        """The events that are kept, the newest first."""
+        return list(self._recent)
+
+    async def run(self) -> None:
+        """Poll until cancelled."""
+        while True:
+            await trio.sleep(STEP_S)
+            await self.poll()
+
+    async def poll(self) -> None:
+        """Read the state, and record how it differs from the one before. The first state causes no events."""
+        facts = await self._read()
+        changes = [*self._of_nodes(facts), *self._of_leader(facts), *self._of_repair(facts.repair)]
+        before, self._health = self._health, facts.state
+        if before is None:
+            return
+        if facts.state != before:
+            changes.append(("health_changed", f"The cluster is {facts.state}; it was {before}"))
+        for kind, text in changes:
+            self._recent.appendleft(Event(int(1000 * self._now()), kind, text))
+            self.counts[kind] += 1
+
+    def _of_nodes(self, facts: StatusFacts) -> Iterator[_Change]:
+        before, self._nodes = self._nodes, {}
+        for name, state, reason in _node_states(facts):
+            self._nodes[name] = state if state in _NODE_STATES else before.get(name, "")
+            if self._nodes[name] != before.get(name, ""):
+                kind, words = _NODE_STATES[state]
+                yield kind, f"{name} {words}: {reason}" if reason else f"{name} {words}"
+
+    def _of_leader(self, facts: StatusFacts) -> Iterator[_Change]:
+        for member in facts.members:
+            if member.name == facts.leader and member.term > self._leader_term:
+                self._leader_term = member.term
+                yield "leader_changed", f"{member.name} is the leader of term {member.term}"
+
+    def _of_repair(self, repair: RepairFacts | None) -> Iterator[_Change]:
+        if repair is None:  # not known without a leader
+            return
+        before, self._made = self._made, (repair.made, repair.made_bytes)
+        has_progressed = repair.made > 0 and before not in (None, self._made)  # also a repair within one step
+        if not self._is_repairing and (has_progressed or (repair.left and repair.step != "done")):
+            self._is_repairing = True
+            yield "repair_begun", "A repair has begun"
+        if self._is_repairing and repair.step == "done":
+            self._is_repairing = False
+            yield "repair_done", f"The repair has ended; replicas made: {repair.made:,}"
+
+
+class EventsHandler:
+    """The handler of the console's `GET /events`."""
+
+    def __init__(self, events: Events, process: str) -> None:
+        self._events = events
+        self._process = process
+
+    async def handle(self, request: Request, _principal: Principal) -> Response:
+        """The response. Raises Refused (MethodNotAllowed)."""
+        if request.method != "GET":
+            raise no_route(request, ("GET",), ())
+        return json_response(200, {"process": self._process, "events": self._events.recent()})
+
+
+def _node_states(facts: StatusFacts) -> Iterator[tuple[str, str, str]]:
+    """Name, state and reason of each member and chunk daemon."""
+    for member in facts.members:
+        if not member.up:
+            yield member.name, "down", ""
+        elif member.error:
+            yield member.name, "failed", member.error
+        else:
+            yield member.name, "refusing" if member.refusal else "ok", member.refusal
+    for disk in facts.chunkds:
+        yield disk.name, disk.state, disk.reason
