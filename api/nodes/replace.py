@@ -81,7 +81,7 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
         progress.start("chunks", None)
 
         async def plan_replacement(meta: MetaClient, nodes: Nodes) -> Plan:
-            if started:
+            if started or read_pid(pid_file(config, node)) is not None:  # an interrupted command may have started it
                 await wait_started(partial(nodes.wait_answered, node.name), pid_file(config, node))
             plan = await make_plan(meta, nodes, config, node, disk_id, progress.add)
             if plan.found == plan.old.disk_id and not (plan_only or started or lose_chunks):
