@@ -31,8 +31,9 @@ REPAIRED_S_MAX = 60.0
 NOTICED_S_MAX = 30.0
 """How long a daemon may take to end after its disk was emptied."""
 
-REPLACED_S_MAX = 200.0
-"""How long the replacement of a disk may take, with retries while other nodes have faults."""
+REPLACED_S_MAX = 300.0
+"""How long the replacement of a disk may take, to the end of its last attempt. One starts four programs, and takes up
+to 100 s on an overloaded machine (measured)."""
 
 _DEADLINE_S = 10.0
 
@@ -182,17 +183,11 @@ async def _is_elsewhere(site: Site, name: str) -> bool:
 
 async def _replace(site: Site, name: str) -> None:
     """Run `trilith node replace`, and start the daemon when its disk is prepared."""
-    until = trio.current_time() + REPLACED_S_MAX
-    output = b""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_start_prepared, site, name)
-        while trio.current_time() < until:
-            code, output = await site.run_command("node", "replace", name, "--dir", str(site.roles.folder))
-            if code == 0:
-                return
-            await trio.sleep(1)  # another node has a fault, which the command reports
-        site.violation(f"the disk of {name} was not replaced in {REPLACED_S_MAX:.0f} s: {output.decode()}")
-        nursery.cancel_scope.cancel()
+        # DiskInUse: an earlier attempt has failed after its commit
+        if not await site.repeat_node_command("replace", name, within_s=REPLACED_S_MAX, done_if=b"DiskInUse"):
+            nursery.cancel_scope.cancel()
 
 
 async def _start_prepared(site: Site, name: str) -> None:

@@ -10,9 +10,6 @@ from chaos.combined.site import CHUNKDS, Site
 from cluster.config import FILE_NAME, load
 from cluster.process import write_pid
 
-ATTEMPT_S = 2.0
-"""Pause between two attempts of a command, which other faults may have caused to fail."""
-
 CHANGED_S_MAX = 1200.0
 """How long a node may take to join, or to be drained and removed."""
 
@@ -62,13 +59,4 @@ async def _start_added(site: Site) -> None:
 
 
 async def _change(site: Site, *arguments: str) -> bool:
-    """Repeat `trilith node ...` until it succeeds. A timeout is a violation."""
-    output = b""
-    with trio.move_on_after(CHANGED_S_MAX):
-        while True:
-            code, output = await site.run_command("node", *arguments, "--dir", str(site.roles.folder))
-            if code == 0:
-                return True
-            await trio.sleep(ATTEMPT_S)
-    site.violation(f"`trilith node {' '.join(arguments)}` failed for {CHANGED_S_MAX:.0f} s: {output.decode()}")
-    return False
+    return await site.repeat_node_command(*arguments, within_s=CHANGED_S_MAX)

@@ -112,6 +112,8 @@ async def _repeat(site: Site, kind: str, until: float, pauses: float) -> None:
         await trio.sleep(rng.uniform(0.2, pause_s_max) * pauses)
         if trio.current_time() > until:
             return
+        if site.overdue:
+            continue
         with trio.move_on_after(FAULT_S_MAX) as waited:
             await inject(site, rng)
         if waited.cancelled_caught:

@@ -64,6 +64,10 @@ missing replicas are searched for twice a minute."""
 
 WATCH_S = 0.2
 
+RETRY_S = 1.0
+RETRIES_MIN = 60
+"""The first pause after a command has failed. It doubles, until so many fit into the command's time (chosen)."""
+
 
 @dataclass(eq=False)
 class Fault:
@@ -91,6 +95,8 @@ class Site:
     """Held while replicas are destroyed, and until that was found to be safe."""
     wipes_left: float = math.inf
     """How many disks may still be emptied: few while one is drained, because lost replicas are restored first."""
+    overdue: int = 0
+    """Commands of the operator that have used half of their time. No fault begins while there is one."""
     _busy: Counter[Hashable] = field(default_factory=Counter)
     _rests_until: dict[Hashable, float] = field(default_factory=dict)
 
@@ -205,6 +211,35 @@ class Site:
         line = [sys.executable, "-P", "-m", "cluster.cli.main", *arguments]
         done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False)
         return done.returncode, done.stdout + done.stderr
+
+    async def repeat_node_command(self, *arguments: str, within_s: float, done_if: bytes | None = None) -> bool:
+        """Repeat `trilith node ...` until it succeeds, or prints `done_if`. A timeout is a violation.
+
+        Faults that never cease can keep any work from ending, so none begins in the second half of the time.
+        """
+        output, pause_s = b"", RETRY_S
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = within_s
+            nursery.start_soon(self._suspend_faults, within_s / 2)
+            while True:
+                code, output = await self.run_command("node", *arguments, "--dir", str(self.roles.folder))
+                if code == 0 or (done_if is not None and done_if in output):
+                    nursery.cancel_scope.cancel()
+                    return True
+                await trio.sleep(pause_s)
+                pause_s = min(2 * pause_s, max(RETRY_S, within_s / RETRIES_MIN))
+        self.violation(f"`trilith node {' '.join(arguments)}` failed for {within_s:.0f} s: {output.decode()}")
+        return False
+
+    async def _suspend_faults(self, after_s: float) -> None:
+        await trio.sleep(after_s)
+        self.context.say("no further faults until a command has succeeded")
+        self.context.run.count("suspensions")
+        self.overdue += 1
+        try:
+            await trio.sleep_forever()
+        finally:
+            self.overdue -= 1
 
     def unrepaired(self) -> list[Path]:
         """The chunk files that are still corrupt."""
