@@ -1,8 +1,9 @@
 """CORS: the rules of a bucket, and the response headers that they allow. Pure.
 
 The first rule that matches the origin, the method and every announced header of a request applies; without one nothing
-is allowed. A response repeats the origin only if a rule names it, and `*` never allows credentials. Source: S3, 'Using
-cross-origin resource sharing' and 'Elements of a CORS configuration'; Fetch, 'CORS protocol'.
+is allowed. Only an origin that a rule spells out may send credentials: unlike in S3, no pattern allows them, because
+`https://*` or `https://*.com` is every site. Source: S3, 'Using cross-origin resource sharing' and 'Elements of a CORS
+configuration'; Fetch, 'CORS protocol'.
 """
 
 import re
@@ -176,6 +177,7 @@ def _headers(rule: CorsRule, request: CorsRequest, pattern: str) -> tuple[tuple[
         found.append(("access-control-expose-headers", ", ".join(rule.exposed)))
     if rule.max_age_s is not None:
         found.append(("access-control-max-age", str(rule.max_age_s)))
-    if not any_origin:
+    # Any page can have the origin `null`, in a sandboxed frame.
+    if not any_origin and request.origin in rule.origins and request.origin != "null" and "*" not in request.origin:
         found.append(("access-control-allow-credentials", "true"))
     return (*found, VARY)

@@ -172,6 +172,14 @@ def test_only_origins_that_a_rule_names_can_send_credentials() -> None:
     assert dict(by_wildcard)["access-control-allow-origin"] == "*"
 
 
+@pytest.mark.parametrize("pattern", ["https://*", "h*", "*.example", "https://*.example", "https://a.example*", "null"])
+def test_no_pattern_allows_credentials(pattern: str) -> None:
+    origin = "null" if pattern == "null" else "https://a.example"
+    found = dict(cors_headers([CorsRule(("GET",), (pattern,))], CorsRequest(origin, "GET")) or ())
+    assert found["access-control-allow-origin"] == origin
+    assert "access-control-allow-credentials" not in found
+
+
 def test_a_response_lists_exposed_headers_and_the_maximum_age() -> None:
     exposing = [CorsRule(("GET",), ("*",), ("*",), ("ETag", "x-amz-request-id"), 600)]
     found = cors_headers(exposing, CorsRequest("o", "GET", ("range", "x-a")))
