@@ -31,6 +31,12 @@ FILES = 5
 QUEUE_MAX = 10_000
 """Lines that wait to be written (chosen: some seconds of the busiest process)."""
 
+QUEUED_OBJECTS_MAX = 50_000
+"""Objects in all those lines (chosen: 50 of the largest DeleteObjects, about 50 MiB with the longest keys)."""
+
+NAME_CHARS_MAX = 1200
+"""Longer names are cut. No valid one is: the ARN of an object has up to 1,101 characters."""
+
 BATCH_S = 0.5
 """How long lines are collected."""
 
@@ -44,9 +50,18 @@ _log = get_logger("audit")
 _encode = msgspec.json.Encoder().encode
 
 
+class ObjectEntry(msgspec.Struct, omit_defaults=True):
+    """One object of a request that names several."""
+
+    key: str
+    version_id: str = ""
+    code: str = ""
+    decided_by: str = ""
+
+
 class Line(msgspec.Struct, omit_defaults=True):
-    """One request. `user` and `access_key` are empty for an anonymous one; `decided_by` says what allowed or refused
-    it. `dropped`: lines that are missing before this one."""
+    """One request. Without `user` it was anonymous, or failed to authenticate with `access_key`; `decided_by` says what
+    allowed or refused it. `dropped`: lines that are missing before this one."""
 
     time: str
     request_id: str
@@ -60,6 +75,8 @@ class Line(msgspec.Struct, omit_defaults=True):
     resource: str = ""
     code: str = ""
     decided_by: str = ""
+    operation: str = ""
+    objects: tuple[ObjectEntry, ...] = ()
     dropped: int = 0
 
 
@@ -73,6 +90,7 @@ class AuditLog:
         self._now = now
         self._queue: deque[Line] = deque()
         self._queued = trio.Event()
+        self._queued_objects = 0
         self._dropped = 0
         self._failed = ""
 
@@ -80,12 +98,14 @@ class AuditLog:
         """Queue the line of a request, if it needs one."""
         if not self._enabled or (request.method in _READING and status not in _REFUSED):
             return
-        if len(self._queue) >= QUEUE_MAX:
+        objects = self._queued_objects + len(request.notes.objects or ())
+        if len(self._queue) >= QUEUE_MAX or objects > QUEUED_OBJECTS_MAX:
             self._dropped += 1
             return
         line = _line(request, request.notes, status, code, self._now())
         line.dropped, self._dropped = self._dropped, 0
         self._queue.append(line)
+        self._queued_objects = objects
         self._queued.set()
 
     async def run(self) -> None:
@@ -102,6 +122,7 @@ class AuditLog:
     async def _write(self) -> None:
         lines = b"".join(_encode(line) + b"\n" for line in self._queue)
         self._queue.clear()
+        self._queued_objects = 0
         self._queued = trio.Event()
         if lines:
             await self._attempt(self._append, lines)
@@ -144,6 +165,13 @@ class AuditLog:
 
 
 def _line(request: Request, notes: Notes, status: int, code: str, now: float) -> Line:
+    decided_by = str(notes.decision or "")
+    if status in _REFUSED and not decided_by.startswith("denied"):
+        decided_by = f"denied: {code}"  # not the message, which may quote a token
+    objects = tuple(
+        ObjectEntry(each.key[:NAME_CHARS_MAX], each.version_id[:NAME_CHARS_MAX], each.code, each.decided_by)
+        for each in notes.objects or ()
+    )
     return Line(
         iso_time(int(now * 1000)),
         request.request_id,
@@ -154,7 +182,9 @@ def _line(request: Request, notes: Notes, status: int, code: str, now: float) ->
         notes.access_key,
         notes.account,
         notes.action,
-        notes.resource,
+        (notes.resource or request.path.decode("latin-1"))[:NAME_CHARS_MAX],
         code,
-        str(notes.decision or ""),
+        decided_by,
+        notes.operation,
+        objects,
     )

@@ -106,6 +106,7 @@ class Authorizer:
             if _may_some(actions, principal.caller, rules):
                 return
             if fresh and self._meta.access_revision == revision:
+                call.notes.refuse("not allowed on any object of the bucket")
                 raise denied(call.principal, f"do {actions[0].removeprefix('s3:')}")
             fresh = True
 
@@ -135,12 +136,18 @@ class Authorizer:
             else:
                 return known
         known = await self._read_and_keep(bucket, call)
-        accept(known.rules)
+        try:
+            accept(known.rules)
+        except Refused as error:
+            if error.code == "AccessDenied":
+                call.notes.refuse(error.message)
+            raise
         return known
 
     async def _require(self, check: Check, call: Call) -> int:
         """Returns the access revision of the rules, or raises Refused."""
-        fresh = False
+        fresh, arn = False, check.arn
+        call.notes.attempt(check.action, arn)
         while True:
             revision = self._meta.access_revision
             try:
@@ -149,9 +156,10 @@ class Authorizer:
                 if error.code == "NoSuchBucket" and call.principal.kind == "root":
                     return revision  # there is nothing to protect, and the operation itself reports it
                 raise
-            call.notes.action, call.notes.resource, call.notes.decision = check.action, check.arn, decision
             if self._meta.access_revision != revision:
                 continue  # the rules may be of different revisions
+            if decision.allowed or fresh:
+                call.notes.decide(check.action, arn, decision, allowed=decision.allowed)
             if decision.allowed:
                 return revision
             if fresh:

@@ -10,7 +10,7 @@ import hmac
 
 from api.access.keyring import Keyring
 from api.access.principal import ANONYMOUS, Principal, require_operator
-from api.http.messages import Request
+from api.http.messages import Notes, Request
 from cluster.errors import Refused
 
 CHALLENGES = ('Basic realm="trilith", charset="UTF-8"', 'Bearer realm="trilith"')
@@ -24,8 +24,13 @@ class Authenticator:
     def __init__(self, keyring: Keyring) -> None:
         self._keyring = keyring
 
-    async def authenticate(self, authorization: str | None, *, deadline: float, trace_id: str) -> Principal:
-        """The principal of an Authorization header. Raises Refused (InvalidCredentials), Unavailable, Corrupt."""
+    async def authenticate(
+        self, authorization: str | None, *, deadline: float, trace_id: str, notes: Notes | None = None
+    ) -> Principal:
+        """The principal of an Authorization header. Raises Refused (InvalidCredentials), Unavailable, Corrupt.
+
+        `notes` get the access key if it exists: an unknown one may be a secret in the wrong place.
+        """
         if authorization is None:
             return ANONYMOUS
         access_key, _, secret = pair(authorization).partition(":")
@@ -35,6 +40,8 @@ class Authenticator:
             return hmac.compare_digest(given, right.encode())
 
         known = await self._keyring.match(access_key, matches, deadline=deadline, trace_id=trace_id)
+        if notes is not None and self._keyring.is_cached(access_key):
+            notes.access_key = access_key
         if known is None:
             raise _refused()
         return known.principal
@@ -43,10 +50,14 @@ class Authenticator:
         """The principal of a request that only root may send, also noted for the logs. Raises Refused (Unauthorized,
         AccessDenied) too."""
         principal = await self.authenticate(
-            request.headers.get("authorization"), deadline=request.deadline, trace_id=request.request_id
+            request.headers.get("authorization"),
+            deadline=request.deadline,
+            trace_id=request.request_id,
+            notes=request.notes,
         )
         principal.note(request.notes)
         require_operator(principal)
+        request.notes.decision = "allowed: the caller is the superuser"
         return principal
 
 

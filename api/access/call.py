@@ -32,7 +32,7 @@ class Call:
     `trace_id` goes with every message to other processes. `admitted` has the ids of the buckets that the call was
     authorised for, by name: if a name belongs to another bucket by then, reads and commands are refused as for a
     missing bucket. `owners` has the accounts that own what the call writes, by bucket. `authority` has the decisions
-    themselves, and `notes` the last one for the logs.
+    themselves, and `notes` what the logs say of them.
     """
 
     principal: Principal

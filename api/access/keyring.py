@@ -82,6 +82,10 @@ class Keyring:
         """The key of that name, or None. Raises Unavailable, Corrupt (BadSeal)."""
         return self._cached_key(access_key) or await self._query(access_key, deadline, trace_id)
 
+    def is_cached(self, access_key: str) -> bool:
+        """Whether the key is known to exist, as it is after `match`. Makes no query, whose time would reveal that."""
+        return self._cached_key(access_key) is not None
+
     async def match(
         self,
         access_key: str,

@@ -43,7 +43,8 @@ class Principal:
 
     def note(self, notes: Notes) -> None:
         """Name the caller in the notes for the logs."""
-        notes.user, notes.access_key, notes.account = self.display_name, self.access_key, self.name
+        notes.user, notes.account = self.display_name, self.name
+        notes.access_key = self.access_key or notes.access_key  # authentication noted that of root or a session
 
 
 @record

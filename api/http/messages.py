@@ -69,9 +69,19 @@ class Returnable(Protocol):
         """
 
 
+@record
+class ObjectNote:
+    """The outcome for one object of a request that names several. `code` is empty for success."""
+
+    key: str
+    version_id: str
+    code: str
+    decided_by: str
+
+
 @dataclass(slots=True)
 class Notes:
-    """What logs and metrics say about a request, its caller and the last decision about it; noted while it is handled.
+    """What logs and metrics say about a request, its caller and the decision about it; noted while it is handled.
     `operation` is one of the program's constants. `decision` is only converted to text for a log."""
 
     user: str = ""
@@ -81,6 +91,24 @@ class Notes:
     resource: str = ""
     decision: object = None
     operation: str = ""
+    objects: list[ObjectNote] | None = None
+
+    def attempt(self, action: str, resource: str) -> None:
+        """Note what the request is about. The first call counts: later ones are for further rights that it needs."""
+        if not self.resource:
+            self.action, self.resource = action, resource
+
+    def decide(self, action: str, resource: str, decision: object, *, allowed: bool) -> None:
+        """Note a decision. One about a further right only counts if it refuses the request."""
+        self.attempt(action, resource)
+        if action == self.action and resource == self.resource:
+            self.decision = decision
+        elif not allowed:
+            self.decision = f"{decision} ({action} on {resource})"
+
+    def refuse(self, reason: str) -> None:
+        """Note a refusal by something other than policies and ACLs. The reason must not contain secrets."""
+        self.decision = f"denied: {reason}"
 
 
 @record

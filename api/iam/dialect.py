@@ -57,7 +57,7 @@ class IamDialect:
             given = _parameters(request, body)
             action, operation = self._operation(given)
             service = operation.service
-            request.notes.operation = f"{service}:{action}"
+            request.notes.operation = request.notes.action = f"{service}:{action}"
             result = await self._call(request, given, action, operation)
         except TrilithError as error:
             return error_response(service, error, request.request_id)
@@ -96,7 +96,6 @@ class IamDialect:
         call = Call(
             principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
         )
-        call.notes.action = f"{operation.service}:{action}"
         facts = common_facts(request, self._services.now())
         return await operation.handler(IamRequest(action, given, call, facts, self._services, operation.service))
 

@@ -60,11 +60,13 @@ class NativeDialect:
 
     async def _answer(self, request: Request) -> Response:
         headers = request.headers
-        principal = await self._authenticator.authenticate(
-            headers.get("authorization"), deadline=request.deadline, trace_id=request.request_id
-        )
         route = match_path(request.path)
         methods = self._table[route.target] if route is not None else {}
+        if request.method in methods:
+            request.notes.action = methods[request.method][0]
+        principal = await self._authenticator.authenticate(
+            headers.get("authorization"), deadline=request.deadline, trace_id=request.request_id, notes=request.notes
+        )
         if route is None or request.method not in methods:
             if principal.kind == "anonymous":  # do not reveal paths without authorization
                 raise denied(principal, "")

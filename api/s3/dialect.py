@@ -7,6 +7,7 @@ which are refused, never ignored. Then its handler runs.
 
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -68,6 +69,7 @@ class S3Dialect:
         try:
             response = await self._dispatch(request)
         except TrilithError as error:
+            self._note_attempt(request)
             response = self._error_response(error, request.request_id, request.method, request.path)
         if "origin" in request.headers and request.method != "OPTIONS":
             response = await self._with_cors(request, response)
@@ -80,6 +82,18 @@ class S3Dialect:
     def _error_response(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
         resource = path.decode("latin-1")
         return error_response(error, request_id, self._components.host_id, resource, head=method == "HEAD")
+
+    def _note_attempt(self, request: Request) -> None:
+        """Note action and resource of a request that failed before any decision, as far as they can be parsed."""
+        if request.notes.resource:
+            return
+        with suppress(Refused):
+            address = self._address(request)
+            name = b"/".join(part for part in (address.bucket, address.key) if part) or b"*"
+            request.notes.resource = f"arn:aws:s3:::{name.decode(errors='replace')}"
+            query = parse_query(request.query)
+            operation = _operation(_target(address), request, query)
+            request.notes.action = action_of(operation.name, version="versionId" in query)
 
     async def _dispatch(self, request: Request) -> Response:
         address = self._address(request)
@@ -136,6 +150,7 @@ class S3Dialect:
         """`expects`: the request has an If-Match."""
         authorizer = self._components.authorizer
         if operation.name == "DeleteObjects":  # the handler authorizes the deletion of each object
+            call.notes.attempt("s3:DeleteObject", f"arn:aws:s3:::{bucket}")
             await authorizer.require_any(("s3:DeleteObject", "s3:DeleteObjectVersion"), bucket, call)
             return
         if operation.name == "PutObjectTagging":  # so do these two, when they know the body

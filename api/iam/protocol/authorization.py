@@ -81,11 +81,13 @@ class Gate:
 
 def _require(caller: Caller, action: str, resource: Resource, facts: Facts, call: Call) -> None:
     decision = decide(caller, action, resource.arn, {**facts, **resource.facts})
-    call.notes.action, call.notes.resource, call.notes.decision = action, resource.arn, decision
+    call.notes.decide(action, resource.arn, decision, allowed=decision.allowed)
     if not decision.allowed:
         raise refusal(caller, action, resource.arn, str(decision))
     if exceeds(caller, resource.given):
-        raise refusal(caller, action, resource.arn, "it would give rights that the caller does not have itself")
+        reason = "it would give rights that the caller does not have itself"
+        call.notes.refuse(reason)
+        raise refusal(caller, action, resource.arn, reason)
 
 
 def refusal(caller: Caller, action: str, arn: str, reason: str) -> Refused:

@@ -77,6 +77,7 @@ class RoleHandlers:
         given = request.text("RoleArn")
         number, name = parse_role_arn(given)
         meta, action = request.services.meta, f"sts:{request.action}"
+        request.call.notes.attempt(action, given)
         while True:
             revision = meta.access_revision
             sender = await caller()
@@ -92,8 +93,7 @@ class RoleHandlers:
                 break
         trusted = Assumed(arn_of(role), role.account, account_id(role.account), compiled(role.trust_policy, "trust"))
         decision = decide_assume_role(sender, action, trusted, {**request.facts, **facts})
-        notes = request.call.notes
-        notes.action, notes.resource, notes.decision = action, trusted.arn, decision
+        request.call.notes.decide(action, given, decision, allowed=decision.allowed)
         if not decision.allowed or trusted.arn != given:
             raise refusal(sender, action, given, "there is no such role, or it does not trust the caller")
         return role

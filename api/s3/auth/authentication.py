@@ -96,7 +96,8 @@ class SignatureAuthentication:
 async def match_key[T](
     keys: Keys, claim: Claim | PostClaim, check: Callable[[str], T], request: Request
 ) -> tuple[KnownKey, T]:
-    """The key of a claim, and the result of `check` for its secret. `check` may run more than once.
+    """The key of a claim, and the result of `check` for its secret. `check` may run more than once. Notes the
+    access key for the logs if it exists: an unknown one may be a secret in the wrong place.
 
     Raises what `check` raises for the current secret; Refused (InvalidAccessKeyId, InvalidToken, ExpiredToken,
     InvalidCredentials), Unavailable, Corrupt.
@@ -105,6 +106,7 @@ async def match_key[T](
     if claim.token:
         deadline, trace_id = request.deadline, request.request_id
         found = await keys.open_session(access_key, claim.token, deadline=deadline, trace_id=trace_id)
+        request.notes.access_key = access_key
         return found, check(found.secret)
     passed: list[T] = []
     refused: list[Refused] = []
@@ -127,8 +129,10 @@ async def match_key[T](
         region="" if scope is None else scope.region,
     )
     if known is not None:
+        request.notes.access_key = access_key
         return known, passed[-1]
     if await keys.find(access_key, deadline=request.deadline, trace_id=request.request_id) is None:
         text = "The AWS Access Key Id you provided does not exist in our records."
         raise Refused("InvalidAccessKeyId", text, detail={"AWSAccessKeyId": access_key})
+    request.notes.access_key = access_key
     raise refused[-1]

@@ -22,10 +22,13 @@ async def require_owner(buckets: Buckets, bucket: str, expected: str | None, cal
         return
     found = await buckets.find(bucket, call)
     if expected not in (found.bucket.owner, account_id(found.bucket.owner)):
+        call.notes.refuse(f"the bucket {bucket} does not belong to the expected owner")
         raise Refused("AccessDenied", f"The bucket {bucket[:80]!r} does not belong to the owner that the request names")
 
 
 def owner_element(owner_id: str, caller: Principal, element: str = "Owner") -> str:
-    """An owner as XML. Only the caller's own element includes a display name: others' names are not disclosed."""
-    name = caller.display_name if owner_id == caller.name and caller.display_name else None
+    """An owner as XML. Only the account itself sees its display name: others' names are not disclosed, and a user or
+    role in an account is not the owner."""
+    is_owner = owner_id == caller.name and caller.caller.kind == "root"
+    name = caller.display_name if is_owner and caller.display_name else None
     return xml.group(element, xml.element("ID", owner_id), xml.optional("DisplayName", name))

@@ -5,13 +5,14 @@ once. Source: S3 API reference, 'DeleteObjects'.
 """
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import trio
 
+from api.access.authority import Authority
 from api.access.authorizer import Authorizer
 from api.http.conditions import parse_tags
-from api.http.messages import Response
+from api.http.messages import Notes, ObjectNote, Response
 from api.operations.names import decode_key
 from api.operations.objects import Objects
 from api.operations.values import Deleted, parse_version
@@ -60,23 +61,32 @@ class DeleteObjectsHandler:
         by_key: dict[str, list[Entry]] = {}
         for entry in dict.fromkeys(entries):
             by_key.setdefault(entry.key, []).append(entry)
+        noted = request.call.notes.objects = list[ObjectNote]()
         groups = iter(by_key.values())
         async with trio.open_nursery() as nursery:
             for _ in range(min(CONCURRENT_DELETES, len(by_key))):
-                nursery.start_soon(self._work, request, groups, outcomes)
+                nursery.start_soon(self._work, request, groups, outcomes, noted)
         for outcome in outcomes.values():
             if isinstance(outcome, Refused) and outcome.code in ("NoSuchBucket", "Unauthorized"):
                 raise outcome
         results = [result_element(entry, outcomes[entry], quiet=quiet) for entry in entries]
         return xml_response(xml.document("DeleteResult", results))
 
-    async def _work(self, request: S3Request, groups: Iterator[list[Entry]], outcomes: dict[Entry, Outcome]) -> None:
+    async def _work(
+        self, request: S3Request, groups: Iterator[list[Entry]], outcomes: dict[Entry, Outcome], noted: list[ObjectNote]
+    ) -> None:
         for group in groups:
             for entry in group:
+                # With a common authority, a change of the rules that refuses one entry would refuse all.
+                call = replace(request.call, authority=Authority(), notes=Notes())
+                code = "OutcomeUnknown"  # if it is cancelled
                 try:
-                    outcomes[entry] = await self._delete(request, entry)
+                    outcomes[entry], code = await self._delete(replace(request, call=call), entry), ""
                 except TrilithError as error:
-                    outcomes[entry] = error
+                    outcomes[entry], code = error, s3_code(error)
+                finally:
+                    noted.append(ObjectNote(entry.key, entry.version_id or "", code, str(call.notes.decision or "")))
+                request.call.authority.confirmed |= call.authority.confirmed
 
     async def _delete(self, request: S3Request, entry: Entry) -> Deleted:
         if not entry.key:

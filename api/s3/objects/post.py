@@ -72,6 +72,7 @@ class FormPosts:
         # The deadline limits the work of the server, not the time that the client took to send the fields.
         request = replace(request, deadline=request.deadline + trio.current_time() - started)
         fields = {name: value.replace(_FILENAME, filename) for name, value in fields.items()}
+        request.notes.attempt("s3:PutObject", f"arn:aws:s3:::{bucket}/{fields.get('key', '')}")
         principal, policy, signature = await self._sender(fields, request)
         if policy is not None:
             policy.check(fields, bucket=bucket, now=self.now())

@@ -2,8 +2,10 @@
 
 import pytest
 
+from api.access.policies.decision import Caller
 from api.access.principal import Principal
 from api.s3.formats.acl import NamedGrant, RequestedAcl, acl_in_headers, parse_acl, write_acl
+from api.s3.formats.owners import owner_element
 from cluster.errors import Refused
 from metaraft.protocol.access.model import GRANTS_MAX, Grant
 
@@ -116,3 +118,8 @@ def test_invalid_headers_are_refused(headers: dict[str, str], code: str) -> None
     with pytest.raises(Refused) as caught:
         acl_in_headers(headers)
     assert caught.value.code == code
+
+
+def test_an_owner_does_not_get_the_name_of_a_user_in_its_account() -> None:
+    app = Principal("a1", "user", "app", identity=Caller("user", "a1"))
+    assert owner_element("a1", app) == "<Owner><ID>a1</ID></Owner>"
