@@ -5,6 +5,7 @@ from dataclasses import replace
 from functools import lru_cache
 
 import msgspec
+from blake3 import blake3
 
 from api.access.policies.acl import canned_acl
 from api.access.policies.decision import Attached, Bucket, Caller
@@ -23,6 +24,7 @@ from metaraft.protocol.access.model import (
     Acl,
     Ownership,
     PublicAccessBlock,
+    Role,
     User,
 )
 from metaraft.protocol.access.queries import AppliedPolicy, IdentityFound, RoleIdentityFound
@@ -35,6 +37,9 @@ NO_BLOCK = PublicAccessBlock(block_acls=False, ignore_acls=False)
 REMOVED = b"\xc0"
 """The value (nil) of an ownership setting or public access block that was removed: not the same as one never set."""
 
+_SEPARATOR = "\0"
+"""Precedes each incarnation after the document of a stored policy. JSON cannot contain it."""
+
 encode_setting = msgspec.msgpack.Encoder().encode
 _decode_acl = msgspec.msgpack.Decoder(Acl.__value__).decode
 _decode_ownership = msgspec.msgpack.Decoder(Ownership.__value__).decode
@@ -42,15 +47,41 @@ _decode_block = msgspec.msgpack.Decoder(PublicAccessBlock).decode
 
 
 @lru_cache(maxsize=1024)
-def compiled(document: str, kind: Kind, bucket: str = "") -> Policy:
+def compiled(stored: str, kind: Kind, bucket: str = "") -> Policy:
     """A stored policy. Raises Corrupt if it is not valid: it was when it was stored."""
+    document, *incarnations = stored.split(_SEPARATOR)
     try:
-        return parse(document, kind, bucket)
+        policy = parse(document, kind, bucket)
     except Refused as error:
         raise Corrupt("BadPolicy", f"a stored policy is not valid: {error.message}") from error
+    return policy.bind(tuple(incarnations)) if incarnations else policy
+
+
+def stored_policy(document: str, incarnations: tuple[str, ...]) -> str:
+    """A bucket or trust policy as it is stored: one value, so that document and incarnations change together."""
+    return _SEPARATOR.join((document, *incarnations))
+
+
+def document_of(stored: str) -> str:
+    """The document of a stored bucket or trust policy."""
+    return stored.partition(_SEPARATOR)[0]
 
 
 # ---- identities
+
+
+def incarnation_of(entity: User | Role) -> str:
+    """What distinguishes a user or role from others of the same name. It covers the time of creation, because the
+    operator can give the id of a removed user to a new one."""
+    unique_id = entity.canonical_id if isinstance(entity, User) else entity.role_id
+    text = f"{unique_id} {entity.created_ms}"
+    return blake3(text.encode(), derive_key_context="trilith 2026 incarnation v1").hexdigest(8)
+
+
+def user_arn(user: User) -> str:
+    """The ARN by which policies name a user."""
+    resource = f"user{user.path}{user.name}" if user.account else "root"
+    return f"arn:aws:iam::{account_id(user.owner)}:{resource}"
 
 
 def principal_of(key: AccessKey, user: User, caller: Caller | None = None) -> Principal:
@@ -68,11 +99,12 @@ def identity_of(found: IdentityFound) -> Principal:
         "user" if user.account else "root",
         user.owner,
         number,
-        f"arn:aws:iam::{number}:user{user.path}{user.name}" if user.account else f"arn:aws:iam::{number}:root",
+        user_arn(user),
         identity_policies=tuple(map(_attached, found.policies)),
         boundary=None if found.boundary is None else compiled(found.boundary.document, "identity"),
         key_policy=compiled(key.policy, "identity") if key.policy else None,
         facts=facts,
+        incarnation=incarnation_of(user),
     )
     return principal_of(key, user, caller)
 
@@ -114,6 +146,7 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
         boundary=None if found.boundary is None else compiled(found.boundary.document, "identity"),
         session_policies=tuple(compiled(document, "identity") for document in session.policies),
         facts=facts,
+        incarnation=incarnation_of(role),
     )
     return Principal(role.account, "user", f"{role.name}/{session.name}", identity=caller, session=session)
 

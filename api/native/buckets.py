@@ -43,13 +43,6 @@ class NewAccess(msgspec.Struct, forbid_unknown_fields=True):
     access: AccessMode
 
 
-class BucketAccessMode(msgspec.Struct):
-    """The access mode of a bucket. `other_statements`: how many more its policy has."""
-
-    access: AccessMode
-    other_statements: int
-
-
 class BucketHandlers:
     """Requests on buckets."""
 
@@ -158,8 +151,7 @@ class BucketHandlers:
 
     async def get_access(self, request: NativeRequest) -> Response:
         """The access mode."""
-        mode, others = await self._access.mode(request.bucket, request.call)
-        return json_response(200, BucketAccessMode(mode, others))
+        return json_response(200, await self._access.mode(request.bucket, request.call))
 
     async def put_access(self, request: NativeRequest) -> Response:
         """Change the access mode."""
@@ -167,5 +159,4 @@ class BucketHandlers:
         body = await read_json(request.http, NewAccess, self._limits.json_body_bytes_max, what=what)
         if body is None:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"access": "public-read"}')
-        others = await self._access.set_mode(request.bucket, body.access, request.call)
-        return json_response(200, BucketAccessMode(body.access, others))
+        return json_response(200, await self._access.set_mode(request.bucket, body.access, request.call))

@@ -181,7 +181,8 @@ def set_bucket(
 ) -> None:
     """Change the number of copies of bucket NAME, or who may read it, while it is in use.
 
-    public-read: everybody, without a key. authenticated-read: every user.
+    public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
+    stay; the output names those that keep the bucket public.
     """
     if copies is None and access is None:
         raise click.UsageError("nothing to change; give --copies or --access")
@@ -204,7 +205,14 @@ def set_bucket(
 def _print_access(found: dict[str, Any]) -> None:
     others = found["other_statements"]
     note = f", and {others} other statements in its policy (`trilith policy show`)" if others else ""
-    click.echo(f"  access {shown(found['access'])}{note}")
+    mode, exposures = found["access"], found.get("still_public", ())
+    public = "also public" if mode == "public-read" else "still public"
+    if exposures and mode != "public-read":
+        mode += f", but {'' if any(each['certain'] for each in exposures) else 'possibly '}{public}"
+    click.echo(f"  access {shown(mode)}{note}")
+    for each in exposures:
+        click.echo(f"  {'' if each['certain'] else 'possibly '}{public} by {shown(each['by'])}")
+        click.echo(f"    to end that: {shown(each['remedy'])}")
 
 
 def _print_copies(found: dict[str, Any]) -> None:

@@ -27,7 +27,7 @@ from api.access.policies.acl import DELETIONS, GRANTED
 from api.access.policies.actions import ACTIONS
 from api.access.policies.document import Policy
 from api.access.policies.patterns import Context
-from api.access.policies.principals import EVERYBODY, Names, Reach
+from api.access.policies.principals import EVERYBODY, Names, Reach, bound_name
 from api.access.policies.public_access import effective_acl, is_public
 from api.access.policies.statements import Statement
 from metaraft.protocol.access.model import (
@@ -85,6 +85,8 @@ class Caller:
     facts: Context = field(default_factory=dict)
     """Values of condition keys that belong to the identity, by the key in lower case: `aws:username`, `aws:userid`,
     `aws:principaltag/...`, `aws:tokenissuetime`, `aws:federatedprovider`."""
+    incarnation: str = ""
+    """Distinguishes its user or role from others that had or will have the same name."""
 
     @cached_property
     def names(self) -> Names:
@@ -96,12 +98,15 @@ class Caller:
             case "federated":
                 return Names(frozenset({f"Federated:{self.provider}"}))
             case "session":
-                return Names(frozenset({self.arn, EVERYBODY}), frozenset({self.parent_arn}), account)
+                return Names(self._names_of(self.arn) | {EVERYBODY}, self._names_of(self.parent_arn), account)
             case _:
-                own = account if self.kind == "root" else frozenset({self.arn})
+                own = account if self.kind == "root" else self._names_of(self.arn)
                 if self.session_policies:  # who names the root or user does not name its session
                     return Names(frozenset({EVERYBODY}), own, account)
                 return Names(own | {EVERYBODY}, account=account)
+
+    def _names_of(self, arn: str) -> frozenset[str]:
+        return frozenset({arn, bound_name(arn, self.incarnation)})
 
     @cached_property
     def context(self) -> Context:

@@ -10,12 +10,13 @@ Source: IAM User Guide, 'Grammar of the IAM JSON policy language'. There are thr
 Documents of version 2008-10-17, which is the default, have no variables.
 """
 
+from dataclasses import replace
 from functools import cached_property
 
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.json_text import Object, decode, members, read, text_of
 from api.access.policies.patterns import Context
-from api.access.policies.principals import EVERYBODY, Names
+from api.access.policies.principals import EVERYBODY, Names, bound_name, is_reusable
 from api.access.policies.statements import Kind, Statement, StatementReader
 from cluster.errors import Refused
 
@@ -26,10 +27,12 @@ _VERSIONS = ("2012-10-17", "2008-10-17")
 class Policy:
     """A compiled policy. It never changes: keep it as long as the document is the same."""
 
-    def __init__(self, text: str, statements: tuple[Statement, ...]) -> None:
+    def __init__(self, text: str, statements: tuple[Statement, ...], incarnations: tuple[str, ...] = ()) -> None:
         self.text = text
         """The document to store: without byte-order mark and surrounding white space."""
         self.statements = statements
+        self.incarnations = incarnations
+        """What it was bound to by `bind`."""
         self._allowing = _Index(tuple(statement for statement in statements if statement.allows))
         self._denying = _Index(tuple(statement for statement in statements if not statement.allows))
 
@@ -60,6 +63,23 @@ class Policy:
     def principals(self) -> frozenset[str]:
         """Names of all principals in it but `*`. S3 and IAM refuse a policy if one of them does not exist."""
         return frozenset[str]().union(*(statement.principals for statement in self.statements)) - {EVERYBODY}
+
+    @property
+    def reusable_names(self) -> list[str]:
+        """The principals that `bind` needs an incarnation for. Stored policies rely on this order."""
+        return sorted(filter(is_reusable, self.principals))
+
+    def bind(self, incarnations: tuple[str, ...]) -> "Policy":
+        """The policy whose grants, and exceptions from a Deny, hold only for these incarnations of `reusable_names`.
+        What restricts a name holds for everybody who has it."""
+        bound = {name: bound_name(name, each) for name, each in zip(self.reusable_names, incarnations, strict=True)}
+        statements = tuple(
+            replace(statement, principals=frozenset(bound.get(name, name) for name in statement.principals))
+            if statement.allows != statement.except_principals
+            else statement
+            for statement in self.statements
+        )
+        return Policy(self.text, statements, incarnations)
 
 
 class _Index(dict[str, tuple[Statement, ...]]):

@@ -2,6 +2,10 @@
 
 Each principal has one name, whichever way a policy writes it: `123456789012` for an account, the ARN of a user, role or
 session, `CanonicalUser:ID`, `Federated:PROVIDER`, `Service:NAME`, and `*` for everybody.
+
+A name can pass to another user or role. So a stored policy is bound to the incarnations of those that it names, and a
+caller has two names: its ARN, and its ARN with its incarnation (`bound_name`).
+
 Source: IAM User Guide, 'AWS JSON policy elements: Principal' and '... NotPrincipal'.
 """
 
@@ -43,6 +47,16 @@ def principal(kind: str, value: str) -> str:
     if not _OTHERS[kind].fullmatch(value):
         raise PolicyFault(f"{kind}: {shown(value)} is not a principal of this type")
     return f"{kind}:{value}"
+
+
+def is_reusable(name: str) -> bool:
+    """Whether the name can pass to somebody else: it is that of a user, a role or a role's session."""
+    return name.startswith("arn:") and not name.split(":", 5)[5].startswith("federated-user/")
+
+
+def bound_name(arn: str, incarnation: str) -> str:
+    """The name of one incarnation. No document can contain it, because an ARN has no spaces."""
+    return f"{arn} {incarnation}"
 
 
 type Reach = Literal["self", "parent", "account"]

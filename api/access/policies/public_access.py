@@ -39,14 +39,15 @@ _OPERATORS = ("StringEquals", "StringEqualsIgnoreCase", "StringLike", "ArnEquals
 
 def is_public(policy: Policy) -> bool:
     """Whether a bucket policy allows something to more than fixed principals and networks."""
-    return any(statement.allows and _opens(statement) for statement in policy.statements)
+    return any(map(opens, policy.statements))
 
 
-def _opens(statement: Statement) -> bool:
+def opens(statement: Statement) -> bool:
+    """Whether a statement makes its policy public."""
     everybody = statement.except_principals or any(
         name == EVERYBODY or name.startswith("Federated:") for name in statement.principals
     )
-    return everybody and not any(map(_restricts, statement.conditions))
+    return statement.allows and everybody and not any(map(_restricts, statement.conditions))
 
 
 def _restricts(condition: Condition) -> bool:

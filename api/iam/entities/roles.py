@@ -3,11 +3,15 @@
 from collections.abc import Sequence
 from functools import partial
 
+import msgspec
+
+from api.access.identities import stored_policy
 from api.access.policies.document import Policy, parse
 from api.iam.entities import shown
 from api.iam.entities.users import creation_facts, delete, first_boundary, list_entities
 from api.iam.protocol.arns import arn, check_path, new_id
 from api.iam.protocol.request import IamRequest, Operations, operation
+from api.operations.access.accounts import Accounts
 from api.s3.protocol.xml import group
 from metaraft.protocol.access.commands import ChangeRole, CreateRole, SetBoundary
 from metaraft.protocol.access.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
@@ -17,11 +21,12 @@ from metaraft.protocol.access.queries import EntityFound, GetEntity
 async def create_role(request: IamRequest) -> str:
     """CreateRole."""
     entity, path = request.entity("role"), check_path(request.given.get("Path", "/"))
+    policy = parse(request.text("AssumeRolePolicyDocument"), "trust")
     role = Role(
         new_id("role"),
         request.account,
         entity.name,
-        parse(request.text("AssumeRolePolicyDocument"), "trust").text,
+        policy.text,
         path,
         request.given.get("Description", ""),
         _session_s_max(request) or SESSION_S_MIN,
@@ -29,10 +34,16 @@ async def create_role(request: IamRequest) -> str:
     )
     await request.authorize_arn(arn("role", request.account, path, entity.name), creation_facts(request))
     boundary = await first_boundary(request)
-    await request.commit(CreateRole(role))
+    await request.commit(CreateRole(msgspec.structs.replace(role, trust_policy=await _stored(request, policy))))
     if boundary is not None:
         await request.commit(SetBoundary(entity, boundary))
     return group("Role", await _role(request, entity))
+
+
+async def _stored(request: IamRequest, policy: Policy) -> str:
+    """A trust policy as it is stored. Authorize the request first: a refusal reveals who exists."""
+    bound = await Accounts(request.services.meta, request.services.keyring.root).bind(policy, request.call)
+    return stored_policy(bound.text, bound.incarnations)
 
 
 def _session_s_max(request: IamRequest) -> int | None:
@@ -71,7 +82,7 @@ async def update_trust_policy(request: IamRequest) -> None:
         return await request.services.gate.policies_of(entity, request.call)
 
     await request.authorize(entity, given)
-    await request.commit(ChangeRole(entity.account, entity.name, trust_policy=policy.text))
+    await request.commit(ChangeRole(entity.account, entity.name, trust_policy=await _stored(request, policy)))
 
 
 OPERATIONS: Operations = {

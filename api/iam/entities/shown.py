@@ -2,6 +2,7 @@
 
 from urllib.parse import quote
 
+from api.access.identities import document_of
 from api.iam.protocol.arns import arn_of
 from api.iam.protocol.responses import tags, time
 from api.s3.protocol.xml import element, group
@@ -40,7 +41,7 @@ def role(shown: Role, boundary: ManagedPolicy | None = None) -> str:
         + element("RoleId", shown.role_id)
         + element("Arn", arn_of(shown))
         + time("CreateDate", shown.created_ms)
-        + element("AssumeRolePolicyDocument", encoded(shown.trust_policy))
+        + element("AssumeRolePolicyDocument", encoded(document_of(shown.trust_policy)))
         + (element("Description", shown.description) if shown.description else "")
         + element("MaxSessionDuration", shown.session_s_max)
         + _boundary(boundary)

@@ -3,6 +3,7 @@
 import re
 import secrets
 
+from api.access.identities import user_arn
 from api.access.principal import account_id
 from cluster.errors import Refused
 from metaraft.protocol.access.model import (
@@ -58,10 +59,8 @@ def arn(kind: EntityKind, account: str, path: str, name: str) -> str:
 def arn_of(entity: User | Group | Role | ManagedPolicy) -> str:
     """The ARN of an entity."""
     match entity:
-        case User(account=""):
-            return f"arn:aws:iam::{account_id(entity.canonical_id)}:root"
         case User():
-            return arn("user", entity.account, entity.path, entity.name)
+            return user_arn(entity)
         case Group():
             return arn("group", entity.account, entity.path, entity.name)
         case Role():

@@ -1,16 +1,73 @@
 """Access modes: who may list and read a bucket, in one word. Pure.
 
 A mode is one statement of the bucket's policy, recognised by its whole content. All other statements of the policy are
-kept, byte for byte.
+kept, byte for byte. They and ACLs can open the bucket whatever its mode is, so a mode is always reported with them.
 """
 
+from collections.abc import Iterator
 from typing import Literal
 
 import msgspec
 
+from api.access.policies.acl import public_grants
+from api.access.policies.decision import Bucket as Rules
+from api.access.policies.public_access import opens
+
 type AccessMode = Literal["private", "public-read", "authenticated-read"]
 
 _SIDS: dict[AccessMode, str] = {"public-read": "PublicRead", "authenticated-read": "AuthenticatedRead"}
+
+
+class Exposure(msgspec.Struct, frozen=True):
+    """Something besides the mode that makes a bucket public, and how to end that. Not `certain`: it depends on the
+    objects, which are not read."""
+
+    by: str
+    remedy: str
+    certain: bool = True
+
+
+class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The access mode of a bucket. `other_statements`: how many more its policy has."""
+
+    access: AccessMode
+    other_statements: int
+    still_public: tuple[Exposure, ...] = ()
+
+
+def report(rules: Rules, bucket: str) -> AccessReport:
+    """The mode of a bucket, and all else that opens it to everybody or to every user."""
+    mode, others = split_policy(None if rules.policy is None else rules.policy.text, bucket)
+    exposures = () if rules.restricted else (*_by_policy(rules, bucket), *_by_acls(rules, bucket))
+    return AccessReport(mode, len(others), exposures)
+
+
+def _by_policy(rules: Rules, bucket: str) -> Iterator[Exposure]:
+    if rules.policy is None:
+        return
+    remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
+    written = _statements(msgspec.json.decode(rules.policy.text, type=_Document))
+    for statement, raw in zip(rules.policy.statements, written, strict=True):
+        if opens(statement) and _mode_of(raw, bucket) is None:
+            sid = f" ({statement.sid})" if statement.sid else ""
+            yield Exposure(f"statement {statement.number}{sid} of its policy", remedy)
+
+
+def _by_acls(rules: Rules, bucket: str) -> Iterator[Exposure]:
+    if rules.ownership == "BucketOwnerEnforced" or rules.block.ignore_acls:
+        return
+    if grants := public_grants(rules.acl):
+        granted = ", ".join(f"{grant.permission} for {grant.grantee.rpartition('/')[2]}" for grant in grants)
+        yield Exposure(f"its ACL ({granted})", f"`aws s3api put-bucket-acl --bucket {bucket} --acl private`")
+    flags = {  # the call replaces all four
+        "BlockPublicAcls": True,
+        "IgnorePublicAcls": True,
+        "BlockPublicPolicy": rules.block.block_policy,
+        "RestrictPublicBuckets": rules.block.restrict_buckets,
+    }
+    block = ",".join(f"{name}=true" for name, value in flags.items() if value)
+    remedy = f"`aws s3api put-public-access-block --bucket {bucket} --public-access-block-configuration {block}`"
+    yield Exposure("ACLs of its objects", remedy, certain=False)
 
 
 class _Document(msgspec.Struct, omit_defaults=True):

@@ -1,16 +1,19 @@
 """Finds the accounts, users and roles that policies and ACLs name, so that nothing is granted to somebody who does not
 exist and whose name may be taken later."""
 
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator
 from dataclasses import dataclass
 
 from api.access.call import Call
+from api.access.identities import incarnation_of
+from api.access.policies.document import Policy
+from api.access.policies.principals import is_reusable
 from api.access.principal import account_id
 from api.operations.commits import read
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.access.model import Entity, EntityKind
-from metaraft.protocol.access.queries import EntityFound, GetEntity
+from metaraft.protocol.access.model import Entity, EntityKind, Role
+from metaraft.protocol.access.queries import GetEntity
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import User
 from metaraft.protocol.queries import GetUser, ListUsers
@@ -46,45 +49,46 @@ class Accounts:
                 raise
             return None
 
-    async def missing(self, principals: Iterable[str], call: Call) -> str | None:
-        """A principal that does not exist, by its name in `api.access.policies.principals`; None if all do. Services
-        and identity providers are not looked up."""
+    async def bind(self, policy: Policy, call: Call) -> Policy:
+        """The policy, bound to the users and roles that have its names now. Raises Refused (MalformedPolicy) if a
+        principal does not exist. Services, identity providers and federated users are not looked up."""
+        principals = sorted(policy.principals)
         accounts = {account_id(self.root): self.root, account_id(call.principal.name): call.principal.name}
         wanted = {name: number for name in principals if (number := _account_in(name))}
         if not accounts.keys() >= {*wanted.values()}:
             accounts |= {account_id(user.canonical_id): user.canonical_id async for user in self._roots(call)}
+        incarnations: dict[str, str] = {}
         for name in principals:
             number = wanted.get(name, "")
             if name.startswith("CanonicalUser:"):
                 found = await self.exists(name.partition(":")[2], call)
+            elif number in accounts and is_reusable(name):
+                entity = await self._named(accounts[number], name, call)
+                found = entity is not None
+                if entity is not None:
+                    incarnations[name] = incarnation_of(entity)
             else:
-                found = not number or (number in accounts and await self._has(accounts[number], name, call))
+                found = not number or number in accounts
             if not found:
-                return name
-        return None
+                raise Refused("MalformedPolicy", f"Invalid principal in policy: there is no {name[:200]!r}")
+        return policy.bind(tuple(incarnations[name] for name in policy.reusable_names))
 
-    async def _has(self, account: str, name: str, call: Call) -> bool:
-        """Whether an account has the user or role in an ARN."""
-        kind, _, path = name.rpartition(":")[2].partition("/")
-        match kind:
-            case "user":
-                found = await self._entity("user", account, path.rpartition("/")[2], call)
-                return found is not None and found.user is not None and found.user.path[1:] + found.user.name == path
-            case "role":
-                found = await self._entity("role", account, path.rpartition("/")[2], call)
-                return found is not None and found.role is not None and found.role.path[1:] + found.role.name == path
-            case "assumed-role":
-                return await self._entity("role", account, path.partition("/")[0], call) is not None
-            case _:  # the account itself, or a federated user, who is not stored
-                return True
+    async def _named(self, account: str, arn: str, call: Call) -> User | Role | None:
+        """The user or role in an ARN, if the account has it."""
+        kind, _, path = arn.split(":", 5)[5].partition("/")
+        if kind == "assumed-role":
+            return await self._entity("role", account, path.partition("/")[0], call)
+        found = await self._entity("user" if kind == "user" else "role", account, path.rpartition("/")[2], call)
+        return found if found is not None and found.path[1:] + found.name == path else None
 
-    async def _entity(self, kind: EntityKind, account: str, name: str, call: Call) -> EntityFound | None:
+    async def _entity(self, kind: EntityKind, account: str, name: str, call: Call) -> User | Role | None:
         try:
-            return await read(self.meta, GetEntity(Entity(kind, account, name)), call)
+            found = await read(self.meta, GetEntity(Entity(kind, account, name)), call)
         except Refused as error:
             if error.code not in _ABSENT:
                 raise
             return None
+        return found.user or found.role
 
     async def _roots(self, call: Call) -> AsyncIterator[User]:
         """All users that are accounts of their own."""

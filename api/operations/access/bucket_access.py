@@ -9,7 +9,15 @@ from functools import partial
 
 from api.access.authorizer import Authorizer
 from api.access.call import Call
-from api.access.identities import REMOVED, block_of, bucket_rules, encode_setting, ownership_of
+from api.access.identities import (
+    REMOVED,
+    block_of,
+    bucket_rules,
+    document_of,
+    encode_setting,
+    ownership_of,
+    stored_policy,
+)
 from api.access.policies.acl import accepts_acl
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.decision import decide
@@ -17,7 +25,7 @@ from api.access.policies.document import Policy, parse
 from api.access.policies.json_text import TEXT_BYTES_MAX
 from api.access.policies.public_access import blocks_acl, blocks_policy
 from api.access.principal import Context
-from api.operations.access.access_modes import AccessMode, split_policy, with_mode
+from api.operations.access.access_modes import AccessMode, AccessReport, report, with_mode
 from api.operations.access.accounts import Accounts
 from api.operations.buckets import Buckets
 from cluster.errors import Refused, Unavailable
@@ -64,14 +72,15 @@ class BucketAccess:
         found = (await self.buckets.setting(bucket, BUCKET_POLICY, call)).value
         if found is None:
             raise Refused("NoSuchBucketPolicy", "The bucket policy does not exist", detail={"bucket": bucket})
-        return found
+        return document_of(found.decode()).encode()
 
     async def set_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
     ) -> None:
         """Replace the policy. Raises Refused as `check_policy`, and LevelTooLow."""
         policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
-        await self._set(bucket, BUCKET_POLICY, _stored(document, policy), call)
+        stored = stored_policy(_as_sent(document, policy).decode(), policy.incarnations)
+        await self._set(bucket, BUCKET_POLICY, stored.encode(), call)
 
     async def check_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
@@ -80,10 +89,7 @@ class BucketAccess:
         again. Raises Refused (MalformedPolicy; AccessDenied if it is public and the bucket blocks that, or locks the
         caller out)."""
         await self.authorizer.check(bucket, call, lambda _: None)  # that there is one
-        policy = parse(document, "bucket", bucket)
-        missing = await self.accounts.missing(policy.principals, call)
-        if missing is not None:
-            raise Refused("MalformedPolicy", f"Invalid principal in policy: there is no {missing[:200]!r}")
+        policy = await self.accounts.bind(parse(document, "bucket", bucket), call)
 
         def accept(rules: Rules) -> None:
             _check_policy(policy, rules)
@@ -100,32 +106,31 @@ class BucketAccess:
         """Delete the policy, if there is one."""
         await self._set(bucket, BUCKET_POLICY, None, call)
 
-    async def mode(self, bucket: str, call: Call) -> tuple[AccessMode, int]:
-        """The access mode, and the number of other statements in the policy."""
-        found = (await self.buckets.setting(bucket, BUCKET_POLICY, call)).value
-        mode, others = split_policy(None if found is None else parse(found, "bucket", bucket).text, bucket)
-        return mode, len(others)
+    async def mode(self, bucket: str, call: Call) -> AccessReport:
+        """The access mode, and what else makes the bucket public."""
+        return report(await self.rules(bucket, call), bucket)
 
-    async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> int:
-        """Change the access mode. Returns the number of other statements in the policy. Raises Refused (AccessDenied if
-        the bucket blocks public access; LevelTooLow), Unavailable (AccessChanged)."""
-        rules = await self.authorizer.check(bucket, call, lambda _: None)
-        before = None if rules.policy is None else rules.policy.text
-        document = with_mode(before, bucket, mode)
+    async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
+        """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
+        the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
+        before = (await self.rules(bucket, call)).policy  # not from the cache: there may be no commit to confirm it
+        document = with_mode(None if before is None else before.text, bucket, mode)
         policy = None if document is None else parse(document, "bucket", bucket)
+        if policy is not None and before is not None and before.incarnations:
+            policy = policy.bind(before.incarnations)
 
         def accept(rules: Rules) -> None:
-            if before != (None if rules.policy is None else rules.policy.text):
+            if _stored(before) != _stored(rules.policy):
                 raise Unavailable("AccessChanged", f"the policy of {bucket!r} has just been changed; try again")
             if policy is not None and mode != "private":
                 _check_policy(policy, rules)
                 if rules.block.restrict_buckets:
                     raise _blocked("restricts public buckets to its owner")
 
-        await self.authorizer.check(bucket, call, accept)
-        if document != before:
-            await self._set(bucket, BUCKET_POLICY, None if document is None else document.encode(), call)
-        return len(split_policy(before, bucket)[1])
+        rules = await self.authorizer.check(bucket, call, accept)
+        if (stored := _stored(policy)) != _stored(before):
+            await self._set(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
+        return report(replace(rules, policy=policy), bucket)
 
     # ---- ACL, ownership, public access block
 
@@ -199,7 +204,11 @@ def _may_change(policy: Policy, bucket: str, rules: Rules, call: Call, context: 
     return decide(call.principal.caller, "s3:PutBucketPolicy", arn, context.facts(), changed).allowed
 
 
-def _stored(document: bytes, policy: Policy) -> bytes:
+def _stored(policy: Policy | None) -> str | None:
+    return None if policy is None else stored_policy(policy.text, policy.incarnations)
+
+
+def _as_sent(document: bytes, policy: Policy) -> bytes:
     """The document as it was sent, without a byte-order mark, which JSON parsers refuse. The policy's own text, if that
     is not UTF-8, or is padded beyond the size limit."""
     document = document.removeprefix(BOM_UTF8)

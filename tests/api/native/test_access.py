@@ -3,6 +3,8 @@
 import json
 
 from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
+from tests.api.s3.example_requests import OWNERSHIP
+from tests.api.s3.signed_client import two_users
 from tests.api.whole_cluster import refused, running_cluster
 
 KEEP = (
@@ -71,3 +73,41 @@ async def test_invalid_policies_and_modes_are_refused() -> None:
         refused(await cluster.call("PUT", policy, nobody), 400, "MalformedPolicy")
         refused(await cluster.call("PUT", policy, b" " * 90_000), 413, "EntityTooLarge")
         refused(await cluster.call("PUT", "/buckets/two/access", b'{"access": "private"}'), 404, "NoSuchBucket")
+
+
+async def test_all_that_keeps_a_private_bucket_public_is_named() -> None:
+    async with two_users() as users:
+        cluster, ann = users.cluster, users.ann
+
+        async def still_public() -> dict[str, bool]:
+            answer = (await cluster.put("/buckets/anns/access", b'{"access": "private"}')).json
+            assert (await cluster.get("/buckets/anns/access")).json == answer
+            return {each["by"]: each["certain"] for each in answer.get("still_public", ())}
+
+        async def block(flag: str) -> None:
+            body = f"<PublicAccessBlockConfiguration><{flag}>true</{flag}></PublicAccessBlockConfiguration>"
+            assert (await ann("PUT", "/anns?publicAccessBlock", body.encode())).status == 200
+
+        statement = json.loads(KEEP) | {"Sid": "Web", "Effect": "Allow", "Resource": "arn:aws:s3:::anns/*"}
+        await ann("PUT", "/anns?policy", json.dumps({"Statement": statement}).encode())
+        assert await still_public() == {"statement 1 (Web) of its policy": True}
+        assert (await users.anonymous("GET", "/anns/k")).status == 200
+        await block("RestrictPublicBuckets")
+        assert await still_public() == {}
+        assert (await users.anonymous("GET", "/anns/k")).status == 403
+
+        await ann("DELETE", "/anns?policy")
+        await ann("PUT", "/anns?ownershipControls", OWNERSHIP.format("ObjectWriter").encode())
+        await ann("PUT", "/anns?acl", headers={"x-amz-acl": "public-read"})
+        assert await still_public() == {"its ACL (READ for AllUsers)": True, "ACLs of its objects": False}
+        assert (await users.anonymous("GET", "/anns")).status == 200
+        await block("IgnorePublicAcls")
+        assert await still_public() == {}
+        assert (await users.anonymous("GET", "/anns")).status == 403
+
+
+async def test_a_mode_is_set_even_if_cached_rules_have_it_already() -> None:
+    async with running_cluster() as cluster:
+        for mode in (b"public-read", b"private"):  # no read between them refreshes the cache
+            await cluster.put("/buckets/default/access", b'{"access": "%s"}' % mode)
+        refused(await cluster.call("GET", "/buckets/default/objects", key=None), 401, "Unauthorized")

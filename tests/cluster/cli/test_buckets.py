@@ -53,3 +53,11 @@ def test_the_access_mode_is_changed() -> None:
     nothing = trilith(script, "bucket", "set", "box")
     assert nothing.exit_code == 2
     assert "give --copies or --access" in nothing.stderr
+
+
+def test_a_bucket_that_stays_public_is_not_just_called_private() -> None:
+    for more, verdict in (({"certain": True}, "still public"), ({"certain": False}, "possibly still public")):
+        exposure = {"by": "an ACL", "remedy": "remove it", **more}
+        with scripted(json_response(access="private", other_statements=0, still_public=[exposure])) as script:
+            lines = trilith(script, "bucket", "set", "box", "--access", "private").stdout.splitlines()
+        assert lines[1:] == [f"  access private, but {verdict}", f"  {verdict} by an ACL", "    to end that: remove it"]
