@@ -10,12 +10,15 @@ account of its own.
 
 import re
 import secrets
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
+from api.access.authorizer import Authorizer, Check
 from api.access.call import Call
+from api.access.identities import identity_of
 from api.access.keyring import ACCESS_KEY, Keyring
 from api.access.policies.document import parse
-from api.access.rights import Rights, policy_of
+from api.access.principal import Context
+from api.access.rights import Right, Rights, policy_of
 from api.operations.commits import commit, read
 from api.operations.names import may_exist
 from cluster.errors import Refused
@@ -30,8 +33,8 @@ from metaraft.protocol.access.commands import (
     SetInlinePolicy,
 )
 from metaraft.protocol.access.model import INLINE_CHARACTERS_MAX, POLICY_CHARACTERS_MAX, AccessKey, Entity, User
-from metaraft.protocol.access.queries import GetEntity
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.access.queries import GetEntity, GetIdentity
+from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.queries import GetBucket, ListUsers, UsersFound
 
 DISPLAY_NAME_CHARS_MAX = 64
@@ -43,6 +46,13 @@ _SECRET_KEY = re.compile(r"[!-~]{8,128}")
 _CANONICAL_ID = re.compile(r"[A-Za-z0-9._-]{1,128}")
 _EMAIL = re.compile(r"[!-?A-~]+@[!-?A-~]+")
 
+
+_MAIN_ACTIONS: dict[Right, str] = {
+    "read": "s3:GetObject",
+    "write": "s3:PutObject",
+    "delete": "s3:DeleteObject",
+    "list": "s3:ListBucket",
+}
 
 POLICY_NAME = "rights"
 """The inline policy of a user that was added with rights."""
@@ -77,7 +87,7 @@ class Users:
     """Operations on users. A request that is repeated under its idempotency key has one effect if all keys and ids are
     given. Those generated here differ each time, so the repetition is refused: the user exists."""
 
-    def __init__(self, meta: Metadata, keyring: Keyring, sealer: Sealer, root_access_key: str) -> None:
+    def __init__(self, meta: AccessMetadata, keyring: Keyring, sealer: Sealer, root_access_key: str) -> None:
         self._meta = meta
         self._keyring = keyring
         self._sealer = sealer
@@ -142,6 +152,22 @@ class Users:
         await commit(self._meta, AddAccessKey(row), call, commit_key)
         return key
 
+    async def lacking_rights(self, access_key: str, granted: Rights, call: Call, context: Context) -> list[Rights]:
+        """The rights of a key that its user does not have, by place. It decides one typical request for each."""
+        user = replace(identity_of(await read(self._meta, GetIdentity(access_key), call)).caller, key_policy=None)
+        authorizer, found = Authorizer(self._meta, self._keyring, may_exist), []
+        for place in granted.places:
+            bucket, _, prefix = place.partition("/")
+            lacking: list[Right] = []
+            for right in _MAIN_ACTIONS if "all" in granted.rights else granted.rights:
+                key, facts = ("", {"s3:prefix": prefix}) if right == "list" else (f"{prefix}*", {})
+                check = Check(_MAIN_ACTIONS[right], bucket, key, context.with_facts(facts))
+                if not (await authorizer.explain(user, check, call)).allowed:
+                    lacking.append(right)
+            if lacking:
+                found.append(Rights((place,), tuple(lacking)))
+        return found
+
     async def change_key(
         self, access_key: str, call: Call, *, active: bool | None = None, expires_ms: int | None = None
     ) -> None:
@@ -152,9 +178,18 @@ class Users:
         self._keyring.forget()
 
     async def remove(self, name: str, call: Call) -> None:
-        """Remove a user with its keys; its buckets stay. Raises Refused (NoSuchUser)."""
+        """Remove a user with its keys; its buckets stay. Raises Refused (NoSuchUser, DeleteConflict)."""
         _check_may_exist(name)
-        await commit(self._meta, RemoveUser(name), call, call.commit_key("RemoveUser", "", name, None))
+        try:
+            await commit(self._meta, RemoveUser(name), call, call.commit_key("RemoveUser", "", name, None))
+        except Refused as error:
+            if error.code != "DeleteConflict":
+                raise
+            remedy = (
+                "remove them first: users with `trilith user remove` (in `trilith user list` their ARNs have the same"
+                f" account number), the others with `aws iam` and a key of {name!r}"
+            )
+            raise Refused(error.code, f"{error.message}; {remedy}") from error
         self._keyring.forget()
 
     async def remove_key(self, access_key: str, call: Call) -> None:

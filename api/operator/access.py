@@ -85,7 +85,12 @@ class AccessHandlers:
         if "user" in query:
             if access_key is not None:
                 raise Refused("InvalidArgument", "user and access_key name a caller each; give one of them")
-            keys = await self._keys(query["user"], call)
+            try:
+                keys = await self._keys(query["user"], call)
+            except Refused as error:
+                if error.code == "NoSuchUser" and query["user"] == "root":
+                    return call.principal.caller
+                raise
             if not keys:
                 return f"the user {query['user']!r} has no access key"
             found = await read(self._meta, GetIdentity(keys[0].access_key), call)

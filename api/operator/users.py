@@ -5,7 +5,8 @@
     PUT /users/{name}                  {buckets, rights}: 204; replaces the rights of a user that was added with some
     DELETE /users/{name}               204; also deletes its keys, but not its buckets
     POST /users/{name}/keys            {access_key?, secret_key?, expires?, description?, buckets?, rights?, policy?}:
-    201 PUT /keys/{access_key}             {active?, expires?}: 204; expires null: never
+                                       201
+    PUT /keys/{access_key}             {active?, expires?}: 204; expires null: never
     DELETE /keys/{access_key}          204
 
 Keys and ids that are not given are generated. Only the response to that request has the generated secret. A user with
@@ -21,7 +22,8 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 
 from api.access.call import Call
-from api.access.principal import Principal
+from api.access.identities import user_arn
+from api.access.principal import Context, Principal, common_facts
 from api.access.rights import Right, Rights, rights_on
 from api.http.messages import Request, Response, parse_query
 from api.http.timestamps import iso_time, parse_iso_ms
@@ -30,7 +32,7 @@ from api.native.errors import no_route
 from api.native.headers import idempotency_key, known_parameters, page_limit
 from api.operations.users import NewKey, NewUser, Users
 from api.operator.user_details import KEYS_MAX, KeyDetails, read_details
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials
 from cluster.limits import LIST_LIMIT_MAX, Limits
 from cluster.text import decode_json
@@ -89,6 +91,7 @@ class UserEntry(msgspec.Struct):
     email: str
     created: str
     access_keys: tuple[str, ...]
+    arn: str
 
 
 class DetailedUserEntry(UserEntry):
@@ -119,23 +122,27 @@ class UserHandlers:
         methods, raw_name = self._route(request.path)
         if request.method not in methods:
             raise no_route(request, methods, PREFIXES)
+        request.notes.action, handler = methods[request.method]
         call = Call(principal, request.deadline, request.request_id, idempotency_key(headers), notes=request.notes)
         known = ("limit", "after", "details") if request.method == "GET" else ()
         known_parameters(parse_query(request.query), *known)
         name = unquote_to_bytes(raw_name).decode("utf-8", "replace")  # names are ASCII: any other is not found
-        return await methods[request.method](request, name, call)
+        return await handler(request, name, call)
 
-    def _route(self, path: bytes) -> tuple[dict[str, Handler], bytes]:
-        """The methods of a path, and the name in it, which is still percent-encoded."""
+    def _route(self, path: bytes) -> tuple[dict[str, tuple[str, Handler]], bytes]:
+        """The methods of a path with their actions for the audit log, and the name in it, still percent-encoded."""
         match path.split(b"/")[1:]:
             case [b"users"]:
-                return {"GET": self._list, "POST": self._add}, b""
+                return {"GET": ("iam:ListUsers", self._list), "POST": ("iam:CreateUser", self._add)}, b""
             case [b"users", name]:
-                return {"PUT": self._change, "DELETE": self._remove}, name
+                return {"PUT": ("iam:PutUserPolicy", self._change), "DELETE": ("iam:DeleteUser", self._remove)}, name
             case [b"users", name, b"keys"]:
-                return {"POST": self._add_key}, name
+                return {"POST": ("iam:CreateAccessKey", self._add_key)}, name
             case [b"keys", access_key]:
-                return {"PUT": self._change_key, "DELETE": self._remove_key}, access_key
+                return {
+                    "PUT": ("iam:UpdateAccessKey", self._change_key),
+                    "DELETE": ("iam:DeleteAccessKey", self._remove_key),
+                }, access_key
             case _:
                 return {}, b""
 
@@ -148,7 +155,7 @@ class UserHandlers:
         entries: list[UserEntry] = []
         for user, access_keys in found.users:
             created = iso_time(user.created_ms)
-            facts = (user.name, user.canonical_id, user.display_name, user.email, created, access_keys)
+            facts = (user.name, user.canonical_id, user.display_name, user.email, created, access_keys, user_arn(user))
             if not detailed:
                 entries.append(UserEntry(*facts))
                 continue
@@ -162,11 +169,12 @@ class UserHandlers:
 
     async def _add(self, request: Request, _name: str, call: Call) -> Response:
         body = await self._body(request, UserBody)
+        request.notes.resource = f"/users/{body.name}"
         rights = _rights(body)
         new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights)
         user, key = await self._users.add(new, call)
         added = {"name": user.name, "id": user.canonical_id, "display_name": user.display_name, "email": user.email}
-        return _key_added(added, key, body, rights)
+        return _key_added(added | {"arn": user_arn(user)}, key, body, rights)
 
     async def _change(self, request: Request, name: str, call: Call) -> Response:
         body = await self._body(request, UserChange)
@@ -177,7 +185,25 @@ class UserHandlers:
         body = await self._body(request, KeyBody)
         rights = _rights(body)
         key = await self._users.add_key(name, _new_key(body, rights), call)
-        return _key_added({"user": name}, key, body, rights)
+        request.notes.resource = f"/users/{name}/keys/{key.access_key}"
+        added = {"user": name}
+        if rights is not None and (warning := await self._warning(request, name, key.access_key, rights, call)):
+            added["warning"] = warning
+        return _key_added(added, key, body, rights)
+
+    async def _warning(self, request: Request, name: str, access_key: str, rights: Rights, call: Call) -> str:
+        """Why a new key cannot use all its rights; empty if it can."""
+        context = Context(request.client, lambda: common_facts(request, time.time()))
+        try:
+            lacking = await self._users.lacking_rights(access_key, rights, call, context)
+        except TrilithError as error:  # the key exists, and only this response has its secret
+            return f"could not check that {name} has these rights: {error.code}"
+        if not lacking:
+            return ""
+        return (
+            f"a key may only do what its user may, and {name} lacks (at least in part) {'; '.join(map(str, lacking))}."
+            " `trilith user set` or a policy of the bucket gives a user rights"
+        )
 
     async def _change_key(self, request: Request, name: str, call: Call) -> Response:
         change = await self._body(request, KeyChange)

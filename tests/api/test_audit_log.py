@@ -1,5 +1,6 @@
 """The audit log names who did what, and never delays a request."""
 
+import json
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,9 +14,13 @@ import trio
 
 from api import audit_log
 from api.audit_log import AuditLog
-from api.http.messages import Notes, Request
+from api.http.messages import Notes, ObjectNote, Request
 from cluster.config import AuditConfig, S3Config
-from tests.api.whole_cluster import running_cluster
+from tests.api.operations.test_users import ANN_SECRET, operator
+from tests.api.s3 import browser_forms
+from tests.api.s3.local_dialect import md5
+from tests.api.s3.signed_client import Client, two_users
+from tests.api.whole_cluster import Answer, WholeCluster, running_cluster
 from tests.polling import wait_while
 
 
@@ -155,3 +160,104 @@ async def test_both_ports_log_the_client_behind_a_trusted_proxy() -> None:
         with trio.fail_after(20):
             await wait_while(lambda: not file.exists() or len(lines(file)) < 2)
         assert [line["client"] for line in lines(file)] == ["203.0.113.7"] * 2
+
+
+async def logged(cluster: WholeCluster, answers: list[Answer], *fields: str) -> list[tuple[Any, ...]]:
+    """Some fields of the line of each request."""
+    file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
+    ids = [answer.headers.get("x-amz-request-id") or answer.headers["x-request-id"] for answer in answers]
+
+    def is_written() -> bool:
+        text = file.read_text() if file.exists() else ""
+        return ids[-1] in text and text.endswith("\n")
+
+    with trio.fail_after(60):
+        await wait_while(lambda: not is_written())
+    by_id = {line["request_id"]: line for line in lines(file)}
+    return [tuple(by_id[each].get(field) for field in fields) for each in ids]
+
+
+async def test_changes_of_users_and_keys_have_action_and_resource() -> None:
+    async with running_cluster() as cluster:
+        answers = [
+            await operator(cluster, "POST", "/users", {"name": "ann"}),
+            await operator(cluster, "POST", "/users/ann/keys", {"access_key": "KEY2"}),
+            await operator(cluster, "PUT", "/keys/KEY2", {"active": False}),
+            await operator(cluster, "DELETE", "/keys/KEY2"),
+            await operator(cluster, "DELETE", "/users/ann"),
+        ]
+        assert await logged(cluster, answers, "action", "resource") == [
+            ("iam:CreateUser", "/users/ann"),
+            ("iam:CreateAccessKey", "/users/ann/keys/KEY2"),
+            ("iam:UpdateAccessKey", "/keys/KEY2"),
+            ("iam:DeleteAccessKey", "/keys/KEY2"),
+            ("iam:DeleteUser", "/users/ann"),
+        ]
+
+
+async def test_further_checks_do_not_replace_the_action_but_explain_a_refusal() -> None:
+    async with two_users() as users:
+        sent = (
+            {"x-amz-tagging": "a=b"},
+            {"x-amz-copy-source": "anns/new", "x-amz-metadata-directive": "REPLACE"},
+            {"x-amz-copy-source": "bobs/k"},
+            {"x-amz-expected-bucket-owner": "bob-id"},
+        )
+        answers = [await users.ann("PUT", "/anns/new", headers=headers) for headers in sent]
+        assert {*await logged(users.cluster, answers, "action", "resource")} == {
+            ("s3:PutObject", "arn:aws:s3:::anns/new")
+        }
+        assert await logged(users.cluster, answers, "operation", "status", "decided_by") == [
+            ("PutObject", 200, "allowed: the caller is the root of its account"),
+            ("CopyObject", 200, "allowed: the caller is the root of its account"),
+            (
+                "CopyObject",
+                403,
+                "denied: not allowed by the bucket policy or an ACL (s3:GetObject on arn:aws:s3:::bobs/k)",
+            ),
+            ("PutObject", 403, "denied: the bucket anns does not belong to the expected owner"),
+        ]
+
+
+async def test_a_failed_authentication_has_its_target_and_only_a_known_access_key() -> None:
+    async with two_users() as users:
+        cluster, arn = users.cluster, "arn:aws:s3:::anns/k"
+        form = browser_forms.body(browser_forms.signed("anns", {"key": "k"}, access_key="ANNKEY"), b"")
+        answers = [
+            await Client(cluster, "ANNKEY", "wrong")("GET", "/anns/k"),
+            await Client(cluster, ANN_SECRET, "ANNKEY")("GET", "/anns/k"),
+            await users.anonymous("POST", "/anns", form, {"content-type": browser_forms.CONTENT_TYPE}),
+            await cluster.get("/objects/k", authorization="Bearer ANNKEY:wrong"),
+            await cluster.get("/objects/k", authorization=f"Bearer {ANN_SECRET}:ANNKEY"),
+        ]
+        assert await logged(cluster, answers, "user", "access_key", "action", "resource", "decided_by") == [
+            (None, "ANNKEY", "s3:GetObject", arn, "denied: SignatureDoesNotMatch"),
+            (None, None, "s3:GetObject", arn, "denied: InvalidAccessKeyId"),
+            (None, "ANNKEY", "s3:PutObject", arn, "denied: SignatureDoesNotMatch"),
+            (None, "ANNKEY", "s3:GetObject", "/objects/k", "denied: InvalidCredentials"),
+            (None, None, "s3:GetObject", "/objects/k", "denied: InvalidCredentials"),
+        ]
+
+
+async def test_delete_objects_has_the_outcome_of_each_key() -> None:
+    async with two_users() as users:
+        keep = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::anns/k"}
+        await users.ann("PUT", "/anns?policy", json.dumps({"Statement": keep}).encode())
+        body = b"<Delete><Object><Key>k</Key></Object><Object><Key>z</Key></Object></Delete>"
+        answer = await users.ann("POST", "/anns?delete", body, {"content-md5": md5(body)})
+        ((resource, objects),) = await logged(users.cluster, [answer], "resource", "objects")
+        assert resource == "arn:aws:s3:::anns"
+        assert {each.pop("key"): each for each in objects} == {
+            "k": {"code": "AccessDenied", "decided_by": "denied by statement 1 of the bucket policy"},
+            "z": {"decided_by": "allowed: the caller is the root of its account"},
+        }
+
+
+async def test_the_objects_in_the_queue_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_log, "QUEUED_OBJECTS_MAX", 3)
+    log, many = AuditLog(AuditConfig(), tmp_path, "api-1"), request()
+    many.notes.objects = [ObjectNote("k", "", "", "")] * 2
+    for each in (many, many, request()):
+        log.note(each, 200, "")
+    await written(log)
+    assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None, 1]

@@ -202,11 +202,13 @@ def print_created(made: dict[str, Any], body: dict[str, Any], secret_key_file: s
     """Print the new user or key; its secret only if it was generated."""
     if secret_key_file is None:
         made = made | {"secret_key": body["secret_key"]}
+    if "warning" in made:
+        click.echo(f"warning: {shown(made['warning'])}", err=True)
     if as_json:
         print_json(made)
         return
     for name, value in made.items():
-        if value:
+        if value and name != "warning":
             click.echo(f"{name.replace('_', ' '):<13} {shown(value)}")
 
 

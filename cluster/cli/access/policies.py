@@ -84,7 +84,7 @@ def check(file: str, bucket: str | None, directory: str | None, endpoint: str | 
 @policy.command()
 @click.option("--action", type=TEXT, required=True, help="Such as s3:GetObject.")
 @click.option("--resource", type=TEXT, default="", metavar="BUCKET[/KEY]", help="What the request is about.")
-@click.option("--user", type=TEXT, help="Who sends it. Without --user and --key: somebody without a key.")
+@click.option("--user", type=TEXT, help="Who sends it, or root. Without --user and --key: somebody without a key.")
 @click.option("--key", "access_key", type=TEXT, help="The access key that signs it.")
 @click.option("--policy", "file", help="As if this file were the policy of the bucket.")
 @click.option(

@@ -47,6 +47,7 @@ class _User(msgspec.Struct):
     access_keys: list[str]
     rights: list[str] | None
     keys: list[_Key]
+    arn: str = ""
 
 
 class _Page(msgspec.Struct):
@@ -121,7 +122,7 @@ def change(
 @reaches_operator
 @command
 def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """List users with their rights and access keys."""
+    """List users with their rights, ARNs and access keys."""
     with operator_client(directory, endpoint) as client:
         found = _users(client)
         if as_json:
@@ -130,7 +131,7 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
         for each in found:
             shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
             rights = "; ".join(each.rights or ()) or "no rights"
-            click.echo(shown(f"{each.name}{shown_name}  {rights if each.keys else 'no key'}"))
+            click.echo(shown(f"{each.name}{shown_name}  {rights if each.keys else 'no key'}  {each.arn}".rstrip()))
             for access_key in each.keys:
                 click.echo(shown(f"  {'  '.join(_facts(access_key))}"))
 

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from api.access.call import Call
-from api.access.principal import Principal
+from api.access.principal import Principal, account_id
 from api.http.digests import ExpectedDigests
 from api.operations.values import Description
 from cluster.errors import Unavailable
@@ -56,7 +56,7 @@ async def users(cluster: WholeCluster) -> list[dict[str, Any]]:
 async def test_missing_values_are_generated_and_a_given_secret_is_never_returned() -> None:
     async with running_cluster() as cluster:
         made = await add(cluster, "ann")
-        assert set(made) == {"name", "id", "display_name", "email", "access_key", "secret_key"}
+        assert set(made) == {"name", "id", "display_name", "email", "arn", "access_key", "secret_key"}
         assert (made["display_name"], made["email"]) == ("ann", "")
         assert len(bytes.fromhex(made["id"])) == 32
         key = {"authorization": f"Bearer {made['access_key']}:{made['secret_key']}"}
@@ -69,7 +69,12 @@ async def test_missing_values_are_generated_and_a_given_secret_is_never_returned
             "email": "bob@example.com",
         }
         returned = await add(cluster, "bob", **given)
-        assert returned == {"name": "bob", **{name: value for name, value in given.items() if name != "secret_key"}}
+        arn = f"arn:aws:iam::{account_id(given['id'])}:root"
+        assert returned == {
+            "name": "bob",
+            "arn": arn,
+            **{name: value for name, value in given.items() if name != "secret_key"},
+        }
         assert (await cluster.call("GET", "/buckets", key=BOB)).status == 200
         listed = await users(cluster)
         assert [user["name"] for user in listed] == ["ann", "bob"]

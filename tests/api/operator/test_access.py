@@ -130,3 +130,42 @@ async def test_only_the_root_key_may_ask() -> None:
         for path in ("/access/check", "/access/explain?action=s3:ListAllMyBuckets"):
             for key, status in ((None, 401), (ANN, 403)):
                 assert (await operator(cluster, "POST", path, key=key)).status == status
+
+
+async def test_root_is_the_root_key_unless_a_user_has_that_name() -> None:
+    async with running_cluster() as cluster:
+        assert (
+            await explain(cluster, "s3:GetObject", "default/k", user="root") == "allowed: the caller is the superuser"
+        )
+        await add(cluster, "root")
+        assert (await explain(cluster, "s3:GetObject", "default/k", user="root")).startswith("denied")
+
+
+async def test_a_new_key_has_a_warning_for_rights_that_its_user_lacks() -> None:
+    async with running_cluster() as cluster:
+        await cluster.put("/buckets/other")
+        await operator(
+            cluster, "POST", "/users", {"name": "app", "buckets": ["default/a/"], "rights": ["read", "list"]}
+        )
+
+        async def warning(place: str, *rights: str) -> str:
+            answer = await operator(cluster, "POST", "/users/app/keys", {"buckets": [place], "rights": rights})
+            assert answer.status == 201
+            return str(answer.json.get("warning", ""))
+
+        assert await warning("default/a/b/", "read", "list") == ""
+        assert ") write on default/a/." in await warning("default/a/", "read", "write")
+        assert ") read, write, delete, list on other." in await warning("other", "all")
+        await cluster.put("/buckets/other/access", b'{"access": "authenticated-read"}')
+        assert await warning("other", "read") == ""
+
+
+async def test_an_account_is_removed_after_its_users() -> None:
+    async with running_cluster() as cluster:
+        await add_ann_and_bob(cluster)
+        await cluster.call("PUT", "/buckets/anns", key=ANN)
+        await operator(cluster, "POST", "/users", {"name": "app", "buckets": ["anns"], "rights": ["read"]})
+        error = refused(await operator(cluster, "DELETE", "/users/ann"), 409, "DeleteConflict")
+        assert "`trilith user remove`" in str(error["message"])
+        for name in ("app", "ann"):
+            assert (await operator(cluster, "DELETE", f"/users/{name}")).status == 204

@@ -226,3 +226,15 @@ def test_each_command_has_a_help_text() -> None:
         done = CliRunner().invoke(main, ["user", *arguments, "--help"])
         assert done.exit_code == 0
         assert "Usage: main user" in done.stdout
+
+
+def test_a_listing_has_the_arn() -> None:
+    page = {"users": [listed("Bob", None) | {"arn": "arn:aws:iam::1:user/Bob"}], "next": None}
+    with scripted(answering(200, json.dumps(page).encode())) as script:
+        assert trilith(script, "list").stdout == "Bob  no key  arn:aws:iam::1:user/Bob\n"
+
+
+def test_a_warning_about_a_key_goes_to_standard_error() -> None:
+    with scripted(created(access_key="a", warning="app lacks read")) as script:
+        done = trilith(script, "key", "add", "app")
+    assert (done.exit_code, done.stderr, "lacks" in done.stdout) == (0, "warning: app lacks read\n", False)
