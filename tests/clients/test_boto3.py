@@ -34,5 +34,5 @@ def test_boto3_of_debian_does_everyday_work_without_checksums(programs: Programs
 
 
 @pytest.mark.quick
-def test_current_boto3_creates_a_user_and_assumes_a_role(programs: Programs) -> None:
+def test_current_boto3_manages_users_roles_policies_and_acls(programs: Programs) -> None:
     programs.scenario(environment("aws"), "boto3_iam")

@@ -51,6 +51,31 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert ">EU<" in root.s3("GET", "/europe?location=")
 
 
+def test_earlier_users_keep_their_buckets_and_get_no_others(folder: Path) -> None:
+    folder.mkdir()
+    unpack("owners-1", folder)
+    with LocalCluster(folder) as cluster:
+        check_owners(cluster)
+        assert cluster.command("level", "--raise", "--dir", str(folder)).stdout.startswith("level 2\n")
+        check_owners(cluster)
+
+
+def check_owners(cluster: LocalCluster) -> None:
+    """Only its owner and root may use a bucket, by S3 and by the REST API."""
+    root = Http(cluster.access())
+    for name, key in make.OWNERS.items():
+        user = Http(Access(cluster.access().endpoint, *key))
+        assert [bucket["name"] for bucket in json.loads(user("GET", "/buckets").body)["buckets"]] == [name]
+        assert user.s3("GET", f"/{name}/k").body == root.s3("GET", f"/{name}/k").body == name.encode()
+        assert user("GET", f"/buckets/{name}/objects/k", key=False).status == 401
+        assert [user.s3(method, "/another").status for method in ("PUT", "DELETE")] == [200, 204]
+        for bucket in (*make.OWNERS, "default"):
+            for method, path in (("GET", ""), ("GET", "/k"), ("PUT", "/new"), ("DELETE", "/new")):
+                replies = user(method, f"/buckets/{bucket}/objects{path}"), user.s3(method, f"/{bucket}{path}")
+                statuses = {reply.status for reply in replies}
+                assert statuses <= ({200, 201, 204} if bucket == name else {403}), (name, method, bucket, path)
+
+
 def test_the_only_disk_of_an_earlier_cluster_can_be_replaced_after_raising_the_level(upgraded: LocalCluster) -> None:
     folder = str(upgraded.folder)
     replace = ("node", "replace", "chunk-1", "--dir", folder)

@@ -9,7 +9,10 @@ which imports that program's modules. Its files (`git archive 4288a60`) were in 
     .venv/bin/trilith down /tmp/old
     .venv/bin/python tests/stored/make.py pack /tmp/old tests/stored/cluster-1.tar.xz
 
-The keys in it are used only by this cluster. The constants below describe what `fill` writes.
+`owners-1.tar.xz` was made by the same program, started as `python -c 'from cluster.cli.main import main; main()'` in
+its folder, and this script's `owners` instead of `fill`, without PYTHONPATH.
+
+The keys in them are used only by these clusters. The constants below describe what `fill` and `owners` write.
 """
 
 import http.client
@@ -42,6 +45,9 @@ TAGS = {"colour": "blue"}
 
 ACCESS_KEY, SECRET_KEY = "ALICESKEY", "the-secret-of-alice"
 """A key of the user alice, who has a second one and owns no bucket."""
+
+OWNERS = {"ann": ("ANNSKEY", "the-secret-of-ann"), "ben": ("BENSKEY", "the-secret-of-ben")}
+"""The users of `owners` with their keys. Each has a bucket of its name, with that name in the object `k`."""
 
 
 class Cluster:
@@ -98,6 +104,19 @@ def fill(folder: str) -> None:
         subprocess.run(command, input=SECRET_KEY.encode(), check=True, stdout=subprocess.DEVNULL)
 
 
+def owners(folder: str) -> None:
+    """Write users with a bucket each."""
+    cluster, trilith = Cluster(folder), str(Path(sys.executable).with_name("trilith"))
+    cluster.native("PUT", "/objects/k", b"root")
+    for name, (access_key, secret_key) in OWNERS.items():
+        command = [trilith, "user", "add", name, "--access-key", access_key, "--secret-key-file", "-", "--dir", folder]
+        subprocess.run(command, input=secret_key.encode(), check=True)
+        bearer = f"Bearer {access_key}:{secret_key}"
+        cluster.native("PUT", f"/buckets/{name}", authorization=bearer)
+        cluster.native("PUT", f"/buckets/{name}/objects/k", name.encode(), authorization=bearer)
+        cluster.native("GET", "/objects/k", authorization=bearer, refused=403)
+
+
 def _uploads(cluster: Cluster) -> None:
     def begin(key: str) -> str:
         return str(json.loads(cluster.native("POST", f"/buckets/default/uploads?key={key}"))["upload_id"])
@@ -136,5 +155,7 @@ def pack(folder: str, file: str) -> None:
 if __name__ == "__main__":
     if sys.argv[1] == "fill":
         fill(sys.argv[2])
+    elif sys.argv[1] == "owners":
+        owners(sys.argv[2])
     else:
         pack(*sys.argv[2:])

@@ -128,7 +128,14 @@ class Client:
         )
         return Signed(sent, key, timestamp, scope, seed)
 
-    def presign(self, method: str, path: str, parameters: Mapping[str, str] | None = None, expires_s: int = 300) -> str:
+    def presign(
+        self,
+        method: str,
+        path: str,
+        parameters: Mapping[str, str] | None = None,
+        expires_s: int = 300,
+        host: str = HOST,
+    ) -> str:
         """A target with the signature in the query, which covers only the host header."""
         timestamp, scope, key = self._day()
         given = {
@@ -141,7 +148,7 @@ class Client:
             **(parameters or {}),
         }
         query = "&".join(f"{quote(name, safe='')}={quote(value, safe='')}" for name, value in sorted(given.items()))
-        canonical = f"{method}\n{path}\n{query}\nhost:{HOST}\n\nhost\n{UNSIGNED}"
+        canonical = f"{method}\n{path}\n{query}\nhost:{host}\n\nhost\n{UNSIGNED}"
         return f"{path}?{query}&X-Amz-Signature={self._signature(key, timestamp, scope, canonical)}"
 
     def _day(self) -> tuple[str, str, bytes]:

@@ -1,9 +1,10 @@
-"""boto3 with IAM and STS: a user with a key that may do what its policy says and nothing else, and a role."""
+"""boto3 with access control: users, roles, bucket policies, ACLs and the public access block."""
 
 import json
 from typing import Any
 
 import boto3
+from botocore import UNSIGNED
 
 from tests.clients.scenarios.aws import AT, bucket, client, refused
 from tests.clients.scenarios.steps import new_name, run
@@ -58,4 +59,40 @@ def a_user_and_a_role() -> None:
         iam.delete_user(UserName=user)
 
 
-run([a_user_and_a_role])
+def policies_acls_and_the_public_access_block() -> None:
+    """A policy and ACLs open a bucket to anonymous requests, until that is blocked."""
+    anybody = client(signature_version=UNSIGNED)
+    with bucket(s3, "public") as name:
+        at = {"Bucket": name, "Key": "a"}
+        s3.put_object(**at, Body=b"1")
+        public = policy("s3:GetObject", Principal="*", Resource=f"arn:aws:s3:::{name}/*")
+        s3.put_bucket_policy(Bucket=name, Policy=public)
+        assert s3.get_bucket_policy(Bucket=name)["Policy"] == public
+        assert s3.get_bucket_policy_status(Bucket=name)["PolicyStatus"] == {"IsPublic": True}
+        assert anybody.get_object(**at)["Body"].read() == b"1"
+        s3.delete_bucket_policy(Bucket=name)
+        refused("AccessDenied", anybody.get_object, **at)
+
+        s3.put_bucket_ownership_controls(
+            Bucket=name, OwnershipControls={"Rules": [{"ObjectOwnership": "ObjectWriter"}]}
+        )
+        refused("AccessDenied", s3.put_object_acl, **at, ACL="public-read")
+        s3.delete_public_access_block(Bucket=name)
+        s3.put_object_acl(**at, ACL="public-read")
+        s3.put_bucket_acl(Bucket=name, ACL="public-read")
+        for acl in (s3.get_object_acl(**at), s3.get_bucket_acl(Bucket=name)):
+            assert {grant["Permission"] for grant in acl["Grants"]} == {"READ", "FULL_CONTROL"}
+        assert anybody.get_object(**at)["Body"].read() == b"1"
+        assert anybody.list_objects_v2(Bucket=name)["KeyCount"] == 1
+
+        block = dict.fromkeys(
+            ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets"), True
+        )
+        s3.put_public_access_block(Bucket=name, PublicAccessBlockConfiguration=block)
+        assert s3.get_public_access_block(Bucket=name)["PublicAccessBlockConfiguration"] == block
+        refused("AccessDenied", anybody.get_object, **at)
+        refused("AccessDenied", anybody.list_objects_v2, Bucket=name)
+        refused("AccessDenied", s3.put_bucket_policy, Bucket=name, Policy=public)
+
+
+run([a_user_and_a_role, policies_acls_and_the_public_access_block])
