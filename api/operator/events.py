@@ -81,13 +81,13 @@ class Events:
             await self.poll()
 
     async def poll(self) -> None:
-        """Read the state, and record how it differs from the one before. The first state causes no events."""
+        """Read the state, and record how it differs from the one before. Of the first state, only faults of nodes."""
         facts = await self._read()
         changes = [*self._of_nodes(facts), *self._of_leader(facts), *self._of_repair(facts.repair)]
         before, self._health = self._health, facts.state
         if before is None:
-            return
-        if facts.state != before:
+            changes = [(kind, text) for kind, text in changes if kind in ("node_down", "node_full", "node_failed")]
+        elif facts.state != before:
             changes.append(("health_changed", f"The cluster is {facts.state}; it was {before}"))
         for kind, text in changes:
             self._recent.appendleft(Event(int(1000 * self._now()), kind, text))

@@ -47,7 +47,7 @@ async def observed(states: list[StatusFacts]) -> Events:
 @pytest.mark.parametrize(
     ("states", "kinds"),
     [
-        ([state("down", "degraded")] * 2, ""),
+        ([state("down", "degraded")] * 2, "node_down"),
         ([state(), state("starting"), state()], ""),
         ([state(), state("down"), state("starting"), state()], "node_down node_up"),
         ([state(), state("full", "degraded"), state("failed", "degraded")], "node_full health_changed node_failed"),
