@@ -12,6 +12,7 @@ need rclone /usr/bin/rclone
 need restic /usr/bin/restic
 need chromium /usr/bin/chromium
 need chromium-driver /usr/bin/chromedriver
+need systemd /usr/lib/systemd/systemd
 need prometheus /usr/bin/promtool
 command -v curl >/dev/null || missing="$missing curl"
 command -v java >/dev/null || missing="$missing default-jdk-headless"

@@ -1,0 +1,148 @@
+"""The Containerfile, compose.yaml and the systemd unit run a cluster, as they are written (see `image`)."""
+
+import json
+import secrets
+import subprocess
+import sys
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.clients.deployment.image import ROOT, Image, build, running
+from tests.clients.environments import debian, environment
+from tests.folders import DISK, short_folder
+from tests.probe.namespaces import NEEDED, address_of, connected_hosts, name_of
+
+pytestmark = [pytest.mark.clients, NEEDED]
+
+DATA = "stored in chunks\n" * 1000
+PUT, GET = ("trilith", "put", "-", "default/key"), ("trilith", "cat", "default/key")
+
+_AS_JSON = "import json, sys, yaml; json.dump(yaml.safe_load(open(sys.argv[1])), sys.stdout)"
+
+
+@pytest.fixture(scope="module")
+def image() -> Iterator[Image]:
+    """The image, and three hosts for it."""
+    with connected_hosts(3), short_folder(DISK) as folder:
+        pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--wheel-dir", folder / "wheels"]
+        subprocess.run([*pip, "--constraint", ROOT / "constraints.txt", f"{ROOT}[tracing]", "hatchling"], check=True)
+        yield build(folder, folder / "wheels")
+
+
+@pytest.fixture
+def folder() -> Iterator[Path]:
+    """A folder for volumes."""
+    with short_folder() as made:
+        yield made
+
+
+@pytest.fixture
+def cgroup() -> Iterator[Path]:
+    """A new control group below that of this process."""
+    mounts = [line.split()[1] for line in Path("/proc/mounts").read_text().splitlines() if " cgroup2 rw" in line]
+    if not mounts:
+        pytest.skip("systemd needs a writable cgroup2 file system")
+    own = Path("/proc/self/cgroup").read_text().rpartition("0::")[2].strip()
+    made = Path(tempfile.mkdtemp(prefix="trilith-", dir=mounts[0] + own))
+    yield made
+    for group, _, _ in made.walk(top_down=False):
+        group.rmdir()
+
+
+def on_host(host: int) -> list[str]:
+    """Runs the command that follows in the network of a host."""
+    return ["nsenter", f"--net=/run/netns/{name_of(host)}"]
+
+
+def new_volume(image: Image, folder: Path) -> dict[str, Path]:
+    """The mount of a new volume, which has the content and the owner of its folder in the image."""
+    subprocess.run(["cp", "-a", f"{image.root}{image.settings['VOLUME']}", folder], check=True)
+    return {image.settings["VOLUME"]: folder}
+
+
+def check_reachable(host: int, port: str) -> None:
+    """Another host reaches the port, so an engine can publish it."""
+    url = f"http://{address_of(host)}:{port}/minio/health/live"
+    subprocess.run([*on_host(host % 3 + 1), "curl", "--fail", "--silent", "--noproxy", "*", url], check=True)
+
+
+def test_a_container_becomes_healthy_and_keeps_its_objects_in_the_volume(image: Image, folder: Path) -> None:
+    check = image.words("HEALTHCHECK")
+    assert subprocess.run(on_host(1) + image.command_line(check, {}), check=False).returncode == 1
+    line = image.command_line(image.words("ENTRYPOINT") + image.words("CMD"), new_volume(image, folder / "store"))
+    for is_first in (True, False):
+        with running(image, on_host(1) + line) as container:
+            container.retry(*check)
+            if is_first:
+                container.retry(*PUT, given=DATA)
+            assert container.retry(*GET) == DATA
+            check_reachable(1, image.settings["EXPOSE"].split()[0])
+            assert container.stop() == 0
+    assert (folder / "store/credentials.json").stat().st_uid != 0
+
+
+def test_the_services_of_compose_form_a_cluster_that_survives_the_loss_of_one(image: Image, folder: Path) -> None:
+    python = environment("deployment", Path(__file__).with_name("requirements.txt"))
+    compose = json.loads(subprocess.check_output([python, "-c", _AS_JSON, ROOT / "compose.yaml"]))
+    (folder / "secret").write_text(secrets.token_hex(32) + "\n")
+    names = "".join(f"{address_of(host)} {name}\n" for host, name in enumerate(compose["services"], 1))
+    (folder / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
+    services = dict(enumerate(compose["services"].values(), 1))
+    with ExitStack() as stack:
+        containers = {}
+        for host, service in services.items():
+            assert service["build"] == {"context": ".", "dockerfile": "Containerfile"}
+            [(volume, inside)] = (text.split(":") for text in service["volumes"])
+            assert (volume in compose["volumes"], inside) == (True, image.settings["VOLUME"])
+            mounts = {f"/run/secrets/{name}": folder / compose["secrets"][name]["file"] for name in service["secrets"]}
+            mounts |= new_volume(image, folder / volume) | {"/etc/hosts": folder / "hosts"}
+            own = replace(image, environment=image.environment | service["environment"])
+            line = own.command_line(image.words("ENTRYPOINT") + service["command"], mounts, service["hostname"])
+            containers[host] = stack.enter_context(running(own, on_host(host) + line))
+        for host, container in containers.items():
+            url = f"http://{address_of(host)}:9000/minio/health/live"  # while it joins, it listens only on loopback
+            container.retry("curl", "--fail", "--silent", url)
+            container.retry(*image.words("HEALTHCHECK"))
+            check_reachable(host, services[host]["ports"][0].rpartition(":")[2])
+        containers[1].retry(*PUT, given=DATA)
+        assert containers[1].stop() == 0
+        assert containers[3].retry(*GET) == DATA
+        containers[2].retry(*PUT, given=DATA * 2)
+
+
+def test_systemd_starts_the_unit_with_its_restrictions_and_stops_it(image: Image, folder: Path, cgroup: Path) -> None:
+    """A user manager of root applies all settings of a unit, and unlike the system's it boots nothing."""
+    systemd = debian("systemd", "/usr/lib/systemd/systemd")
+    mounts = new_volume(image, folder / "store") | {"/run/units": folder, "/sys/fs/cgroup": cgroup}
+    (folder / "trilith.service").write_bytes(
+        subprocess.check_output(image.command_line(["trilith", "service"], mounts))
+    )
+    variables = {"XDG_RUNTIME_DIR": "/run", "SYSTEMD_UNIT_PATH": "/run/units:/usr/lib/systemd/user"}
+    host = replace(image, environment=image.environment | variables, settings={"USER": "0"})
+    (folder / "empty.target").write_text("[Unit]\nDefaultDependencies=no\n")
+    (folder / "basic.target").write_text("[Unit]\n")
+    (folder / "service.d").mkdir()
+    (folder / "service.d/log.conf").write_text("[Service]\nStandardOutput=append:/run/log\n")  # there is no journal
+    script = f"mkdir -p /run/systemd/system; {systemd} --user --unit=empty.target --log-target=console & wait"
+    in_cgroup = ["sh", "-ec", f'echo $$ > {cgroup}/cgroup.procs; exec "$@"', "sh"]
+    with running(host, in_cgroup + on_host(1) + host.command_line(["sh", "-c", script], mounts)) as container:
+
+        def shown(name: str) -> str:
+            return container.retry("systemctl", "--user", "show", "--value", "--property", name, "trilith").strip()
+
+        assert shown("LoadState") == "loaded"
+        container.run("chmod", "777", "/run/systemd/notify")  # as that of the system's manager
+        report = "systemctl --user status trilith; cat /run/log; exit 1"
+        container.run("sh", "-c", f"systemctl --user start trilith || ({report}) >&2")
+        container.retry(*PUT, given=DATA)
+        assert container.retry(*GET) == DATA
+        status = container.run("cat", f"/proc/{shown('MainPID')}/status")
+        for fact in ("Uid:\t1000", "NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000000000"):
+            assert fact in status
+        container.run("systemctl", "--user", "stop", "trilith")
+        assert (shown("ActiveState"), shown("Result")) == ("inactive", "success")
