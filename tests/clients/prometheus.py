@@ -1,6 +1,7 @@
-"""A Prometheus server that scrapes a cluster every four seconds, configured by `trilith metrics`."""
+"""A Prometheus server that scrapes a cluster every eight seconds, configured by `trilith metrics`."""
 
 import json
+import re
 import subprocess
 import time
 import urllib.error
@@ -47,11 +48,12 @@ class Prometheus:
 @contextmanager
 def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
     """Prometheus with the printed scrape configuration and alert rules. It listens on loopback. A second job, `root`,
-    uses the root key."""
+    uses the root key. Alerts fire at once, without the `for` of their rules."""
     [port] = free_ports(1)
     scrape = cluster.command("metrics", "scrape-config", "--dir", str(cluster.folder)).stdout
-    (folder / "alerts.yaml").write_text(cluster.command("metrics", "alerts").stdout)
-    every = "global: {scrape_interval: 4s, evaluation_interval: 4s}\nrule_files: [alerts.yaml]\n"
+    (folder / "alerts.yaml").write_text(re.sub(r" +for: \w+\n", "", cluster.command("metrics", "alerts").stdout))
+    # The interval is also the timeout, and without a leader a scrape takes five seconds.
+    every = "global: {scrape_interval: 8s, evaluation_interval: 2s}\nrule_files: [alerts.yaml]\n"
     key = cluster.access(operator=True)
     job = {
         "job_name": "root",

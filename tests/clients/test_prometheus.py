@@ -2,12 +2,16 @@
 
 import json
 import os
+import resource
 import signal
+import socket
 import subprocess
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
+from urllib.parse import urlsplit
 
 import pytest
 
@@ -97,6 +101,105 @@ def test_all_rules_can_be_evaluated_and_a_stopped_daemon_raises_an_alert(
     [group] = prometheus.get("rules")["groups"]
     assert [rule["name"] for rule in group["rules"] if rule["health"] != "ok" or rule.get("lastError")] == []
     assert prometheus.query('ALERTS{severity="critical"}') == []  # two disks are enough
+
+
+def wait_firing(prometheus: Prometheus, *names: str, cause: Callable[[], object] = lambda: None) -> None:
+    """Repeat the cause until each of the alerts has fired."""
+    waiting, deadline = {f"Trilith{name}" for name in names}, time.monotonic() + 180
+    while waiting:
+        assert time.monotonic() < deadline, f"{waiting} did not fire"
+        cause()
+        time.sleep(1)
+        waiting -= {labels["alertname"] for labels, _ in prometheus.query('ALERTS{alertstate="firing",job="trilith"}')}
+
+
+@contextmanager
+def stopped(cluster: LocalCluster, name: str) -> Iterator[None]:
+    """Without a node, which then starts with the present configuration."""
+    cluster.command("node", "stop", name, "--dir", str(cluster.folder))
+    try:
+        yield
+    finally:
+        cluster.command("node", "start", name, "--dir", str(cluster.folder))
+
+
+def test_a_certificate_for_one_day_raises_an_alert(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    folder = cluster.config.path(cluster.config.identity.tls)
+    folder.mkdir(exist_ok=True)
+    line = "req -x509 -newkey ed25519 -nodes -days 1 -subj /CN=api-1 -keyout api-1.key -out api-1.pem"
+    subprocess.run([program("openssl"), *line.split()], cwd=folder, check=True)
+    wait_firing(prometheus, "CertificateExpires")
+
+
+def test_a_low_limit_of_open_files_raises_an_alert(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    pid = cluster.pid("chunk-1")
+    assert pid is not None
+    before = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+
+    def lower() -> None:
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{pid}/fd")) + 2, before[1]))
+
+    try:
+        wait_firing(prometheus, "OpenFiles", cause=lower)
+    finally:
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
+
+
+def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    http, data = Http(cluster.access()), os.urandom(300_000)
+    cluster.wait_until(cluster.all_up)
+    assert http("PUT", "/objects/corrupt", data).status == 201
+    with stopped(cluster, cluster.config.steward[0].name):
+        cluster.set_timings(horizon_s=5.0, renew_s=1.0)  # it counts the chunks once in four horizons
+
+    def corrupt_and_read() -> None:
+        for file in cluster.folder.glob("chunk-*/**/*"):
+            with suppress(FileNotFoundError):  # it was put into quarantine
+                if len(data) <= (size := file.stat().st_size) < 2 * len(data):
+                    with file.open("r+b") as opened:
+                        opened.write(bytes(size))
+        http("GET", "/objects/corrupt")
+
+    wait_firing(prometheus, "CorruptReplicas", "ChunksLost", "RepairStalls", cause=corrupt_and_read)
+
+
+def test_a_member_that_hangs_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    http = Http(cluster.access())
+
+    def read() -> None:
+        with ThreadPoolExecutor(16) as pool:
+            list(pool.map(lambda _: http("GET", "/objects/a"), range(16)))
+
+    cluster.signal("meta-1", signal.SIGSTOP)
+    try:
+        wait_firing(prometheus, "MemberDown", "Unavailable", "Errors", "Slow", cause=read)
+    finally:
+        cluster.signal("meta-1", signal.SIGCONT)
+
+
+def test_a_member_that_lacks_space_and_restarts_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    cluster.set_limits(free_bytes_min=1 << 60)
+    [(_, term)] = prometheus.wait_for("max(trilith_leader_term)")
+    for _ in range(6):
+        cluster.signal("meta-1")
+        [(_, term)] = prometheus.wait_for(f'trilith_leader_term{{job="trilith"}} > {term}')
+    wait_firing(prometheus, "LeaderChanges", "MemberUnhealthy")
+
+
+def test_a_stopped_api_and_too_many_connections_raise_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    with stopped(cluster, "api-2"):
+        prometheus.wait_for('ALERTS{alertname="TrilithApiDown", process="api-2", alertstate="firing"}')
+        cluster.set_limits(connections_per_address_max=8)
+    where = urlsplit(cluster.access().endpoint)
+
+    def connect() -> None:
+        with ExitStack() as stack:
+            for _ in range(64):
+                client = stack.enter_context(socket.create_connection((where.hostname, where.port)))
+                client.sendall(b"GET / HTTP/1.1\r\n")
+            time.sleep(1)
+
+    wait_firing(prometheus, "Overloaded", cause=connect)
 
 
 HEALTHY = {
