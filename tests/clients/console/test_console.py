@@ -1,8 +1,12 @@
-"""Chromium walks through the console of a cluster: runs `walk.py` in its own environment."""
+"""Chromium walks through the console of a cluster: runs `walk.py` in its own environment.
+
+TRILITH_CONSOLE_OBJECTS sets the size of the large bucket; TRILITH_OVERVIEW names a file for a picture of the overview.
+"""
 
 import os
 import subprocess
 import tempfile
+import time
 from pathlib import Path
 
 import pytest
@@ -11,10 +15,21 @@ import trio
 from chaos.bench.listings import load
 from chaos.harness.processes import Roles
 from tests.clients.environments import environment
+from tests.probe.conftest import Http
 
 HERE = Path(__file__).parent
 
-OBJECTS = 100_000
+OBJECTS = int(os.environ.get("TRILITH_CONSOLE_OBJECTS", "100000"))
+
+
+def cause_events(roles: Roles) -> None:
+    """Stop a chunk daemon until the API has recorded an event."""
+    http, deadline = Http(roles.access(operator=True)), time.monotonic() + 120
+    roles.stop("chunk-2")
+    while b'kind="node_down",process="api-1"} 0.0' in http("GET", "/metrics").body:
+        assert time.monotonic() < deadline, "no event was recorded"
+        time.sleep(1)
+    roles.restore()
 
 
 @pytest.mark.clients
@@ -23,9 +38,10 @@ def test_a_browser_walks_through_all_pages_of_the_console() -> None:
     with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder, Roles(Path(folder, "c")) as roles:
         access = roles.access()
         trio.run(load, roles.config, "large", OBJECTS, 1)
+        cause_events(roles)
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         done = subprocess.run(
-            [python, HERE / "walk.py", f"http://{roles.config.api[0].operator_listen}", "large"],
+            [python, HERE / "walk.py", f"http://{roles.config.api[0].operator_listen}", "large", str(OBJECTS)],
             env=os.environ | keys,
             capture_output=True,
             text=True,

@@ -2,9 +2,9 @@
 
 test_console.py runs it in its own environment:
 
-    AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python walk.py http://127.0.0.1:9001 large
+    AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python walk.py http://127.0.0.1:9001 large 100000
 
-`large` is a bucket with 100,000 objects in the folder `0/`. The pages must not cause an error in the browser, nor a
+`large` is a bucket with so many objects in the folder `0/`. The pages must not cause an error in the browser, nor a
 request to another host.
 """
 
@@ -15,7 +15,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from browser import Visitor, chromium, written
+from browser import DESKTOP, Visitor, chromium, written
 from objects import change_objects, resume_upload, upload_and_look
 from playwright.sync_api import Browser
 
@@ -40,6 +40,7 @@ def sign_in_and_create_buckets(visitor: Visitor) -> None:
     page = visitor.page
     page.goto(f"{visitor.url}/")
     assert page.url == f"{visitor.url}/console/"
+    page.locator("input:focus").wait_for()
     page.keyboard.type("NOBODY")
     page.keyboard.press("Tab")
     page.keyboard.type("wrong")
@@ -48,6 +49,7 @@ def sign_in_and_create_buckets(visitor: Visitor) -> None:
     visitor.sign_in(*ROOT)
     visitor.press("Buckets", "link")
     visitor.press("New bucket")
+    page.locator("dialog[open] input:focus").wait_for()
     page.keyboard.type("pictures")
     visitor.field("Keep former versions of changed and deleted objects").check()
     page.keyboard.press("Enter")
@@ -119,13 +121,18 @@ def write_policy(visitor: Visitor) -> None:
 
 
 def watch_cluster(visitor: Visitor) -> None:
-    """The state, charts with samples, all disks and members."""
+    """The state, charts with samples, all disks and members, and events."""
     visitor.go("overview")
     visitor.see("Everything works")
     for name in ("chunk-1", "chunk-3", "meta-1"):
         visitor.page.get_by_role("rowheader", name=name).wait_for()
     assert visitor.page.locator(".chart canvas").count() == 4
     visitor.page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
+    visitor.page.locator(".events li").first.wait_for()
+    if file := os.environ.get("TRILITH_OVERVIEW"):
+        visitor.page.set_viewport_size(DESKTOP | {"height": 1450})
+        visitor.page.screenshot(path=file)
+        visitor.page.set_viewport_size(DESKTOP)
 
 
 def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: str) -> None:
@@ -148,8 +155,8 @@ def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: s
     ann.close()
 
 
-def scroll_large_folder(visitor: Visitor, bucket: str) -> None:
-    """100,000 rows: few exist at a time, another screenful costs little, and the last one can be reached."""
+def scroll_large_folder(visitor: Visitor, bucket: str, count: int) -> None:
+    """Many rows: few exist at a time, another screenful costs little, and the last one can be reached."""
     page = visitor.page
     visitor.go(f"buckets/{bucket}/0/")
     page.locator("tr[data-row]").first.wait_for()
@@ -171,9 +178,9 @@ def scroll_large_folder(visitor: Visitor, bucket: str) -> None:
         page.keyboard.press("End")
         page.wait_for_timeout(500)
     page.keyboard.press("End")
-    page.get_by_role("link", name="0000099999").wait_for()
+    page.get_by_role("link", name=f"{count - 1:010}").wait_for()
     assert page.locator("tr[data-row]").count() < 100
-    print(f"100,000 rows: {1000 * frame_s:.0f} ms of CPU for each screenful")  # noqa: T201 - its report
+    print(f"{count:,} rows: {1000 * frame_s:.0f} ms of CPU for each screenful")  # noqa: T201 - its report
 
 
 def look_everywhere(browser: Browser, url: str) -> None:
@@ -188,7 +195,7 @@ def look_everywhere(browser: Browser, url: str) -> None:
         visitor.close()
 
 
-def main(url: str, large: str) -> None:
+def main(url: str, large: str, count: str) -> None:
     """All steps, in order."""
     with chromium() as browser, tempfile.TemporaryDirectory() as folder:
         root = Visitor(browser, url)
@@ -202,7 +209,7 @@ def main(url: str, large: str) -> None:
             ("users", lambda: be_ordinary_user(browser, url, add_user(root), large)),
             ("policies", lambda: write_policy(root)),
             ("overview", lambda: watch_cluster(root)),
-            ("large folder", lambda: scroll_large_folder(root, large)),
+            ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]
         for name, step in steps:
