@@ -149,8 +149,6 @@ def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, pro
     http, data = Http(cluster.access()), os.urandom(300_000)
     cluster.wait_until(cluster.all_up)
     assert http("PUT", "/objects/corrupt", data).status == 201
-    with stopped(cluster, cluster.config.steward[0].name):
-        cluster.set_timings(horizon_s=5.0, renew_s=1.0)  # it counts the chunks once in four horizons
 
     def corrupt_and_read() -> None:
         for file in cluster.folder.glob("chunk-*/**/*"):

@@ -3,7 +3,8 @@
 Rules (`api.steward.replication.replica_plan` decides for a single chunk):
 * A replica counts if the metadata names the disk for it and the daemon there has it. A daemon that does not respond is
   expected to return, and counts as having its replicas until its disk is absent.
-* A chunk of which a daemon reports a corrupt or missing replica is repaired within seconds.
+* A chunk of which a daemon reports a corrupt or missing replica is repaired within seconds. If no replica is left,
+  all chunks are counted, so that the status shows the loss.
 * All chunks are checked when the disks have changed (one was added, replaced, removed or drained, is absent or has
   returned, or has another weight) or a bucket was converted, and until nothing is left to do; otherwise once in
   `HORIZONS` times `timings.horizon_s`, because a replica may vanish unnoticed.
@@ -130,11 +131,12 @@ class ReReplication:
         self._progress = RepairProgress(b"", "done", 0, 0)
         self._reported_at = -math.inf
         self._epoch = 0
+        self._lost = 0  # chunks without a replica, by the last count
         self._can_drop = True
         self._check_soon = False
 
     def check_soon(self) -> None:
-        """Check all chunks again, because the number of copies of some has changed."""
+        """Check all chunks again, because the number of copies of some has changed, or some are lost."""
         self._check_soon = True
 
     async def run(self, epoch: int) -> None:
@@ -185,11 +187,14 @@ class ReReplication:
             return 0
         self._tried |= dict.fromkeys(chunk_ids, now)
         disks = self._disks(await self._nodes.space.read(since=now))
-        made = 0
+        made = lost = 0
         for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
             schemes = [Replicated(copies) for copies in range(1, COPIES_MAX + 1)]
             chunks = [chunk for scheme in schemes for chunk in await self._rows(scheme, batch)]
-            made += (await self._replicas.restore(chunks, disks)).made
+            work = await self._replicas.restore(chunks, disks)
+            made, lost = made + work.made, lost + work.lost
+        if lost > self._lost:
+            self.check_soon()
         return made
 
     async def _rows(self, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
@@ -370,6 +375,7 @@ class ReReplication:
 
     async def _report_count(self, revision: int, found: Count) -> None:
         await self._report(CountUnderReplicated(revision, found.short, found.lost, self._epoch))
+        self._lost = found.lost
         _log.info("under_replication_counted", chunks=found.short, lost=found.lost)
 
     async def _report(self, command: Command[Any]) -> None:

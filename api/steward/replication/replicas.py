@@ -41,10 +41,11 @@ class Located:
 
 @dataclass(slots=True)
 class Work:
-    """How many replicas were made and dropped."""
+    """How many replicas were made and dropped, and how many chunks were left without any."""
 
     made: int = 0
     dropped: int = 0
+    lost: int = 0
 
 
 class Replicas:
@@ -99,7 +100,9 @@ class Replicas:
         await self._rebuild([one for one in located if not one.there])
         plans = self.plan(located, disks)
         lacking = [(one, plan) for one, plan in zip(located, plans, strict=True) if plan.lacking]
-        return await self._make(lacking)
+        work = await self._make(lacking)
+        work.lost = sum(not one.there for one in located)
+        return work
 
     async def _rebuild(self, lost: Sequence[Located]) -> None:
         """Store chunks again that no disk has in full, but whose blocks may be valid in different corrupt replicas."""

@@ -15,6 +15,7 @@ from api.steward.replication import repair as repair_module
 from api.steward.replication.re_replication import ReReplication
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
+from cluster.limits import Timings
 from metaraft.protocol.commands import (
     Ack,
     AddHolders,
@@ -425,3 +426,27 @@ async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path, monkeypat
         o.meta.before = refuse
         await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         assert holders(o) == before
+
+
+async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
+        await stored(o, "k")
+        (chunk_id,) = map(bytes.fromhex, rows(o))
+        repair = ReReplication(o.meta, o.disks.nodes, Timings())  # its next count is in four hours
+        await repair.count(s.epoch)
+        assert await counted(o) is None
+        for number, client in enumerate(o.disks.clients):
+            o.disks.chunk_file(number, chunk_id).unlink()
+            await client.report(chunk_id, deadline=trio.current_time() + 30)
+        lost = trio.Event()
+
+        async def notice(command: object) -> None:
+            if isinstance(command, CountUnderReplicated) and command.lost == 1:
+                lost.set()
+
+        o.meta.after = notice
+        nursery.start_soon(repair.run, s.epoch)
+        with trio.fail_after(60):
+            await lost.wait()
+        nursery.cancel_scope.cancel()
