@@ -73,7 +73,10 @@ class Sessions:
         if given is None:
             raise Refused("MalformedJSON", "the body must have access_key and secret_key")
         principal = await self._authenticator.authenticate(
-            f"Bearer {given.access_key}:{given.secret_key}", deadline=request.deadline, trace_id=request.request_id
+            f"Bearer {given.access_key}:{given.secret_key}",
+            deadline=request.deadline,
+            trace_id=request.request_id,
+            notes=request.notes,
         )
         request.notes.user, request.notes.access_key = principal.display_name, principal.access_key
         parent, mark = self._keyring.mark(principal)

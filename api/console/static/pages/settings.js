@@ -37,13 +37,16 @@ function Access({ bucket, round, onChange }) {
   useEffect(() => setChosen(null), [found.data]);
   return html`
     <${Section} title="Who may read it">
-      <${Waiting} loaded=${found}>${({ access, other_statements: others }) => html`
+      <${Waiting} loaded=${found}>${({ access, other_statements: others, still_public: exposures = [] }) => html`
         <fieldset class="options">
           <legend class="hidden">Access</legend>
           ${ACCESS.map(([value, name, text]) => html`
             <label><input type="radio" name="access" checked=${value === (chosen ?? access)} onChange=${() => choose(value)} /><span><strong>${name}</strong><small>${text}</small></span></label>
           `)}
         </fieldset>
+        ${access !== "public-read" && exposures.map(({ by, certain }) => html`
+          <p class="problem"><${Icon} name="alert" /> It ${certain ? "is still" : "may still be"} public, by ${by}.</p>
+        `)}
         ${others > 0 && html`<p class="soft">The policy below has ${plural(others, "more statement")}, which may allow or deny more.</p>`}
       `}<//>
     <//>
