@@ -5,7 +5,7 @@ import hmac
 import json
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 
@@ -95,28 +95,28 @@ async def test_a_token_of_the_issuer_is_exchanged_for_the_role() -> None:
 @pytest.mark.parametrize(
     ("text", "code"),
     [
-        (forged("none"), "InvalidIdentityToken"),
-        (token(STRANGER), "InvalidIdentityToken"),
-        (forged("HS256", RSA.as_pem(private=False)), "InvalidIdentityToken"),
-        (token(RSA, "PS256"), "InvalidIdentityToken"),
-        (token(kid="3"), "InvalidIdentityToken"),
-        (token(iss="https://evil.example.com"), "InvalidIdentityToken"),
-        (token(aud="theirs"), "InvalidIdentityToken"),
-        (token(aud=None), "InvalidIdentityToken"),
-        (token(sub=None), "InvalidIdentityToken"),
-        (token(exp=None), "InvalidIdentityToken"),
-        (token(exp=int(time.time()) - 100), "ExpiredTokenException"),
-        (token(nbf=int(time.time()) + 1000), "InvalidIdentityToken"),
-        (token(sub="bob"), "AccessDenied"),
-        (token(aud="other"), "AccessDenied"),
-        ("a.b.c", "InvalidIdentityToken"),
-        ("a", "InvalidIdentityToken"),
-        (token() + "x", "InvalidIdentityToken"),
+        (lambda: forged("none"), "InvalidIdentityToken"),
+        (lambda: token(STRANGER), "InvalidIdentityToken"),
+        (lambda: forged("HS256", RSA.as_pem(private=False)), "InvalidIdentityToken"),
+        (lambda: token(RSA, "PS256"), "InvalidIdentityToken"),
+        (lambda: token(kid="3"), "InvalidIdentityToken"),
+        (lambda: token(iss="https://evil.example.com"), "InvalidIdentityToken"),
+        (lambda: token(aud="theirs"), "InvalidIdentityToken"),
+        (lambda: token(aud=None), "InvalidIdentityToken"),
+        (lambda: token(sub=None), "InvalidIdentityToken"),
+        (lambda: token(exp=None), "InvalidIdentityToken"),
+        (lambda: token(exp=int(time.time()) - 100), "ExpiredTokenException"),
+        (lambda: token(nbf=int(time.time()) + 1000), "InvalidIdentityToken"),
+        (lambda: token(sub="bob"), "AccessDenied"),
+        (lambda: token(aud="other"), "AccessDenied"),
+        (lambda: "a.b.c", "InvalidIdentityToken"),
+        (lambda: "a", "InvalidIdentityToken"),
+        (lambda: token() + "x", "InvalidIdentityToken"),
     ],
 )
-async def test_s17_tokens_that_no_trusted_issuer_has_signed_are_refused(text: str, code: str) -> None:
+async def test_s17_tokens_that_no_trusted_issuer_has_signed_are_refused(text: Callable[[], str], code: str) -> None:
     iam, role = await account(Provider(RSA, EC))
-    assert (await assume(iam, role, text)).code == code
+    assert (await assume(iam, role, text())).code == code
 
 
 async def test_new_keys_of_the_issuer_are_found_and_missing_ones_asked_for_rarely(autojump_clock: Any) -> None:
