@@ -5,6 +5,7 @@ without a limit and its response timeout cuts long downloads.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any
@@ -12,6 +13,7 @@ from typing import Any
 import quart
 import trio
 from hypercorn.typing import HTTPScope
+from quart.wrappers.base import ClientDisconnectedError
 from quart_trio import QuartTrio
 
 from api.access.authorizer import Authorizer
@@ -119,7 +121,8 @@ class PortApp(QuartTrio):
         if scope["type"] == "http" and not self._is_health(scope):
             await self.port(scope, receive, send)
         else:
-            await super().asgi_app(scope, receive, send)
+            with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process
+                await super().asgi_app(scope, receive, send)
 
     def _is_health(self, scope: HTTPScope) -> bool:
         return scope["raw_path"] in _HEALTH_PATHS and scope["method"] in _HEALTH_METHODS and not self.is_s3(scope)

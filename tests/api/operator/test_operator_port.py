@@ -40,3 +40,19 @@ async def test_errors_on_the_operator_port_are_logged_with_their_request_id(capf
         assert (line["status"], line["code"]) == (answer.status, answer.json["code"])
     assert polled.status == 200
     assert polled.headers["x-request-id"] not in logged
+
+
+async def test_a_health_check_whose_client_is_gone_is_no_failure() -> None:
+    path = "/minio/health/live"
+    scope = {"type": "http", "http_version": "1.1", "method": "GET", "scheme": "http", "query_string": b""}
+    scope |= {"path": path, "raw_path": path.encode(), "headers": [(b"host", b"test")], "asgi": {"spec_version": "2.4"}}
+    scope |= {"client": ("127.0.0.1", 1), "server": ("127.0.0.1", 2)}
+    statuses = []
+
+    async def send(event) -> None:
+        statuses.append(event["status"])
+        raise BrokenPipeError
+
+    async with running_cluster() as cluster:
+        await cluster.apps.operator(scope, trio.sleep_forever, send)
+    assert statuses == [200]
