@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import botocore.session
+import msgspec
 import pytest
 from botocore.client import BaseClient
 from botocore.config import Config
@@ -62,12 +63,16 @@ class Clients:
 @pytest.fixture(scope="module")
 def clients() -> Iterator[Clients]:
     """Clients of a cluster with several API processes and one object."""
-    with short_folder() as folder, Roles(folder / "c", Shape(apis=APIS)) as roles:
-        made = Clients(roles)
-        made.s3[0].create_bucket(Bucket=BUCKET, ObjectOwnership="ObjectWriter")
-        made.s3[0].put_public_access_block(Bucket=BUCKET, PublicAccessBlockConfiguration={})
-        made.s3[0].put_object(Bucket=BUCKET, Key="key", Body=b"shared")
-        yield made
+    with short_folder() as folder:
+        roles = Roles(folder / "c", Shape(apis=APIS))
+        timings = msgspec.structs.replace(roles.config.timings, failed_login_s=0.001)  # revoked keys fail by hundreds
+        roles.configure(msgspec.structs.replace(roles.config, timings=timings))
+        with roles:
+            made = Clients(roles)
+            made.s3[0].create_bucket(Bucket=BUCKET, ObjectOwnership="ObjectWriter")
+            made.s3[0].put_public_access_block(Bucket=BUCKET, PublicAccessBlockConfiguration={})
+            made.s3[0].put_object(Bucket=BUCKET, Key="key", Body=b"shared")
+            yield made
 
 
 def policy(**more: object) -> str:
