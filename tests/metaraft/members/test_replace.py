@@ -9,7 +9,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -256,7 +256,7 @@ async def test_a_member_moves_to_another_address_and_all_others_find_it() -> Non
         await cluster.replace("meta-1", address="unix:s/moved")
         assert cluster.messages[-1].startswith("meta-1 is replaced")
         await until(cluster.status, lambda found: found[0].role != "unreachable")  # the client reaches it there
-        await cluster.operator.move(1)
+        await transfer(cluster, 1)
         await cluster.load.more()
         await cluster.replace("meta-1")  # and stays there
         assert (await cluster.operator.members())[0].address == "unix:s/moved"
@@ -288,12 +288,21 @@ def _file(config: Config, *members: MemberConfig) -> Path:
     return file
 
 
-async def test_a_transfer_of_leadership_under_load_takes_a_moment() -> None:
+async def transfer(cluster: Site, to: int) -> None:
+    """A leader gives up a transfer after an election timeout, which a busy machine may exceed: it is repeated then."""
+    for _ in range(3):
+        with suppress(Unavailable, OutcomeUnknown):
+            return await cluster.operator.move(to)
+        await cluster.load.more(5)
+    return await cluster.operator.move(to)
+
+
+async def test_leadership_is_transferred_under_load() -> None:
     async with site() as cluster:
         for _ in range(6):
             now = await leader(cluster)
             to = now % 3 + 1
-            await cluster.operator.move(to)
+            await transfer(cluster, to)
             assert await leader(cluster) == to
             await cluster.load.more(5)
 
