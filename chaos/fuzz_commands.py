@@ -23,6 +23,9 @@ from cluster.local.create import Shape
 CONNECTIONS = 8
 """Enough to keep the servers busy while some wait for the disk (chosen)."""
 
+DELAY_S = 0.001
+"""Of a failed authentication: with the usual delay the connections would mostly wait."""
+
 _say = functools.partial(click.echo, err=True)
 
 
@@ -77,7 +80,7 @@ def _fuzz(make: Callable[[Roles, int], Fuzzer[Any]], cases: int, seed: int | Non
     _say(f"seed {drawn}")
     with tempfile.TemporaryDirectory(prefix="trilith-fuzz-") as name, unwrap_interrupt():
         roles = Roles(Path(name, "c"), Shape(members=1, chunkds=2))
-        timings = msgspec.structs.replace(roles.config.timings, metadata_deadline_s=DEADLINE_S)
+        timings = msgspec.structs.replace(roles.config.timings, metadata_deadline_s=DEADLINE_S, failed_login_s=DELAY_S)
         roles.configure(msgspec.structs.replace(roles.config, timings=timings))
         servers = RoleServers(roles, ["meta-1", "chunk-1", "chunk-2", *(["api-1"] if with_api else [])])
         try:
