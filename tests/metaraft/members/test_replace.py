@@ -289,12 +289,12 @@ def _file(config: Config, *members: MemberConfig) -> Path:
 
 
 async def transfer(cluster: Site, to: int) -> None:
-    """A leader gives up a transfer after an election timeout, which a busy machine may exceed: it is repeated then."""
-    for _ in range(3):
-        with suppress(Unavailable, OutcomeUnknown):
-            return await cluster.operator.move(to)
-        await cluster.load.more(5)
-    return await cluster.operator.move(to)
+    """Repeat a transfer while its target is still starting or catching up."""
+    with trio.fail_after(PATIENCE_S):
+        while True:
+            with suppress(Unavailable):
+                return await cluster.operator.move(to)
+            await cluster.load.more(5)
 
 
 async def test_leadership_is_transferred_under_load() -> None:
