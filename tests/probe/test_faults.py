@@ -146,6 +146,7 @@ def test_corrupt_replicas_are_skipped_and_never_served(
             reply = http_to("GET", "/objects/x")
             assert reply.status == 200
             assert reply.body == body
+    roles.stop("steward-1")  # it would count the loss, and the cluster would be degraded until its next count
     # while they are stopped, no daemon copies a good replica back
     for node in nodes:
         roles.stop(node)
@@ -160,6 +161,9 @@ def test_corrupt_replicas_are_skipped_and_never_served(
     # refused, or aborted before the first corrupt byte
     assert status in (500, 503) or (len(received) < len(body) and body.startswith(received))
     assert reported_replicas(roles) & {(file.name[-64:], last) for file in files[last]}
+    roles.wait_cluster_ready()
+    assert http_to("PUT", "/objects/x", body).status in (200, 201)
+    assert http_to("GET", "/objects/x").body == body
 
 
 async def wait_for_replicas(config: Config, key: str, count: int) -> None:
