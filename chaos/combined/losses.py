@@ -31,7 +31,7 @@ REPAIRED_S_MAX = 60.0
 NOTICED_S_MAX = 30.0
 """How long a daemon may take to end after its disk was emptied."""
 
-REPLACED_S_MAX = 300.0
+REPLACED_S_MAX = 200.0
 """How long the replacement of a disk may take, to the end of its last attempt. One starts four programs, and takes up
 to 100 s on an overloaded machine (measured)."""
 
