@@ -94,6 +94,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         added.write_bytes(bytes(5000))
         os.utime(added, (0, 0))
         wait_until(lambda: http("GET", "/objects/corrupt").status == 200 and chunkds(roles)[1]["bad"])
+        wait_until(lambda: ORPHAN in check(folder).stdout)  # its age counts from the daemon's start
 
         found = check(folder)
         assert found.returncode == CommandExit.INCOMPLETE, found
