@@ -139,7 +139,7 @@ def _(_: Any, self: Member, node: Node, message: AppendResponse) -> None:
         peer.match = max(peer.match, message.index)
         peer.next = max(peer.next, peer.match + 1)
         peer.probing = False
-    peer.answered(message, self.log)
+    peer.answered(message, self.log, clock.now)
     self._SyncObj__lastResponseTime[node] = clock.now
 
 

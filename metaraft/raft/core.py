@@ -226,7 +226,7 @@ class Core:
         if leads:
             if member.peers and member.term != term:
                 raise BrokenInvariant(f"slot {member.slot} leads term {member.term}, which no disk has yet")
-            member.send_appends(to_all=self._advance_reads(confirmed))
+            member.send_appends(for_reads=self._advance_reads(confirmed))
             if self._single:
                 self._advance_reads(confirmed)
         appends, member.outbox.messages = member.outbox.messages, []

@@ -11,6 +11,8 @@ PySyncObj keeps the step-down, and what `metaraft.raft.elections` leaves to it. 
 Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's dissertation, 3.10 and 4.
 """
 
+from operator import attrgetter
+
 from pysyncobj.node import Node
 
 from metaraft.raft.elections import CANDIDATE, FOLLOWER, LEADER, Elector
@@ -30,6 +32,8 @@ from metaraft.raft.messages import (
 )
 from metaraft.raft.progress import Peer
 from metaraft.raft.pysyncobj_adapter import clock
+
+_ROUND_TRIP = attrgetter("round_trip_s")
 
 
 class Member(Elector):
@@ -58,8 +62,8 @@ class Member(Elector):
     def confirmed_since(self, sequence: int, *, without: int | None = None) -> bool:
         """Whether a majority, this leader included, has responded to appends numbered above `sequence`; `without`: a
         slot that does not count."""
-        answered = (slot for slot, peer in self._voters.items() if peer.confirmed > sequence and slot != without)
-        return 1 + sum(1 for _ in answered) >= self._majority
+        answered = [slot for slot, peer in self._voters.items() if peer.confirmed > sequence and slot != without]
+        return 1 + len(answered) >= self._majority
 
     def follower_progress(self) -> LeaderProgress:
         """What membership changes and transfers are decided on."""
@@ -143,10 +147,10 @@ class Member(Elector):
         if successor is not None:
             self.outbox.post(successor.slot, TimeoutNow(self.term))
 
-    def send_appends(self, *, to_all: bool) -> None:
-        """Send followers the entries they lack, and, if a heartbeat is due or `to_all`, at least a heartbeat to
-        each."""
-        to_all = to_all or self.heartbeat_due
+    def send_appends(self, *, for_reads: bool) -> None:
+        """Send followers the entries they lack; at least a heartbeat to each if one is due, and `for_reads` to enough
+        for a majority."""
+        to_all = self.heartbeat_due or (for_reads and not self._choose_majority())
         self.heartbeat_due = False
         batches: dict[int, tuple[tuple[tuple[int, bytes], ...], int]] = {}
         for peer in self.peers.values():
@@ -163,6 +167,16 @@ class Member(Elector):
                 self._append(peer, prev, (), 0)
             if peer.slot == self.transfer and peer.match == self.log.last_index:
                 self.outbox.post(peer.slot, TimeoutNow(self.term))
+
+    def _choose_majority(self) -> bool:
+        """Mark the fastest voters that make a majority for an append. False if one of them is busy or may be down. One
+        that fails from now on delays reads until the next heartbeat."""
+        fastest = sorted(self._voters.values(), key=_ROUND_TRIP)[: self._majority - 1]
+        for peer in fastest:
+            if not peer.is_idle:
+                return False
+            peer.send_now = True
+        return True
 
     # ---- messages
 
@@ -222,8 +236,7 @@ class Member(Elector):
         if message.term < self.term or self.state != LEADER:
             return
         peer = self.peers[node.id]
-        if peer.answered(message, self.log):
-            peer.responded_at = clock.now
+        if peer.answered(message, self.log, clock.now):
             if node.id in self._voters:
                 self._SyncObj__lastResponseTime[node] = clock.now
             if peer.lost_entries:
@@ -249,6 +262,8 @@ class Member(Elector):
         """Commit what a majority has, if it is of this term: below the no-op nothing is committed by counting (figure
         8). The leader counts with its last index, since a step starts with the whole log synced. The library's own rule
         has no effect, because its match indexes are never updated."""
+        if self.commit == self.log.last_index:
+            return
         matches = sorted([self.log.last_index, *(peer.match for peer in self._voters.values())], reverse=True)
         index = matches[self._majority - 1] if len(matches) >= self._majority else 0
         if index >= self._noop_index and index > self.commit:
@@ -272,7 +287,7 @@ class Member(Elector):
         self.sequence += 1
         prev_term = self.log.term_at(prev)
         assert prev_term is not None, prev
-        peer.sent(self.sequence, prev, prev + len(entries), size)
+        peer.sent(self.sequence, prev, prev + len(entries), size, clock.now)
         self.outbox.post(peer.slot, AppendEntries(self.term, self.sequence, self.commit, prev, prev_term, entries))
 
     # ---- called by the library

@@ -12,7 +12,8 @@ Rules:
 
 import math
 from collections import deque
-from typing import NamedTuple
+
+import msgspec
 
 from metaraft.raft.log import Log, last_index_with
 from metaraft.raft.messages import AppendResponse
@@ -27,13 +28,14 @@ OPEN_MAX = 4 * APPENDS_MAX
 """Appends awaiting a response, heartbeats included; beyond it the oldest are dropped."""
 
 
-class Sent(NamedTuple):
+class Sent(msgspec.Struct, frozen=True, gc=False):
     """An append awaiting its response: it has the entries after `prev` up to `last`."""
 
     sequence: int
     prev: int
     last: int
     size: int
+    at: float
 
 
 class Peer:
@@ -52,6 +54,8 @@ class Peer:
         """Highest number of an append that it responded to in this term."""
         self.responded_at = -math.inf
         """When it last responded in this term."""
+        self.round_trip_s = math.inf
+        """How long its last response took."""
         self.lost_entries = False
         """Whether its last response rejected entries that it had accepted in this term."""
         self._open: deque[Sent] = deque()
@@ -69,6 +73,11 @@ class Peer:
         """There is a new connection: appends in flight are lost."""
         self._probe(self.match + 1 if self.match else last_index + 1)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether it is connected and has responded to all appends."""
+        return self.connected and not self._open
+
     def can_send(self) -> bool:
         if self.probing:
             return self._with_entries == 0
@@ -78,9 +87,9 @@ class Peer:
         """Whether the next entries it needs were cut from the log."""
         return self.next - 1 < log.first_index
 
-    def sent(self, sequence: int, prev: int, last: int, size: int) -> None:
+    def sent(self, sequence: int, prev: int, last: int, size: int, now: float) -> None:
         self.send_now = False
-        self._open.append(Sent(sequence, prev, last, size))
+        self._open.append(Sent(sequence, prev, last, size, now))
         if last > prev:
             self._with_entries += 1
             self._bytes += size
@@ -89,13 +98,14 @@ class Peer:
         if len(self._open) > OPEN_MAX:
             self._close()
 
-    def answered(self, answer: AppendResponse, log: Log) -> bool:
+    def answered(self, answer: AppendResponse, log: Log, now: float) -> bool:
         """Process a response of this term. False: it matches no open append, and changed nothing."""
         sent = next((sent for sent in self._open if sent.sequence == answer.sequence), None)
         if sent is None or (answer.accepted and answer.index != sent.last):
             return False
         while self._open and self._open[0].sequence <= answer.sequence:
             self._close()
+        self.responded_at, self.round_trip_s = now, now - sent.at
         self.confirmed = max(self.confirmed, answer.sequence)
         self.lost_entries = not answer.accepted and (sent.prev <= self.match or answer.index < self.match)
         if answer.accepted:

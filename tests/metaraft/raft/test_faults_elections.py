@@ -191,7 +191,7 @@ def test_guarded_reads_need_responses_to_appends_sent_after_them() -> None:
     inbox = tuple((1, message) for message in cluster.queues[1, 0])
     confirmed = cluster.step(0, inbox=inbox)
     assert [(read.round, read.index) for read in confirmed.reads_confirmed] == [(first.read_round, 2)]
-    assert len(confirmed.appends) == 2  # the next round starts at once
+    assert [slot for slot, _ in confirmed.appends] == [1]  # the next round starts at once
     cluster.queues[1, 0].clear()
     cluster.deliver(0, 1)
     inbox = tuple((1, message) for message in cluster.queues[1, 0])

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cluster.limits import Limits
+from cluster.limits import Limits, Timings
+from metaraft.raft.core import Ready
 from metaraft.raft.messages import AppendEntries, AppendResponse
 from metaraft.raft.progress import APPENDS_MAX, BYTES_MAX, OPEN_MAX, Peer
 from tests.metaraft.raft.library_cluster import GuardedCluster, drop, elect, settle
@@ -23,8 +24,8 @@ def peer_at(next_index: int) -> Peer:
 def replicating(match: int) -> Peer:
     """A follower known to match up to an index."""
     peer = peer_at(match + 1)
-    peer.sent(1, match, match, 0)
-    assert peer.answered(AppendResponse(3, 1, True, match), LEADER)
+    peer.sent(1, match, match, 0, 0.0)
+    assert peer.answered(AppendResponse(3, 1, True, match), LEADER, 0.0)
     assert not peer.probing
     return peer
 
@@ -32,49 +33,49 @@ def replicating(match: int) -> Peer:
 def test_a_probing_leader_sends_one_append_at_a_time() -> None:
     peer = peer_at(9)
     assert peer.can_send()
-    peer.sent(1, 8, 9, 10)
+    peer.sent(1, 8, 9, 10, 0.0)
     assert not peer.can_send()
-    peer.sent(2, 8, 8, 0)  # a heartbeat
-    assert peer.answered(AppendResponse(3, 1, True, 9), LEADER)
+    peer.sent(2, 8, 8, 0, 0.0)  # a heartbeat
+    assert peer.answered(AppendResponse(3, 1, True, 9), LEADER, 0.0)
     assert (peer.match, peer.next, peer.probing) == (9, 10, False)
     assert peer.confirmed == 1
 
 
 def test_a_rejected_probe_continues_at_the_hint() -> None:
     peer = peer_at(10)
-    peer.sent(1, 9, 9, 0)
-    assert peer.answered(AppendResponse(3, 1, False, 5, 1), LEADER)
+    peer.sent(1, 9, 9, 0, 0.0)
+    assert peer.answered(AppendResponse(3, 1, False, 5, 1), LEADER, 0.0)
     assert (peer.next, peer.probing, peer.send_now) == (5, True, True)  # entry 4 is the last of term 1
-    peer.sent(2, 4, 9, 100)
-    assert peer.answered(AppendResponse(3, 2, True, 9), LEADER)
+    peer.sent(2, 4, 9, 100, 0.0)
+    assert peer.answered(AppendResponse(3, 2, True, 9), LEADER, 0.0)
     assert peer.match == 9
 
 
 def test_the_first_conflict_closes_all_pipelined_appends() -> None:
     peer = replicating(3)
     for number, last in enumerate((5, 7, 9), 2):
-        peer.sent(number, last - 2, last, 10)
-    assert peer.answered(AppendResponse(3, 3, False, 4, 2), LEADER)
+        peer.sent(number, last - 2, last, 10, 0.0)
+    assert peer.answered(AppendResponse(3, 3, False, 4, 2), LEADER, 0.0)
     assert peer.next == 5
     for late in (AppendResponse(3, 2, True, 5), AppendResponse(3, 4, False, 3, 1)):
-        assert not peer.answered(late, LEADER)
+        assert not peer.answered(late, LEADER, 0.0)
     assert (peer.match, peer.next) == (3, 5)
 
 
 def test_a_response_covers_earlier_appends() -> None:
     peer = replicating(1)
     for number in range(2, 9):
-        peer.sent(number, number - 1, number, 1)
-    assert peer.answered(AppendResponse(3, 6, True, 6), LEADER)
+        peer.sent(number, number - 1, number, 1, 0.0)
+    assert peer.answered(AppendResponse(3, 6, True, 6), LEADER, 0.0)
     assert peer.match == 6
-    assert not peer.answered(AppendResponse(3, 4, True, 4), LEADER)
+    assert not peer.answered(AppendResponse(3, 4, True, 4), LEADER, 0.0)
     assert peer.confirmed == 6
 
 
 def test_a_conflict_below_the_match_changes_nothing() -> None:
     peer = replicating(6)
-    peer.sent(2, 4, 4, 0)
-    assert peer.answered(AppendResponse(3, 2, False, 2, 1), LEADER)
+    peer.sent(2, 4, 4, 0, 0.0)
+    assert peer.answered(AppendResponse(3, 2, False, 2, 1), LEADER, 0.0)
     assert (peer.match, peer.next, peer.probing) == (6, 7, False)
 
 
@@ -83,8 +84,8 @@ def test_a_conflict_below_the_match_changes_nothing() -> None:
 )
 def test_a_response_that_does_not_fit_its_append_is_ignored(answer: AppendResponse) -> None:
     peer = replicating(3)
-    peer.sent(2, 3, 5, 10)
-    assert not peer.answered(answer, LEADER)
+    peer.sent(2, 3, 5, 10, 0.0)
+    assert not peer.answered(answer, LEADER, 0.0)
     assert peer.match == 3
 
 
@@ -92,28 +93,28 @@ def test_entries_in_flight_are_limited_by_count_and_bytes() -> None:
     many, large = replicating(1), replicating(1)
     for number in range(2, APPENDS_MAX + 2):
         assert many.can_send()
-        many.sent(number, number - 1, number, 1)
+        many.sent(number, number - 1, number, 1, 0.0)
     assert not many.can_send()
-    large.sent(2, 1, 2, BYTES_MAX)
+    large.sent(2, 1, 2, BYTES_MAX, 0.0)
     assert not large.can_send()
-    assert large.answered(AppendResponse(3, 2, True, 2), LEADER)
+    assert large.answered(AppendResponse(3, 2, True, 2), LEADER, 0.0)
     assert large.can_send()
 
 
 def test_unanswered_heartbeats_are_dropped() -> None:
     peer = replicating(1)
     for number in range(2, 10 * OPEN_MAX):
-        peer.sent(number, 1, 1, 0)
-    assert not peer.answered(AppendResponse(3, 2, True, 1), LEADER)
-    assert peer.answered(AppendResponse(3, 10 * OPEN_MAX - 1, True, 1), LEADER)
+        peer.sent(number, 1, 1, 0, 0.0)
+    assert not peer.answered(AppendResponse(3, 2, True, 1), LEADER, 0.0)
+    assert peer.answered(AppendResponse(3, 10 * OPEN_MAX - 1, True, 1), LEADER, 0.0)
 
 
 def test_a_new_connection_restarts_after_the_match() -> None:
     peer = replicating(3)
-    peer.sent(2, 3, 9, 10)
+    peer.sent(2, 3, 9, 10, 0.0)
     peer.reconnected(9)
     assert (peer.next, peer.probing, peer.send_now) == (4, True, True)
-    assert not peer.answered(AppendResponse(3, 2, True, 9), LEADER)
+    assert not peer.answered(AppendResponse(3, 2, True, 9), LEADER, 0.0)
 
 
 def test_a_follower_that_needs_cut_entries_needs_a_snapshot() -> None:
@@ -121,12 +122,12 @@ def test_a_follower_that_needs_cut_entries_needs_a_snapshot() -> None:
     cut.cut(6)
     peer = peer_at(10)
     assert not peer.needs_snapshot(cut)
-    peer.sent(1, 9, 9, 0)
-    assert peer.answered(AppendResponse(3, 1, False, 3, 1), cut)
+    peer.sent(1, 9, 9, 0, 0.0)
+    assert peer.answered(AppendResponse(3, 1, False, 3, 1), cut, 0.0)
     assert peer.needs_snapshot(cut)
     assert not peer.send_now
-    peer.sent(2, 9, 9, 0)
-    assert peer.answered(AppendResponse(3, 2, False, 7, 2), cut)
+    peer.sent(2, 9, 9, 0, 0.0)
+    assert peer.answered(AppendResponse(3, 2, False, 7, 2), cut, 0.0)
     assert not peer.needs_snapshot(cut)
     assert peer.next == 8
 
@@ -134,8 +135,8 @@ def test_a_follower_that_needs_cut_entries_needs_a_snapshot() -> None:
 @given(st.integers(0, 12), st.integers(0, 4), st.integers(2, 9))
 def test_no_hint_moves_a_probe_forward_or_below_the_match(index: int, term: int, prev: int) -> None:
     peer = peer_at(prev + 1)
-    peer.sent(1, prev, prev, 0)
-    assert peer.answered(AppendResponse(3, 1, False, index, term), LEADER)
+    peer.sent(1, prev, prev, 0, 0.0)
+    assert peer.answered(AppendResponse(3, 1, False, index, term), LEADER, 0.0)
     assert peer.match < peer.next <= prev
 
 
@@ -158,3 +159,41 @@ def test_a_lagging_follower_gets_one_append_per_step() -> None:
         )
         cluster.deliver(0, 2)
     assert 10 <= steps <= 30
+
+
+def _with_round_trips(size: int, order: list[int]) -> GuardedCluster:
+    """Slot 0 leads, and its followers have responded to a heartbeat in this order."""
+    cluster = GuardedCluster(size)
+    elect(cluster, *range(size))
+    cluster.now += 1.01 * Timings().heartbeat_s
+    cluster.tick(0)
+    for slot in order:
+        cluster.now += 0.001
+        cluster.deliver(0, slot)
+        cluster.deliver(slot, 0)
+    return cluster
+
+
+def _responses(cluster: GuardedCluster, slot: int) -> Ready:
+    cluster.deliver(0, slot)
+    return cluster.step(0, inbox=tuple((slot, message) for message in cluster.queues.pop((slot, 0))))
+
+
+@pytest.mark.parametrize("order", [[1, 2], [2, 1], [4, 2, 1, 3]])
+def test_reads_are_confirmed_by_the_fastest_majority_alone(order: list[int]) -> None:
+    cluster = _with_round_trips(len(order) + 1, order)
+    *others, last = fastest = order[: len(order) // 2]
+    assert {slot for slot, _ in cluster.step(0, reads=1).appends} == set(fastest)
+    assert not any(_responses(cluster, slot).reads_confirmed for slot in others)
+    assert _responses(cluster, last).reads_confirmed
+
+
+def test_a_follower_that_falls_silent_delays_one_round_of_reads_by_a_heartbeat() -> None:
+    cluster = _with_round_trips(3, [1, 2])
+    assert [slot for slot, _ in cluster.step(0, reads=1).appends] == [1]
+    cluster.now += Timings().heartbeat_s
+    cluster.tick(0)
+    cluster.now += 0.005  # slower than the other one was
+    assert _responses(cluster, 2).reads_confirmed
+    cluster.step(0, reads=1)
+    assert _responses(cluster, 2).reads_confirmed

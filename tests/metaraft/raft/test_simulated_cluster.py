@@ -126,7 +126,7 @@ def _keeps_what_was_truncated(_: Any) -> Callable[..., None]:
     return followed
 
 
-def _never_heals(self: Member, *, to_all: bool) -> None:
+def _never_heals(self: Member, *, for_reads: bool) -> None:
     self.heartbeat_due = False
 
 
