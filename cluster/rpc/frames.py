@@ -58,7 +58,7 @@ class FrameError(Exception):
     """The peer violated the protocol: close the connection."""
 
 
-class Frame(NamedTuple):
+class Frame(msgspec.Struct, frozen=True, gc=False):
     """One frame. `trace` is 8 bytes; zeros: none."""
 
     kind: int

@@ -50,22 +50,18 @@ class SendQueue:
 
     def flush(self) -> None:
         """Send now what can be sent without waiting; the writer task sends the rest. Never raises."""
+        if not self._send_nowait():
+            self.wake()
+
+    def _send_nowait(self) -> bool:
+        """Send one batch unless a send is in progress. True: nothing is left for the writer task."""
         if self._rest is None and self._queued and self.broken is None:
             rest = self._take()
             try:
-                size = self._connection.send_nowait(rest)
+                self._sent(rest, self._connection.send_nowait(rest))
             except trio.BrokenResourceError as error:
-                self.fail(error)
-                return
-            if self._sent(rest, size) and not self._queued and not self._connection.unsent:
-                return
-        self.wake()
-
-    def fail(self, error: trio.BrokenResourceError) -> None:
-        """Stop the writer task, which ends the connection."""
-        if self.broken is None:
-            self.broken = error
-        self.wake()
+                self.broken = error
+        return self._rest is None and not self._queued and not self._connection.unsent and self.broken is None
 
     def wake(self) -> None:
         """Let the writer task send when it runs next, with all frames queued by then."""
@@ -81,7 +77,7 @@ class SendQueue:
         """Write until cancelled. Raises BrokenResourceError when the connection is broken."""
         try:
             while True:
-                while self._rest is None and not self._queued and not self._connection.unsent and self.broken is None:
+                while self._send_nowait():
                     await self._writer.park()
                 if self.broken is not None:
                     raise self.broken
@@ -120,10 +116,9 @@ class SendQueue:
         self._rest = memoryview(batch)
         return self._rest
 
-    def _sent(self, rest: memoryview, size: int) -> bool:
-        """Account for `size` sent bytes of a batch. True: all of it was sent."""
+    def _sent(self, rest: memoryview, size: int) -> None:
+        """Account for `size` sent bytes of a batch."""
         self.bytes -= size
         self._rest = rest[size:] if size < len(rest) else None
         if self._space_freed:
             self._space_freed.unpark_all()
-        return self._rest is None

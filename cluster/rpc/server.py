@@ -129,7 +129,8 @@ class Service:
     `handlers` run as one task per request, cancelled at its deadline, by the caller or when the connection is lost.
     `inline` handlers are called from the read loop and respond through a Reply: for hot paths; they never wait.
     `one_way` messages have no response. `transfers` have a connection to themselves while they run.
-    `on_peer` is called with True when a multiplexed connection opens and with False when it closes.
+    `on_peer` is called with True when a multiplexed connection opens and with False when it closes. `on_received` is
+    called after the frames that arrived together were handled, so that their work can be done as one batch.
     """
 
     name: str
@@ -138,6 +139,7 @@ class Service:
     one_way: Mapping[int, Callable[[Request], None]] = field(default_factory=dict)
     transfers: Mapping[int, Callable[[Request, TransferStream], Awaitable[None]]] = field(default_factory=dict)
     on_peer: Callable[[Peer, bool], None] = lambda _peer, _connected: None
+    on_received: Callable[[], None] = lambda: None
 
 
 async def serve(
@@ -279,8 +281,12 @@ class _Session:
         if failure is not None:
             kind, body = Kind.ERROR, encode_error(failure)
         queue.put(encode(kind, 0, request_id, body))
-        if not self._reading:
-            queue.wake()
+        if self._reading:
+            return
+        if self.replies or self._tasks:
+            queue.wake()  # the writer task joins this frame with other responses
+        else:
+            queue.flush()
 
     async def _write(self) -> None:
         try:
@@ -299,10 +305,12 @@ class _Session:
                 for frame in parser.feed(data):
                     self._receive(frame, now, nursery)
                     if queue.bytes > half:  # let the peer read some responses before more requests are handled
+                        self._service.on_received()
                         self._reading = False
                         queue.flush()
                         await queue.wait_for_space(half)
                         self._reading = True
+                self._service.on_received()
                 self._reading = False
                 queue.flush()
         except trio.BrokenResourceError as error:

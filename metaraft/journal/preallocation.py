@@ -52,7 +52,7 @@ def can_preallocate(free: int, size: int) -> bool:
 
 def journal_bytes(message: Message) -> int:
     """Bytes that a message adds to the journal, not counting votes."""
-    if not isinstance(message, AppendEntries):
+    if not isinstance(message, AppendEntries) or not message.entries:
         return 0
     return sum(RECORD_BYTES + len(data) for _, data in message.entries)
 

@@ -61,7 +61,7 @@ _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
 
-class Send(NamedTuple):
+class Send(msgspec.Struct, frozen=True, gc=False):
     """Send a request to the member in `slot`, and wait for the response until `until`."""
 
     slot: int
@@ -118,9 +118,9 @@ class Members:
 
     def pick(self, excluded: set[int]) -> int | None:
         """The slot to try: the leader, if known, else the next connected one; None if all are excluded."""
-        slots = [slot for slot, connected in self._connected.items() if connected and slot not in excluded]
-        if self.leader in slots:
+        if self.leader is not None and self._connected.get(self.leader) and self.leader not in excluded:
             return self.leader
+        slots = [slot for slot, connected in self._connected.items() if connected and slot not in excluded]
         if not slots:
             return None
         self._picked += 1

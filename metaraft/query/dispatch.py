@@ -76,9 +76,10 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
     except UNDECODABLE as error:
         raise Refused("BadQuery", f"the query is unknown or invalid: {error}") from error
     query = request.query
-    found: _Found = _no_such_space(request.space)
     if request.space in _SPACES:
         found = _FUNCTIONS[type(query)](rows, request.space, query, rows_max)
+    else:
+        found = _no_such_space(request.space)
     return Answer(encode(found), access_revision(rows))
 
 

@@ -14,11 +14,11 @@ from metaraft.protocol.queries import ListedObject, ListObjects, ObjectsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, after_key, group_of, span_after
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
 
-DELETE_MARKER = b"\x91\xaddelete_marker"
+DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
 """An encoded `DeleteMarker`."""
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
+class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A stored `Version` without decoding its body. Fields that old rows lack have the defaults of `Version`."""
 
     revision: int
@@ -36,7 +36,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     @property
     def delete_marker(self) -> bool:
         """Whether this version is a delete marker."""
-        return bytes(self.body) == DELETE_MARKER
+        return self.body == DELETE_MARKER
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode
@@ -64,13 +64,13 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
         if rows_read == rows_max or (full and not head.delete_marker):
             return ObjectsFound(tuple(objects), tuple(prefixes), next_after, bucket)
         rows_read += 1
-        group = group_of(key, prefix, delimiter)
+        group = group_of(key, prefix, delimiter) if delimiter else None
         position = after_key(base, key)
         if head.delete_marker:
             next_after = key.decode() + ("" if group is None else "\x00")
         elif group is None:
-            objects.append(_listed(key.decode(), head))
-            next_after = objects[-1].key
+            next_after = key.decode()
+            objects.append(_listed(next_after, head))
             bytes_left -= len(key) + len(head.content_type)
         else:
             next_after = group.decode()

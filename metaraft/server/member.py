@@ -193,6 +193,7 @@ class Member:
                     Method.REPORT: self._of_members(self._report),
                 },
                 transfers={Method.BACKUP: self._backups.send},
+                on_received=self.ready_loop.step_nowait,
             ),
             open_exporter("metaraft", self._me.name),
         )
@@ -378,16 +379,16 @@ class Member:
             reply.error(not_leader(ready_loop.status.leader))
         elif (refusal := self._reports.refusal_of_all) is not None:
             reply.error(refusal)
-        elif ready_loop.commits.add(
-            request.body,
-            reply,
-            deadline=request.deadline,
-            state_time_ms=ready_loop.state_time_ms(),
-            level=self.store.level,
-            level_max=self._reports.level_max if self._callers.operates(request.peer) else None,
-            refusal=self._reports.refusal,
-        ):
-            ready_loop.wake()
+        else:
+            ready_loop.commits.add(
+                request.body,
+                reply,
+                deadline=request.deadline,
+                state_time_ms=ready_loop.state_time_ms(),
+                level=self.store.level,
+                level_max=self._reports.level_max if self._callers.operates(request.peer) else None,
+                refusal=self._reports.refusal,
+            )
 
     def _read(self, request: Request, reply: Reply) -> None:
         self._add_read(request.body, request, reply)
@@ -403,8 +404,8 @@ class Member:
             reply.error(Refused("AskTooLarge", message, limit={"ask_bytes_max": QUERY_BYTES_MAX}))
         elif not ready_loop.leads:
             reply.error(not_leader(ready_loop.status.leader))
-        elif ready_loop.reads.add(query, reply, deadline=request.deadline):
-            ready_loop.wake()
+        else:
+            ready_loop.reads.add(query, reply, deadline=request.deadline)
 
     async def _status(self, _request: Request) -> bytes:
         await trio.lowlevel.checkpoint()

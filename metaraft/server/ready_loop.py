@@ -4,6 +4,8 @@
   entry is executed.
 * The decisions of a step are made in `metaraft.server.step`, without I/O.
 * The loop wakes on events only: a message, a command, a read, an applied entry, a timer. It never polls.
+* While its task sleeps, the task that received an event does the step itself, as far as that needs no wait: a change of
+  tasks costs more than the step of a read. Steps never overlap, and their errors are raised by `run`.
 * The database has a task of its own, `metaraft.storage.applier`. A slow disk is waited for in threads.
 * Messages and commands that do not fit in the preallocated space are refused, when no more can be allocated
   (`metaraft.journal.preallocation`).
@@ -44,6 +46,17 @@ class WakeEvent:
 
     def __init__(self) -> None:
         self._event = trio.Event()
+        self._timer: trio.CancelScope | None = None
+
+    @property
+    def sleeps(self) -> bool:
+        """Whether the task waits and was not woken."""
+        return self._timer is not None and not self._event.is_set()
+
+    def ring_at(self, when: float) -> None:
+        """End the present wait at this time at the latest."""
+        if self._timer is not None and when < self._timer.deadline:
+            self._timer.deadline = when
 
     def ring(self) -> None:
         """Wake the task, now or at its next wait."""
@@ -54,8 +67,11 @@ class WakeEvent:
         if self._event.is_set():
             await trio.lowlevel.checkpoint()
         else:
-            with trio.CancelScope(deadline=until):
-                await self._event.wait()
+            try:
+                with trio.CancelScope(deadline=until) as self._timer:
+                    await self._event.wait()
+            finally:
+                self._timer = None
         self._event = trio.Event()
 
 
@@ -89,6 +105,7 @@ class ReadyLoop:
         self._wake = WakeEvent()
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
+        self._unfinished: Ready | Exception | None = None  # of a step in another task
         self._marked_at = 0.0  # when the journal is to be marked; infinity when it is
         self._answered = trio.Event()
         self._cut_below = 0
@@ -110,8 +127,8 @@ class ReadyLoop:
     # ---- events
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
+        """Queue a message; `step_nowait` must follow."""
         self._inbox.append((slot, incarnation, message))
-        self._wake.ring()
 
     def peer_changed(self, slot: int, connected: bool) -> None:
         """The connection to a member was established or lost."""
@@ -121,7 +138,23 @@ class ReadyLoop:
             self._core.peer_disconnected(slot)
         self._wake.ring()
 
-    def wake(self) -> None:
+    def step_nowait(self) -> None:
+        """Handle the queued messages, commands and reads: now if that needs no wait, else soon. Never raises.
+
+        Must not be called from within a step, such as by `send`.
+        """
+        if not (self._inbox or self.reads.waiting or self._logic.can_propose):
+            return
+        try:
+            if self._wake.sleeps and self._has_space(self._needed(self._inbox)):
+                inbox, self._inbox = self._inbox, []
+                ready = self._begin_step(inbox)
+                if self._finish_step_nowait(ready):
+                    self._wake.ring_at(self._next_wakeup())
+                    return
+                self._unfinished = ready
+        except Exception as error:  # noqa: BLE001 - carried to the loop's task, which raises it
+            self._unfinished = error
         self._wake.ring()
 
     def change_members(self, change: Change, reply: Reply) -> None:
@@ -171,27 +204,52 @@ class ReadyLoop:
             nursery.start_soon(self._answer_reads)
             task_status.started()
             while True:
-                await self._wake.wait(min(self._core.next_wakeup(trio.current_time()), self._marked_at))
+                await self._wake.wait(self._next_wakeup())
                 with failing_disk():
                     await self._step()
 
-    async def _step(self) -> None:
-        inbox, self._inbox = self._inbox, []
-        inbox = await self._with_space(inbox)
-        before = self.status
+    def _next_wakeup(self) -> float:
+        return min(self._core.next_wakeup(trio.current_time()), self._marked_at)
 
+    async def _step(self) -> None:
+        unfinished, self._unfinished = self._unfinished, None
+        if isinstance(unfinished, Exception):
+            raise unfinished
+        if unfinished is not None:
+            await self._finish_step(unfinished)
+        inbox, self._inbox = self._inbox, []
+        await self._finish_step(self._begin_step(await self._with_space(inbox)))
+        await self._tend_journal()
+
+    def _begin_step(self, inbox: list[tuple[int, str, Message]]) -> Ready:
+        """All of a step that comes before its sync."""
+        before = self.status
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
         self._note(before, ready)
         for slot, message in ready.appends:
             self._send(slot, message)
+        return ready
+
+    async def _finish_step(self, ready: Ready) -> None:
+        if not self._finish_step_nowait(ready):
+            await trio.to_thread.run_sync(self._latency.timed, self._journal.sync, limiter=self._disk_thread)
+            self._after_sync(ready)
+
+    def _finish_step_nowait(self, ready: Ready) -> bool:
+        """False: the step needs a sync, and the disk is too slow for the event loop."""
         if ready.sync:
-            await self._sync()
+            self._marked_at = trio.current_time() + IDLE_S
+            if not self._latency.quick:
+                return False
+            self._latency.timed(self._journal.sync)
+        self._after_sync(ready)
+        return True
+
+    def _after_sync(self, ready: Ready) -> None:
         for slot, message in ready.messages:
             self._send(slot, message)
         self.applier.commit_to(ready.status.commit)
-
         self._answer_ready_reads()
-        await self._tend_journal()
 
     async def _with_space(self, inbox: list[tuple[int, str, Message]]) -> list[tuple[int, str, Message]]:
         """The messages that there is space for. If there is too little for all, waiting commands are refused."""
@@ -205,7 +263,7 @@ class ReadyLoop:
         return accepted_when_full(inbox, self._journal.preallocated, self._database.preallocated)
 
     def _needed(self, inbox: list[tuple[int, str, Message]]) -> int:
-        need = sum(journal_bytes(message) for _, _, message in inbox)
+        need = sum([journal_bytes(message) for _, _, message in inbox])
         if self.commits.waiting:
             need += ENTRIES_IN_FLIGHT_MAX * (RECORD_BYTES + BATCH_BYTES_MIN)
             need += min(self.commits.waiting_bytes, ENTRIES_IN_FLIGHT_MAX * self._limits.entry_bytes_max)
@@ -233,13 +291,6 @@ class ReadyLoop:
         self.applier.hurry(self._logic.hurry_to)
         if ready.reads_confirmed and ready.sync:
             self._wake_reads.ring()  # need not wait for this sync
-
-    async def _sync(self) -> None:
-        self._marked_at = trio.current_time() + IDLE_S
-        if self._latency.quick:
-            self._latency.timed(self._journal.sync)
-        else:
-            await trio.to_thread.run_sync(self._latency.timed, self._journal.sync, limiter=self._disk_thread)
 
     async def _tend_journal(self) -> None:
         if self._marked_at <= trio.current_time():

@@ -67,6 +67,12 @@ class MemberLogic:
     def leads(self) -> bool:
         return self.status.state == "leader"
 
+    @property
+    def can_propose(self) -> bool:
+        """Whether commands wait, and the next step would propose some."""
+        commits = self.commits
+        return commits.waiting and commits.entries_in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.moving
+
     def state_time_ms(self, now: float, wall_ms: int) -> int:
         return self.clock.stamp(now, wall_ms) if self.leads else self.clock.estimate(now)
 
@@ -107,9 +113,9 @@ class MemberLogic:
         return self.reads.serve(applied, now, self.state_time_ms(now, wall_ms), self._database.run_query, slice_s)
 
     def _proposals(self, now: float, wall_ms: int) -> list[bytes]:
-        room = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight
-        if room <= 0 or not self.commits.waiting or self.changes.moving:
+        if not self.can_propose:
             return []
+        room = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight
         return self.commits.take(self.clock.stamp(now, wall_ms), now, room)
 
     def _hurry(self, index: int) -> None:

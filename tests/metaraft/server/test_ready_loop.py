@@ -35,7 +35,7 @@ from metaraft.raft.messages import (
 )
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.applier import INLINE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, DiskFailed
-from metaraft.storage.latency import INLINE_S_MAX
+from metaraft.storage.latency import INLINE_S_MAX, LatencyEstimate
 from tests.metaraft.cluster import PATIENCE_S
 from tests.metaraft.server.replies import Kept, envelope
 
@@ -139,6 +139,7 @@ class World:
                 self.loop.receive(slot, "i", AppendResponse(term, sequence, True, prev_index + len(entries), 0, "i"))
             case _:
                 raise AssertionError(message)
+        trio.lowlevel.current_trio_token().run_sync_soon(self.loop.step_nowait)
 
     def commit(self, number: int = 1) -> Kept:
         """Send a command."""
@@ -149,7 +150,7 @@ class World:
             body, reply, deadline=1e9, state_time_ms=time_ms, level=1, level_max=1, refusal=None
         )
         assert taken
-        self.loop.wake()
+        self.loop.step_nowait()
         return reply
 
     async def hear(self, messages: int) -> None:
@@ -296,7 +297,7 @@ async def test_a_read_sees_all_earlier_commits_and_waits_until_they_are_applied(
         await answered(command)  # its transaction has not ended
         index = world.loop.status.commit
         world.loop.reads.add(b"?", read, deadline=1e9)
-        world.loop.wake()
+        world.loop.step_nowait()
         await world.hear(20)
         assert read.open
         world.database.commit_gate.set()
@@ -321,6 +322,46 @@ async def test_a_failing_database_ends_the_loop(tmp_path: Path, failure: Excepti
             reply = world.commit()
             await trio.sleep_forever()
     assert reply.open
+
+
+async def asleep(world: World) -> None:
+    """The loop's task waits for an event, and all is applied."""
+    await settled(world)
+    while not world.loop._wake.sleeps:  # noqa: ASYNC110 - a task that falls asleep tells nobody
+        await trio.sleep(0.002)
+
+
+@pytest.mark.parametrize("quick", [True, False])
+async def test_a_step_in_the_task_of_a_connection_waits_only_for_a_quick_disk(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, quick: bool
+) -> None:
+    monkeypatch.setattr(LatencyEstimate, "quick", quick)
+    async with leading(tmp_path) as world:
+        await asleep(world)
+        last = world.journal.last_index
+        replies = world.commit(1), world.commit(2)
+        assert (world.journal.last_index, world.journal.dirty) == ((last + 2, False) if quick else (last + 1, True))
+        await answered(*replies)
+        assert [reply.result for reply in replies] == [Done(last + 1), Done(last + 2)]
+
+
+async def test_a_sync_that_fails_in_the_task_of_a_connection_ends_the_loop_and_is_not_retried(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    syncs = []
+
+    def fail() -> None:
+        syncs.append(1)
+        raise OSError(5, "EIO")
+
+    with pytest.RaisesGroup(DiskFailed, flatten_subgroups=True):
+        async with leading(tmp_path) as world:
+            await asleep(world)
+            monkeypatch.setattr(world.journal, "sync", fail)
+            replies = world.commit(1), world.commit(2)
+            await trio.sleep_forever()
+    assert (len(syncs), [reply.open for reply in replies]) == (1, [True, True])
 
 
 class Progress:
