@@ -19,6 +19,7 @@ from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import Method
+from chunkd.protocol.pieces import piece_buffer
 from chunkd.store.layout import SPACE_MAX
 from chunkd.store.reader import OpenChunk
 from chunkd.store.scrub import IDLE_S, Scrub
@@ -145,6 +146,7 @@ class ChunkServer:
             if writer is None:
                 await stream.send_response(_encode(messages.PutResponse(needed=False)))
                 return
+            writer.cached = body.cached
             try:
                 # if all threads are busy, the chunk's memory would be held until one is free
                 as_file = body.as_file and stream.passes_files and self._writes.available_tokens > 0
@@ -200,8 +202,9 @@ class ChunkServer:
     def _write_shared(self, writer: ChunkWriter, file: int, seen: int) -> None:
         """Write a chunk from the client's memory."""
         data = memoryview(map_passed_file(file, writer.length))
-        for start in range(0, writer.length, PIECE_BYTES):
-            writer.write(data[start : start + PIECE_BYTES])
+        step = PIECE_BYTES if writer.cached else writer.length  # each direct write waits for the disk
+        for start in range(0, writer.length, step):
+            writer.write(data[start : start + step])
         self._store.finish(writer, seen)
 
     def _write_last(self, writer: ChunkWriter, piece: memoryview, seen: int) -> None:
@@ -232,26 +235,29 @@ class ChunkServer:
                 start, stop = cover(body.offset, length, chunk.length)
                 hashes = chunk.hashes if body.with_hashes else b""
                 as_file = body.as_file and stream.passes_files
-                await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, as_file)))
+                response = _encode(messages.GetResponse(chunk.length, hashes, as_file))
                 if as_file:
+                    await stream.send_response(response)
                     await stream.send_file(chunk.descriptor)
                 else:
-                    await self._send(stream, chunk, start, stop)
+                    await self._send(stream, response, chunk, start, stop)
             finally:
                 chunk.close()
 
-    async def _send(self, stream: TransferStream, chunk: OpenChunk, start: int, stop: int) -> None:
-        """Read from the page cache directly, and from the disk in a thread, with read-ahead."""
+    async def _send(self, stream: TransferStream, response: bytes, chunk: OpenChunk, start: int, stop: int) -> None:
+        """Respond with a range: from the page cache directly, and from the disk in a thread, with read-ahead."""
         read_ahead = False
         with self._buffer() as buffer:
             for offset in range(start, stop, PIECE_BYTES):
                 view = buffer[: min(PIECE_BYTES, stop - offset)]
                 if not chunk.read_nowait(view, offset):
+                    if not stream.responded:
+                        await stream.send_response(response)
                     if not read_ahead:
                         chunk.read_ahead(offset, stop - offset)
                         read_ahead = True
                     await self._read(chunk.read_into, view, offset)
-                await stream.send_raw(view)
+                await (stream.send_raw(view) if stream.responded else stream.send_response(response, view))
 
     # ---- calls
 
@@ -359,6 +365,7 @@ class ChunkServer:
                 writer = await self._write(self._store.begin, name, found.length, found.hashes, body.seen)
                 if writer is None:
                     return b""
+                writer.cached = found.length < PIECE_BYTES  # repair must not displace what clients read
                 try:
                     async for piece in found.pieces:
                         await self._write(writer.write, piece)
@@ -433,7 +440,7 @@ class ChunkServer:
     @contextmanager
     def _buffer(self) -> Iterator[memoryview]:
         """A buffer for one piece, from a pool; there are at most two per transfer."""
-        buffer = self._buffers.pop() if self._buffers else memoryview(bytearray(PIECE_BYTES))
+        buffer = self._buffers.pop() if self._buffers else piece_buffer()
         try:
             yield buffer
         finally:

@@ -179,6 +179,15 @@ class Disk:
 
     # Hints to the kernel
 
+    def bypass_cache(self, fd: int, bypass: bool) -> None:
+        """Let further writes go straight to the disk, or through the page cache again: open(2), O_DIRECT.
+
+        Fails with EINVAL if the file system cannot, and so do writes whose memory, offset or length is not aligned.
+        They still need `fdatasync`.
+        """
+        flags = fcntl.fcntl(fd, fcntl.F_GETFL) & ~os.O_DIRECT
+        fcntl.fcntl(fd, fcntl.F_SETFL, flags | os.O_DIRECT if bypass else flags)
+
     def start_writeback(self, fd: int, offset: int, length: int) -> None:
         """Start writing a range to the disk: sync_file_range(2). A hint: no promise, no error.
 

@@ -15,6 +15,11 @@ from math import log
 from operator import itemgetter
 from typing import Protocol
 
+from cluster.limits import MIB
+
+ONE_CACHE_BYTES_MIN = MIB
+"""Smaller chunks are cached by all their holders (chosen)."""
+
 _PERSON = b"trilith place v1"
 _SCALE = 2.0**53
 
@@ -48,6 +53,16 @@ def score(chunk_id: bytes, disk: Disk) -> float:
     ).digest()
     draw = ((int.from_bytes(digest) >> 11) + 0.5) / _SCALE  # in (0, 1), all 53 bits of a float
     return -disk.weight / log(draw)
+
+
+def cached_at(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> bytes | None:
+    """The holder that keeps a chunk in its page cache, and that readers prefer; None: all do.
+
+    Filling the cache takes most of the CPU of a large write, and three equal replicas in it leave a third of its size.
+    """
+    if chunk_bytes < ONE_CACHE_BYTES_MIN:
+        return None
+    return max(holders, key=lambda disk_id: blake2b(chunk_id + disk_id, digest_size=8).digest(), default=None)
 
 
 def place[D: Disk](chunk_id: bytes, disks: Iterable[D]) -> list[D]:

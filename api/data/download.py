@@ -61,7 +61,7 @@ class Download:
         if left <= _DIRECT_BYTES:
             sink = _BufferSink()
             await self._fetch(sink, self._buffers)
-            self._pipe = filled(bytes(sink.data))
+            self._pipe = filled(b"".join(sink.pieces))
             return
         if left > CHUNK_BYTES and self._buffers[0].size == SMALL_BYTES:
             self._grows_at = self._at + CHUNK_BYTES
@@ -157,13 +157,13 @@ class _BufferSink:
     """Sink of a small range: collects everything."""
 
     def __init__(self) -> None:
-        self.data = bytearray()
+        self.pieces: list[bytes] = []
 
     async def ready(self, linger_s: float = inf) -> bool:
         return True
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
-        self.data += piece
+        self.pieces.append(bytes(piece))
         return True
 
 
@@ -197,6 +197,8 @@ class _StreamSink:
         return not scope.cancelled_caught
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
+        if self.pipe.send_nowait(piece):
+            return True
         with trio.move_on_after(linger_s) as scope:
             await self.pipe.send(piece)
         return not scope.cancelled_caught

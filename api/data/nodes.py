@@ -46,6 +46,9 @@ _BACKOFF_S = 3.0
 _LATENCY_MIN_S = 0.001
 """Lower latencies count as this one, and so does that of a holder without a measurement."""
 
+_CACHED_SHARE = 0.05
+"""Cost of a read from the page cache, as a share of one from the disk (chosen)."""
+
 _NEW_SHARE = 0.2
 _HALF_LIFE_S = 10.0
 """A latency counts half after so long, so that a node that was slow once is tried again."""
@@ -212,14 +215,18 @@ class Nodes:
         order = [self._nodes[disk.disk_id] for disk in place(chunk_id, self._active(space))]
         return sorted(order, key=lambda node: self._state(node.disk_id) != "ok" or self._is_backing_off(node))
 
-    def for_get(self, holders: Iterable[bytes]) -> list[ChunkClient]:
-        """The holders of a chunk, in the order to try; those that are not up, or have just failed, come last."""
+    def for_get(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
+        """The holders of a chunk, in the order to try; those that are not up, or have just failed, come last.
+
+        The one that it is `cached_at` comes first, unless that is much slower or busier than another.
+        """
         nodes = [self._nodes[disk_id] for disk_id in holders if disk_id in self._nodes]
         random.shuffle(nodes)
         now = trio.current_time()
 
         def cost(node: ChunkClient) -> tuple[bool, bool, float]:
-            return not node.connected, self._is_backing_off(node), self._latencies[node.disk_id].cost(now)
+            share = _CACHED_SHARE if node.disk_id == cached_at else 1.0
+            return not node.connected, self._is_backing_off(node), share * self._latencies[node.disk_id].cost(now)
 
         return sorted(nodes, key=cost)
 

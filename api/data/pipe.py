@@ -23,9 +23,16 @@ class Pipe:
     async def send(self, piece: memoryview) -> None:
         """Writer: pass a piece on once it is requested. If cancelled, it was not passed on."""
         await self._requested.wait()
+        self.send_nowait(piece)
+
+    def send_nowait(self, piece: memoryview) -> bool:
+        """Writer: pass a piece on if it is requested."""
+        if not self._requested.is_set():
+            return False
         self._requested = trio.Event()
         self._piece = piece
         self._ready.set()
+        return True
 
     def end(self, error: Exception | None = None) -> None:
         """Writer: nothing follows but this error."""

@@ -185,7 +185,10 @@ class BodyReceiver:
 
     async def _begin(self) -> Buffer:
         """Begin a chunk, once there is a slot for it."""
-        await self._slots.acquire()
+        if self._slots.value:
+            self._slots.acquire_nowait()
+        else:
+            await self._slots.acquire()
         self._pending.drop_stragglers(self._limits.upload_stragglers_max)
         self._buffer = await self._shared.buffers.acquire(SMALL_BYTES)
         return self._buffer

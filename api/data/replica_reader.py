@@ -21,6 +21,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Timings
 from cluster.log import get_logger
+from cluster.placement import cached_at
 
 _log = get_logger("reader")
 
@@ -64,6 +65,7 @@ class ReplicaReader:
         on_fault: Callable[[bytes, ChunkClient, Fault, str], None],
     ) -> None:
         self._chunk_id = segment.chunk_id
+        self._chunk_bytes = segment.chunk_bytes
         self._offset = segment.offset
         self._end = segment.offset + segment.length
         self._holders = holders
@@ -94,7 +96,7 @@ class ReplicaReader:
 
     async def _choose(self) -> tuple[ChunkClient, bool]:
         """The next holder, and whether it gets unlimited time."""
-        order = self._nodes.for_get(self._holders)
+        order = self._nodes.for_get(self._holders, cached_at(self._chunk_id, self._chunk_bytes, self._holders))
         fresh = [node for node in order if node.disk_id not in self._failed]
         if fresh:
             return min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), False

@@ -17,6 +17,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
+from cluster.placement import cached_at
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands import Ack, AddHolders, StoredChunk
 from metaraft.protocol.model import Replicated, Scheme, SpaceInfo
@@ -119,6 +120,7 @@ class Replication:
         self._chunk: NamedChunk | None = chunk
         self._scheme = scheme
         self._order = shared.nodes.for_put(chunk.chunk_id, info)
+        self._cached_at = cached_at(chunk.chunk_id, chunk.size, [node.disk_id for node in self._order[: scheme.n]])
         self._seen = info.revision
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
@@ -230,6 +232,7 @@ class Replication:
                 trace_id=self._trace_id,
                 space=self._space,
                 file=chunk.buffer.file if node.on_this_host else None,
+                cached=self._cached_at in (None, node.disk_id),
             )
         except TrilithError as error:
             self._shared.nodes.back_off(node)

@@ -29,12 +29,13 @@ type ReadParts = Callable[[GetParts], Awaitable[PartsFound]]
 
 
 class Segment(NamedTuple):
-    """`length` bytes of a chunk from `offset` on."""
+    """`length` bytes from `offset` on, of a chunk that has `chunk_bytes`."""
 
     chunk_id: bytes
     offset: int
     length: int
     scheme: Scheme
+    chunk_bytes: int
 
 
 class PartRange(NamedTuple):
@@ -67,7 +68,7 @@ def _part_segments(chunks: Iterable[ChunkRef], scheme: Scheme, start: int, stop:
             break
         first, last = max(start, at), min(stop, at + ref.length)
         if first < last:
-            found.append(Segment(ref.chunk_id, ref.offset + first - at, last - first, scheme))
+            found.append(Segment(ref.chunk_id, ref.offset + first - at, last - first, scheme, ref.chunk_bytes))
         at += ref.length
     return found
 

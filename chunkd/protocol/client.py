@@ -17,7 +17,7 @@ import trio
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
-from chunkd.protocol.pieces import PassedFile, Pieces, SentBytes, Source, idempotent
+from chunkd.protocol.pieces import PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
 from cluster.errors import UNDECODABLE, Corrupt, Unavailable
 from cluster.identity import NodeIdentity
@@ -145,31 +145,39 @@ class ChunkClient:
         trace_id: str = "",
         space: int = 1,
         file: int | None = None,
+        cached: bool = True,
     ) -> None:
         """Store a chunk; returns when file and folder are synced, or an existing replica is verified and synced.
 
         The data must not change during the call. `file` is the descriptor of the shared memory that begins with it, if
-        it has one: after an error or a cancel the daemon may still read it, so it must never change then. Raises
-        Refused (ChunkMismatch) if id, hashes and data do not match, and Unavailable.
+        it has one: after an error or a cancel the daemon may still read it, so it must never change then. Unless
+        `cached`, it may be written past the page cache. Raises Refused (ChunkMismatch) if id, hashes and data do not
+        match, and Unavailable.
         """
         view = memoryview(data).cast("B")
-        body = messages.PutRequest(chunk_id, len(view), hashes, seen, self.disk_id, file is not None)
+        body = messages.PutRequest(chunk_id, len(view), hashes, seen, self.disk_id, file is not None, cached)
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
-                await self._request(stream, Method.PUT, body, deadline, trace_id, space)
-                wanted = messages.PutResponse(needed=True)
-                if len(view) > messages.EAGER_BYTES_MAX:
-                    wanted = await self._response(stream, messages.PutResponse)
-                if wanted.needed:
-                    if as_file := wanted.as_file and file is not None:
-                        await stream.send_file(file)
-                    else:
-                        for start in range(0, len(view), PIECE_BYTES):  # the daemon can refuse the rest between pieces
-                            await stream.send_raw(view[start : start + PIECE_BYTES])
-                    await stream.receive_response(patient=as_file)
+                if len(view) <= messages.EAGER_BYTES_MAX:
+                    await self._request(stream, Method.PUT, body, deadline, trace_id, space, view)
+                    await stream.receive_response()
+                else:
+                    await self._request(stream, Method.PUT, body, deadline, trace_id, space)
+                    await self._send_if_needed(stream, view, file)
             self._hash_lists.add(chunk_id, len(view), hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
+
+    async def _send_if_needed(self, stream: TransferStream, view: memoryview, file: int | None) -> None:
+        wanted = await self._response(stream, messages.PutResponse)
+        if not wanted.needed:
+            return
+        if as_file := wanted.as_file and file is not None:
+            await stream.send_file(file)
+        else:
+            for start in range(0, len(view), PIECE_BYTES):  # the daemon can refuse the rest between pieces
+                await stream.send_raw(view[start : start + PIECE_BYTES])
+        await stream.receive_response(patient=as_file)
 
     @asynccontextmanager
     async def get(
@@ -363,10 +371,19 @@ class ChunkClient:
             return await self._channel.call(method, _encode(body), deadline=deadline, trace_id=trace_id, space=space)
 
     async def _request(
-        self, stream: TransferStream, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int
+        self,
+        stream: TransferStream,
+        method: Method,
+        body: msgspec.Struct,
+        deadline: float,
+        trace_id: str,
+        space: int,
+        raw: Buffer = b"",
     ) -> None:
         remaining_s = deadline - trio.current_time()
-        await stream.send_request(method, _encode(body), remaining_s=remaining_s, trace_id=trace_id, space=space)
+        await stream.send_request(
+            method, _encode(body), remaining_s=remaining_s, trace_id=trace_id, space=space, raw=raw
+        )
 
     async def _response[T](self, stream: TransferStream, kind: type[T]) -> T:
         return self._decode(await stream.receive_response(), kind)
@@ -383,7 +400,7 @@ class ChunkClient:
         if size < PIECE_BYTES:
             yield memoryview(bytearray(size))
             return
-        buffer = self._buffers.pop() if self._buffers else memoryview(bytearray(PIECE_BYTES))
+        buffer = self._buffers.pop() if self._buffers else piece_buffer()
         try:
             yield buffer
         finally:

@@ -55,7 +55,7 @@ class Method(IntEnum):
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     """Store a chunk. The hash list comes first, so it is verified before a byte is written. `as_file`: its bytes are in
-    shared memory."""
+    shared memory. Not `cached`: readers prefer another replica, so this one need not stay in the page cache."""
 
     chunk_id: ChunkId
     length: Count
@@ -63,6 +63,7 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     seen: Revision
     disk_id: bytes | None = None
     as_file: bool = False
+    cached: bool = True
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):

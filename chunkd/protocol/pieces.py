@@ -4,6 +4,7 @@ The daemon sends them; or it passes its open file to a reader on the same host, 
 What is not there is requested from the daemon again, so that only a daemon ever waits for its disk.
 """
 
+import mmap
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from contextlib import contextmanager
 from typing import Protocol
@@ -59,7 +60,7 @@ class PassedFile:
     async def read_into(self, view: memoryview, offset: int) -> None:
         """See Source."""
         if self._rest is None:
-            await trio.lowlevel.checkpoint()
+            await trio.lowlevel.checkpoint_if_cancelled()  # the reader waits between pieces
             if self._copy_cached(view, offset):
                 return
             self._rest = await self._request_rest(offset)
@@ -137,6 +138,11 @@ class Pieces:
             if stop <= max(start, self._from):
                 raise self._wrong
         return view[max(start, self._from) - start : min(stop, self._until) - start]
+
+
+def piece_buffer() -> memoryview:
+    """Memory for one piece, aligned for writes past the page cache."""
+    return memoryview(mmap.mmap(-1, PIECE_BYTES, flags=mmap.MAP_PRIVATE))
 
 
 @contextmanager

@@ -16,6 +16,7 @@ from the network is ever part of one.
 
 import os
 from collections.abc import Callable, Iterator
+from functools import lru_cache
 from pathlib import Path
 
 import msgspec
@@ -73,7 +74,7 @@ class Layout:
 
     def chunk(self, name: Name) -> Path:
         """Path of a chunk's file. Raises Refused (BadSpace, BadChunkId)."""
-        return self.space(name[0]) / name[1][:1].hex() / _hex(name[1])
+        return _chunk_path(self.space(name[0]), name[1])
 
     def quarantined(self, name: Name) -> Path:
         """Path of a corrupt replica. Raises Refused (BadChunkId)."""
@@ -99,6 +100,13 @@ def parse_chunk(text: str) -> bytes | None:
     except ValueError:
         return None
     return name if len(name) == ID_BYTES and name.hex() == text else None
+
+
+@lru_cache(maxsize=64)
+def _chunk_path(space: Path, chunk_id: bytes) -> Path:
+    """Cached: a put needs it several times, and pathlib takes longer to parse it than the kernel."""
+    text = _hex(chunk_id)
+    return Path(f"{space}/{text[:2]}/{text}")
 
 
 def _hex(chunk_id: bytes) -> str:

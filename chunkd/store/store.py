@@ -157,6 +157,7 @@ class Store:
             self._publish(writer)
             self.seen.note(writer.name, seen)
             self._clear_fault(writer.name)
+        self._note_opened(writer.name)
 
     def discard(self, writer: ChunkWriter) -> None:
         """End a put: a file that was not published is removed."""

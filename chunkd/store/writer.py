@@ -1,5 +1,6 @@
 """Writes one chunk to a temporary file and verifies each block before it is written."""
 
+import errno
 from pathlib import Path
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, encode_header, first_wrong
@@ -22,6 +23,8 @@ class ChunkWriter:
         self.length = length
         self._hashes = hashes
         self._written = 0
+        self.cached = True
+        """Whether the data stays in the page cache; may be cleared before the first write."""
         try:
             self._fd = disk.create_new(path)
         except OSError as error:
@@ -41,15 +44,38 @@ class ChunkWriter:
         if wrong is not None:
             raise Refused("ChunkMismatch", f"block {wrong} does not match the hash list of chunk {self.name[1].hex()}")
         try:
-            if self._written == 0:
-                write_all(self._disk, self._fd, [encode_header(self.length, self._hashes), data], 0)
-            else:
-                write_all(self._disk, self._fd, data, DATA_OFFSET + self._written)
+            if self.cached or not self._write_direct(data):
+                self._write_cached(data)
         except OSError as error:
             raise self._health.classify_error(error, f"writing chunk {self.name[1].hex()}") from error
-        if end < self.length:  # the disk works while the rest arrives; `sync` writes the last piece
-            self._disk.start_writeback(self._fd, DATA_OFFSET + self._written, len(data))
         self._written = end
+
+    def _write_cached(self, data: memoryview) -> None:
+        if self._written == 0:
+            write_all(self._disk, self._fd, [encode_header(self.length, self._hashes), data], 0)
+        else:
+            write_all(self._disk, self._fd, data, DATA_OFFSET + self._written)
+        if self._written + len(data) < self.length:  # the disk works while the rest arrives
+            self._disk.start_writeback(self._fd, DATA_OFFSET + self._written, len(data))
+
+    def _write_direct(self, data: memoryview) -> bool:
+        """Write all whole blocks past the page cache. False if that is not possible: all must be written again."""
+        disk, fd, offset = self._disk, self._fd, DATA_OFFSET + self._written
+        whole = len(data) - len(data) % BLOCK_BYTES
+        if self._written == 0:
+            write_all(disk, fd, encode_header(self.length, self._hashes), 0)
+        try:
+            disk.bypass_cache(fd, True)
+            write_all(disk, fd, data[:whole], offset)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            self.cached = True
+            return False
+        finally:
+            disk.bypass_cache(fd, False)
+        write_all(disk, fd, data[whole:], offset + whole)
+        return True
 
     def sync(self) -> None:
         """Make the complete file durable and close it. Raises Unavailable."""

@@ -63,9 +63,7 @@ class Connection:
 
     async def receive(self) -> Buffer:
         """Receive 1 to READ_BYTES bytes; empty at the end of the stream. The buffer is valid until the next call."""
-        if self._drained:
-            await self._wait_for_more()  # saves a system call that would fail
-        size = await self.receive_into(self._buffer, waited=self._drained)
+        size = await (self.receive_next if self._drained else self.receive_into)(self._buffer)
         self._drained = size < READ_BYTES
         return self._buffer[:size]
 
@@ -92,6 +90,11 @@ class Connection:
             if not waited:
                 await trio.lowlevel.cancel_shielded_checkpoint()
             return size
+
+    async def receive_next(self, view: memoryview) -> int:
+        """As `receive_into`, if nothing is likely to have arrived: saves a system call that would fail."""
+        await self._wait(trio.lowlevel.wait_readable)
+        return await self.receive_into(view, waited=True)
 
     async def _wait_for_more(self) -> None:
         await self._wait(trio.lowlevel.wait_readable)
@@ -257,9 +260,9 @@ class TlsConnection(Connection):
         self.peer_name = name_of(self.certificate)
         return self
 
-    async def receive(self) -> Buffer:
-        """See Connection."""
-        return self._buffer[: await self.receive_into(self._buffer)]
+    async def receive_next(self, view: memoryview) -> int:
+        """See Connection. Bytes may have arrived and wait to be decrypted."""
+        return await self.receive_into(view)
 
     def receive_nowait(self, view: memoryview) -> int:
         """See Connection. A wait does all the work of TLS."""

@@ -74,21 +74,26 @@ class TransferStream:
         self._connection.close()
 
     async def send_request(
-        self, method: int, body: bytes, *, remaining_s: float, trace_id: str = "", space: int = 1
+        self, method: int, body: bytes, *, remaining_s: float, trace_id: str = "", space: int = 1, raw: Buffer = b""
     ) -> None:
-        """Client: begin an exchange that must end within `remaining_s`."""
+        """Client: begin an exchange that must end within `remaining_s`. `raw` bytes leave in the same system call, so
+        that the peer wakes only once."""
         self._exchange = (self._exchange + 1) % _REQUEST_IDS
         self._begin(trio.current_time() + remaining_s)
         if remaining_s <= 0:
             raise self._stall_error()
         ms, trace = remaining_ms(remaining_s), trace_bytes(trace_id)
-        await self._send(encode(Kind.REQUEST, method, self._exchange, body, remaining_ms=ms, trace=trace, space=space))
+        frame = encode(Kind.REQUEST, method, self._exchange, body, remaining_ms=ms, trace=trace, space=space)
+        await self._send(frame, *self._piece(raw))
 
     async def send_raw(self, data: Buffer) -> None:
         """Send raw bytes. Piece sizes need not match those of the receiver."""
+        if piece := self._piece(data):
+            await self._send(*piece)
+
+    def _piece(self, data: Buffer) -> tuple[bytes | memoryview, ...]:
         view = memoryview(data).cast("B")
-        if view:
-            await self._send(encode_header(Kind.DATA, 0, self._exchange, len(view)), view)
+        return (encode_header(Kind.DATA, 0, self._exchange, len(view)), view) if view else ()
 
     async def receive_raw_into(self, view: memoryview) -> None:
         """Fill `view` with raw bytes. Raises the peer's error if it sent one instead."""
@@ -121,10 +126,10 @@ class TransferStream:
         with self._progress():
             return await self._connection.receive_file()
 
-    async def send_response(self, body: bytes) -> None:
-        """Server: respond; raw bytes may follow."""
+    async def send_response(self, body: bytes, raw: Buffer = b"") -> None:
+        """Server: respond, with `raw` bytes as in `send_request`; more may follow."""
         self.responded = True
-        await self._send(encode(Kind.RESPONSE, 0, self._exchange, body))
+        await self._send(encode(Kind.RESPONSE, 0, self._exchange, body), *self._piece(raw))
 
     async def send_error(self, error: TrilithError) -> None:
         """Server: end the exchange with an error."""
@@ -182,7 +187,7 @@ class TransferStream:
         """The header that ends the pause between two exchanges; None when the client has closed the connection."""
         head = memoryview(bytearray(HEADER_BYTES))
         try:
-            size = await self._connection.receive_into(head)
+            size = await self._connection.receive_next(head)
         except trio.BrokenResourceError as error:
             raise self._connection_error(error) from error
         if size == 0:
@@ -227,7 +232,7 @@ class TransferStream:
         if view:  # only a wait needs a scope, and costs a change of tasks
             with self._progress(first_s) as scope:
                 while view:
-                    size = await self._connection.receive_into(view)
+                    size = await self._connection.receive_next(view)
                     if size == 0:
                         raise trio.BrokenResourceError(f"{self.peer} closed the connection")
                     view = view[size:]
@@ -330,6 +335,9 @@ class TransferPool:
             self._idle.pop().close()
 
     async def _enter(self) -> None:
+        if self._free_slots.value:  # only a wait needs a scope
+            self._free_slots.acquire_nowait()
+            return
         with trio.move_on_after(self._timings.transfer_idle_s) as scope:
             await self._free_slots.acquire()
         if scope.cancelled_caught:

@@ -43,13 +43,14 @@ def cached(monkeypatch: pytest.MonkeyPatch) -> SetCached:
 def sent(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """Sizes of the pieces that the daemon sends."""
     sizes: list[int] = []
-    send_raw = TransferStream.send_raw
+    piece = TransferStream._piece
 
-    async def note(stream: TransferStream, data: Buffer) -> None:
-        sizes.append(memoryview(data).nbytes)
-        await send_raw(stream, data)
+    def note(stream: TransferStream, data: Buffer) -> object:
+        if size := memoryview(data).nbytes:
+            sizes.append(size)
+        return piece(stream, data)
 
-    monkeypatch.setattr(TransferStream, "send_raw", note)
+    monkeypatch.setattr(TransferStream, "_piece", note)
     return sizes
 
 

@@ -109,6 +109,16 @@ async def test_reads_go_to_fast_idle_nodes_first_and_to_those_that_are_down_last
         assert {w.nodes.for_get(holders)[0].name for _ in range(20)} == {"n2"}
 
 
+async def test_reads_prefer_the_cached_replica_unless_its_node_is_slow_or_down(tmp_path: Path) -> None:
+    async with running_daemons(tmp_path, up=[0, 1]) as w:
+        holders = [client.disk_id for client in w.clients]
+        with w.nodes.reading(w.clients[0]) as latency:
+            assert w.nodes.for_get(holders, holders[0])[0].name == "n1"
+            latency.add(2.0)
+        assert w.nodes.for_get(holders, holders[0])[0].name == "n2"
+        assert w.nodes.for_get(holders, holders[2])[-1].name == "n3"
+
+
 async def test_a_latency_estimate_decays(autojump_clock: trio.testing.MockClock) -> None:
     slow, idle = LatencyEstimate(32), LatencyEstimate(32)
     slow.add(1.0)

@@ -15,11 +15,13 @@ from structlog.testing import capture_logs
 
 from api.data import replica_reader
 from api.data.buffers import PIECE_BYTES, SMALL_BYTES
+from api.data.nodes import Nodes
 from api.data.segments import part_ranges, part_span, parts_count, segments
 from api.http.messages import Returnable
 from api.http.ranges import Span
 from chunkd.protocol import pieces as pieces_module
 from chunkd.protocol.chunk_format import first_wrong
+from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
@@ -426,3 +428,20 @@ async def test_a_read_that_is_abandoned_leaves_nothing_behind(tmp_path: Path) ->
                 break
         await all_returned(w)
         assert await w.fetch(found) == data
+
+
+@pytest.mark.parametrize("size", [MIB - 1, MIB])
+async def test_readers_prefer_the_one_replica_of_a_large_chunk_that_was_cached(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int
+) -> None:
+    cached, preferred, put, for_get = [], [], ChunkClient.put, Nodes.for_get
+
+    async def note_put(client: ChunkClient, *arguments: Any, **options: Any) -> None:
+        cached.extend([client.disk_id] * options["cached"])
+        await put(client, *arguments, **options)
+
+    monkeypatch.setattr(ChunkClient, "put", note_put)
+    monkeypatch.setattr(Nodes, "for_get", lambda nodes, holders, at: preferred.append(at) or for_get(nodes, holders))
+    async with running_daemons(tmp_path) as w:
+        await w.fetch(await store_everywhere(w, random_bytes(size)), 5, 10)
+    assert (len(cached), set(preferred)) == ((3, {None}) if size < MIB else (1, set(cached)))

@@ -61,7 +61,7 @@ async def test_a_silent_replica_is_skipped_and_the_next_one_continues(autojump_c
     nodes.back_off(good)  # so the others are tried first
     faults = []
     reader = ReplicaReader(
-        Segment(b"chunk", 0, len(DATA), Replicated(3)),
+        Segment(b"chunk", 0, len(DATA), Replicated(3), len(DATA)),
         (silent.disk_id, interrupted.disk_id, good.disk_id),
         memoryview(b""),
         nodes=nodes,
