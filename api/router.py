@@ -64,14 +64,13 @@ class Router:
         return is_preflight or self._is_s3(scope["query_string"], headers)
 
     def _is_s3(self, query: bytes, headers: Mapping[str, str]) -> bool:
-        return (
-            is_signed(headers.get("authorization", ""), query)
-            or bucket_of_host(headers.get("host", ""), self._domains) is not None
-        )
+        return is_signed(headers.get("authorization", ""), query) or self._names_bucket(headers)
+
+    def _names_bucket(self, headers: Mapping[str, str]) -> bool:
+        return bucket_of_host(headers.get("host", ""), self._domains) is not None
 
     def _dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
-        names_bucket = bucket_of_host(headers.get("host", ""), self._domains) is not None
-        if is_query_request(method, path, query, headers) and not names_bucket:
+        if is_query_request(method, path, query, headers) and not self._names_bucket(headers):
             return self._iam
         if self._is_s3(query, headers):
             return self._s3

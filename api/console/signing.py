@@ -25,7 +25,7 @@ def signed(
     to_sign = {"content-md5": md5, "host": "localhost", HEADER: digest, "x-amz-date": timestamp, **(headers or {})}
     names = sorted(to_sign)
     unsigned = replace(request, headers=to_sign, body=_Whole(body), length=len(body))
-    text = string_to_sign(timestamp, scope, next(canonical_requests(unsigned, names, digest)))
+    text = string_to_sign(timestamp, scope, canonical_requests(unsigned, names, digest)[0])
     made = signature(signing_key(key.secret_key, scope), text)
     credential = f"Credential={key.access_key}/{scope}, SignedHeaders={';'.join(names)}, Signature={made}"
     agent = {name: value for name, value in request.headers.items() if name == "user-agent"}

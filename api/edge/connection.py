@@ -7,6 +7,7 @@ its next response without it. A response before the body was read closes the con
 """
 
 import math
+import os
 import time
 from collections.abc import Iterator
 from functools import lru_cache
@@ -47,7 +48,7 @@ from api.http.messages import Buffer
 from cluster.errors import Refused
 from cluster.log import get_logger
 
-_JOIN_BYTES_MAX = 64 * 1024
+_JOIN_BYTES_MAX = 72 * 1024
 """Head and body up to this size are sent together: a system call costs more than the copy."""
 
 _HEAD_READ_BYTES = 32 * 1024
@@ -185,7 +186,9 @@ class Connection:
                     self.overdue_at = math.inf
                     head = parse_head(bytes(buffer[:end]), self.limits)
                     del buffer[: end + 4]  # not before it was parsed: a refusal reads the dialect from it
-                    self._had_request, self._scope.deadline = True, math.inf
+                    self._had_request = True
+                    if self._scope.deadline != math.inf:
+                        self._scope.deadline = math.inf
                     return head
                 searched = len(buffer)
             elif self.stopping.is_set():
@@ -215,9 +218,14 @@ class Connection:
 
     async def read_more(self, most: int = READ_BYTES) -> bytes:
         """The next bytes from the socket; b"" at the end."""
-        if self._socket is not None:
-            return await self._socket.recv(most)
-        return bytes(await self._stream.receive_some(most))
+        if self._socket is None:
+            return bytes(await self._stream.receive_some(most))
+        while True:  # trio's recv tries first, which mostly fails here, and costs as much as the wait
+            await trio.lowlevel.wait_readable(self._socket)
+            try:
+                return os.read(self._socket.fileno(), most)
+            except BlockingIOError:
+                continue
 
     def has_bytes(self) -> bool:
         """Whether bytes are buffered."""

@@ -34,7 +34,8 @@ class RequestLog:
     """Writes the lines to standard error, with the role and node bound by `cluster.log.configure`."""
 
     def __init__(self) -> None:
-        self._bound = structlog.contextvars.get_contextvars()
+        bound = structlog.contextvars.get_contextvars()
+        self._common = encode({"event": "request", **bound, "level": "info", "part": "http"})[1:-1]
         self._out = LineLogger(sys.stderr)
 
     def request(
@@ -58,17 +59,18 @@ class RequestLog:
             "path": path[:SHOWN_BYTES_MAX].decode("latin-1"),
             "status": status,
             "bytes": size,
-            "ms": round(seconds * 1000, 2),
+            "ms": round(seconds * 100_000) / 100,
         }
-        facts |= {name: value for name, value in (("client", client), ("user", user), ("code", code)) if value}
-        now = time.time()
-        second = int(now)
-        when = f"{_second(second)}.{int((now - second) * 1_000_000):06d}Z"
-        self._out.msg(
-            encode({**facts, "event": "request", **self._bound, "level": "info", "part": "http", "time": when})
-        )
+        if client:
+            facts["client"] = client
+        if user:
+            facts["user"] = user
+        if code:
+            facts["code"] = code
+        second, micros = divmod(time.time_ns() // 1000, 1_000_000)
+        self._out.msg(b'%b,%b,"time":"%b.%06dZ"}' % (encode(facts)[:-1], self._common, _second(second), micros))
 
 
 @lru_cache(maxsize=2)
-def _second(second: int) -> str:
-    return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S")
+def _second(second: int) -> bytes:
+    return datetime.fromtimestamp(second, UTC).strftime("%Y-%m-%dT%H:%M:%S").encode()

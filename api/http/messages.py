@@ -147,6 +147,11 @@ class Response:
     error_code: str = field(default="", compare=False)
     late_headers: Callable[[], AsyncGenerator[Headers]] | None = None
 
+    def with_headers(self, added: Headers) -> "Response":
+        """The same response with further headers."""
+        headers = self.headers + added
+        return Response(self.status, headers, self.body, self.stream, self.length, self.error_code, self.late_headers)
+
 
 def encode_headers(headers: Headers) -> list[tuple[bytes, bytes]]:
     """The headers of a response as bytes."""

@@ -8,7 +8,7 @@ which are refused, never ignored. Then its handler runs.
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from functools import partial
 
 from api.access.authorizer import Authorizer
@@ -98,8 +98,8 @@ class S3Dialect:
     async def _dispatch(self, request: Request) -> Response:
         address = self._address(request)
         target, bucket = _target(address), _bucket_name(address.bucket or b"")
-        call = Call(ANONYMOUS, request.deadline, request.request_id)
         if request.method == "OPTIONS":
+            call = Call(ANONYMOUS, request.deadline, request.request_id)
             request.notes.operation = "Preflight"
             return await self._components.cors.preflight(request, bucket, call)
         if request.method == "POST" and target == "bucket" and is_form(request.headers.get("content-type", "")):
@@ -187,11 +187,11 @@ class S3Dialect:
             added = await self._components.cors.headers(request, _bucket_name(bucket), call)
         except TrilithError:  # the response is still valid; without the headers a browser does not show it
             return response
-        return replace(response, headers=response.headers + added)
+        return response.with_headers(added)
 
     def _with_ids(self, response: Response, request_id: str) -> Response:
         ids = (("x-amz-request-id", request_id), ("x-amz-id-2", self._components.host_id))
-        return replace(response, headers=response.headers + ids)
+        return response.with_headers(ids)
 
 
 def _bucket_name(raw: bytes) -> str:

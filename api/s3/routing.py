@@ -47,6 +47,8 @@ def route(target: Target, method: str, query: Mapping[str, str], headers: Mappin
     """The operation of a request, None if no operation in the table matches. It may still be one of S3's newer
     operations: see `unknown_parameter`."""
     for operation in (_CANDIDATES if query else _WITHOUT_QUERY).get((target, method), ()):
+        if not query and not operation.headers:
+            return operation
         if (
             all(name in query for name in operation.query)
             and all(name in headers for name in operation.headers)

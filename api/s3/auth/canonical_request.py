@@ -8,8 +8,7 @@ as the request itself: no signature is valid for two different requests.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import product
+from collections.abc import Mapping, Sequence
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from api.http.messages import Request
@@ -42,15 +41,15 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
 
 def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
     """The signed headers, one per line. A missing header is left out, so the signature cannot match."""
-    return "".join(f"{name}:{fold(headers[name])}\n" for name in signed if name in headers)
+    return "".join([f"{name}:{fold(headers[name])}\n" for name in signed if name in headers])
 
 
-def canonical_requests(request: Request, signed_headers: Sequence[str], payload_hash: str) -> Iterator[str]:
+def canonical_requests(request: Request, signed_headers: Sequence[str], payload_hash: str) -> list[str]:
     """The canonical forms of a request, one of which must have been signed."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
-    for path, query in product(canonical_paths(request.path), canonical_queries(request.query)):
-        yield f"{request.method}\n{path}\n{query}\n{end}"
+    queries = canonical_queries(request.query)
+    return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
 
 
 def fold(value: str) -> str:

@@ -6,6 +6,7 @@ The value is the last line of the canonical request, so the signature covers it.
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 from api.http.records import record
 from api.s3.protocol.errors import invalid_argument
@@ -45,6 +46,7 @@ _CHUNKED: Mapping[str, Chunked] = {
 }
 
 
+@lru_cache(maxsize=8)
 def parse_payload(text: str) -> Payload:
     """Parse a value of x-amz-content-sha256. Raises Refused (InvalidArgument)."""
     if text == UNSIGNED_PAYLOAD:

@@ -9,6 +9,7 @@ refused, never treated as anonymous. A session token is where the signature is, 
 
 from collections.abc import Mapping
 from dataclasses import replace
+from functools import lru_cache
 from urllib.parse import unquote_to_bytes
 
 from api.http.messages import Request, parse_query
@@ -23,6 +24,7 @@ from api.s3.auth.signing_key import (
     ALGORITHM,
     S3_ALONE,
     ChunkKey,
+    Scope,
     SigningKeys,
     check_scope_date,
     check_skew,
@@ -112,9 +114,10 @@ def verify(claim: Claim, request: Request, secret: str, now: float, *, virtual_b
             return Verified(claim.access_key, claim.payload, None)
         case ClaimV4():
             key = _verify_v4(claim, request, secret, now)
-            chunk_key = ChunkKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
-            has_signed_chunks = isinstance(claim.payload, Chunked) and claim.payload.signed
-            return Verified(claim.access_key, claim.payload, chunk_key if has_signed_chunks else None)
+            chunk_key = None
+            if isinstance(claim.payload, Chunked) and claim.payload.signed:
+                chunk_key = ChunkKey(claim.access_key, key, claim.timestamp, str(claim.scope), claim.signature)
+            return Verified(claim.access_key, claim.payload, chunk_key)
 
 
 def _parse_header(request: Request, authorization: str, *, v2: bool, services: tuple[str, ...]) -> Claim:
@@ -131,11 +134,11 @@ def _parse_header(request: Request, authorization: str, *, v2: bool, services: t
 def _parse_v4(request: Request, text: str, services: tuple[str, ...]) -> ClaimV4:
     items = [item.strip().partition("=") for item in text.split(",")]
     parts = {name: value for name, _, value in items}
-    if len(items) != len(_PARTS) or any(not parts.get(name) for name in _PARTS):
+    if len(items) != len(_PARTS) or not all(map(parts.get, _PARTS)):
         raise Refused(
             _CODE, "The authorization header requires three components: Credential, SignedHeaders, and Signature."
         )
-    access_key, scope = parse_credential(parts["Credential"], _CODE, _MALFORMED, services=services)
+    access_key, scope = _credential(parts["Credential"], services)
     timestamp, signed_at = _time(request.headers)
     check_scope_date(scope, timestamp, _CODE, _MALFORMED)
     payload_hash = request.headers.get(PAYLOAD_HEADER)
@@ -151,6 +154,11 @@ def _parse_v4(request: Request, text: str, services: tuple[str, ...]) -> ClaimV4
         payload_hash=payload_hash,
         payload=parse_payload(payload_hash),
     )
+
+
+@lru_cache(maxsize=32)
+def _credential(text: str, services: tuple[str, ...]) -> tuple[str, Scope]:
+    return parse_credential(text, _CODE, _MALFORMED, services=services)
 
 
 def _time(headers: Mapping[str, str]) -> tuple[str, float]:
@@ -170,7 +178,7 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
         check_lifetime(claim.signed_at, claim.expires_s, now)
     _check_coverage(claim, request)
     key = _keys.get(secret, claim.scope)
-    canonicals = list(canonical_requests(request, claim.signed_headers, claim.payload_hash))
+    canonicals = canonical_requests(request, claim.signed_headers, claim.payload_hash)
     for canonical in canonicals:
         if same(claim.signature, signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))):
             _keys.keep(secret, claim.scope, key)

@@ -95,7 +95,15 @@ def signing_key(secret: str, scope: Scope) -> bytes:
 
 def signature(key: bytes, string_to_sign: str) -> str:
     """The signature of a text, in hex."""
-    return hmac.digest(key, string_to_sign.encode(), "sha256").hex()
+    running = _keyed(key).copy()
+    running.update(string_to_sign.encode())
+    return running.hexdigest()
+
+
+@lru_cache(maxsize=64)
+def _keyed(key: bytes) -> hmac.HMAC:
+    """Not `hmac.digest` for each signature: it looks the algorithm up, and releases the interpreter's lock."""
+    return hmac.new(key, digestmod="sha256")
 
 
 def string_to_sign(timestamp: str, scope: Scope, canonical_request: str) -> str:
@@ -156,6 +164,7 @@ def check_scope_date(scope: Scope, timestamp: str, code: str, prefix: str) -> No
         )
 
 
+@lru_cache(maxsize=8)
 def parse_signed_headers(text: str, code: str, prefix: str) -> tuple[str, ...]:
     """The names in a list of signed headers. Raises Refused (`code`) if one cannot be the name of a header."""
     if not _SIGNED_HEADERS.fullmatch(text):

@@ -8,6 +8,7 @@ normalised.
 """
 
 import re
+from functools import lru_cache
 from typing import NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
@@ -40,6 +41,7 @@ def resolve(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
     return Address(unquote_to_bytes(first), unquote_to_bytes(rest) or None)
 
 
+@lru_cache(maxsize=16)
 def bucket_of_host(host: str, domains: tuple[str, ...]) -> str | None:
     """The bucket in a Host header, None for path style. `domains` are the configured ones."""
     name = host_name(host)

@@ -18,6 +18,8 @@ _FEATURES: Mapping[str, str] = {
 }
 """Feature that is not implemented, by prefix of the headers that request it."""
 
+_PREFIXES = tuple(_FEATURES)
+
 _NO_EFFECT: Mapping[str, str] = {
     "x-amz-bucket-namespace": "global",
     "x-amz-bucket-object-lock-enabled": "false",
@@ -55,6 +57,8 @@ def refuse_header(name: str, value: str) -> None:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
     if name == "x-amz-storage-class" and value != STORAGE_CLASS:
         raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STORAGE_CLASS}")
+    if not name.startswith(_PREFIXES):
+        return
     for prefix, feature in _FEATURES.items():
         if name.startswith(prefix) and value.lower() != _NO_EFFECT.get(name):
             raise not_implemented(feature)
