@@ -2,11 +2,14 @@
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from chunkd.protocol.chunk_format import DATA_OFFSET
+from cluster.placement import cached_at
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -14,9 +17,20 @@ pytestmark = pytest.mark.probe
 SIZES = (5_000, 300_000, 9_000_000, 20_000_000)
 
 
-def replicas(cluster: LocalCluster, name: str) -> dict[str, bytes]:
-    """The chunk files of a daemon, by name."""
-    return {path.name: path.read_bytes() for path in Path(cluster.folder, name).glob("space-1/??/*")}
+def replicas(cluster: LocalCluster) -> dict[Path, bytes]:
+    """The chunk files of all daemons."""
+    found = {}
+    for path in cluster.folder.glob("chunk-?/space-1/??/*"):
+        with suppress(FileNotFoundError):  # on its way into quarantine
+            found[path] = path.read_bytes()
+    return found
+
+
+def read_first(cluster: LocalCluster, path: Path) -> bool:
+    """Whether readers prefer this replica. Of a small chunk they take all in turn, so one daemon stands for them."""
+    disks = {bytes.fromhex(node.disk_id): node.name for node in cluster.config.chunkd}
+    preferred = cached_at(bytes.fromhex(path.name), path.stat().st_size - DATA_OFFSET, disks)
+    return path.parents[2].name == ("chunk-2" if preferred is None else disks[preferred])
 
 
 def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster: LocalCluster) -> None:
@@ -25,9 +39,11 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
     for key, body in bodies.items():
         assert http("PUT", f"/objects/{key}", body).status == 201
     chunks = sum(-(-size // 2**23) for size in SIZES)
-    cluster.wait_until(lambda: all(len(replicas(cluster, f"chunk-{n}")) == chunks for n in (1, 2, 3)))
-    whole = replicas(cluster, "chunk-1")
-    for number, path in enumerate(sorted(Path(cluster.folder, "chunk-2").glob("space-1/??/*"))):
+    cluster.wait_until(lambda: len(replicas(cluster)) == 3 * chunks)
+    whole = replicas(cluster)
+    damaged = [path for path in sorted(whole) if read_first(cluster, path)]
+    assert len(damaged) == chunks
+    for number, path in enumerate(damaged):
         if number % 2:
             path.unlink()
             continue
@@ -36,7 +52,7 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
         path.chmod(0o600)
         path.write_bytes(data)
     deadline = time.monotonic() + 120
-    while replicas(cluster, "chunk-2") != whole:  # a read finds a fault only if it chooses that replica
+    while replicas(cluster) != whole:  # a read finds a fault only if it chooses that replica
         assert time.monotonic() < deadline, cluster.status()
         for key, body in bodies.items():
             assert http("GET", f"/objects/{key}").body == body
