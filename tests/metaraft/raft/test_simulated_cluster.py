@@ -1,7 +1,8 @@
 """Simulated clusters under faults: the invariants hold for each seed, and each mutant is found.
 
 Reproduce a seed with `simulate(seed, size)`. A mutant is the core, journal or ready loop without one of its rules, with
-the first seed to try: a simulation that did not find it would prove nothing.
+the first seed to try: a simulation that did not find it would prove nothing. A change of the messages changes what each
+seed does, and the rarest mutant is found by one seed in 250: then the search takes longer, until its seed is updated.
 """
 
 import random
@@ -143,9 +144,9 @@ MUTANTS: dict[str, tuple[Any, str, Callable[[Any], Any], int]] = {
     "loses synced entries": (MemoryJournal, "power_cut", _loses_what_it_adds, 0),
     "sends before the sync": (SimulatedMember, "_step", _sends_before_the_sync, 13),
     "counts any incarnation of the slot": (Member, "receive", _counts_whoever_has_the_slot, 0),
-    "accepts responses for other incarnations": (Member, "receive", _takes_answers_to_others, 27),
+    "accepts responses for other incarnations": (Member, "receive", _takes_answers_to_others, 176),
     "refuses no membership change": (core, "refusal", _changes_whenever_asked, 0),
-    "keeps truncated changes": (MembershipHistory, "followed", _keeps_what_was_truncated, 100),
+    "keeps truncated changes": (MembershipHistory, "followed", _keeps_what_was_truncated, 530),
     "sends no heartbeats": (Member, "send_appends", lambda _: _never_heals, 0),
 }
 
@@ -160,5 +161,5 @@ def test_each_mutant_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def _simulate_many(first: int) -> None:
-    for seed in range(first, first + 100):
+    for seed in range(first, first + 2000):
         simulate(seed, 3)
