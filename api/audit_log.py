@@ -1,17 +1,22 @@
 """The audit log: one JSON line for each request that was refused for lack of rights, or that may have changed
 something.
 
-Lines are queued, written in batches by a thread, and also posted to a webhook if one is configured. Neither delays a
-request: lines that do not fit the queue are dropped, and the next line that is written counts them. Secrets, signatures
-and queries are in no line.
+Lines go to a file, and to a webhook if one is configured. Each has its own queue and task, so neither delays a request
+or the other. Lines that do not fit a queue, or whose write fails, are dropped, and the next line that is written there
+counts them. Secrets, signatures and queries are in no line.
 """
 
+import base64
+import http.client
 import os
 import time
+import urllib.error
 import urllib.request
 from collections import deque
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
+from urllib.parse import unquote_to_bytes, urlsplit
 
 import msgspec
 import trio
@@ -29,7 +34,7 @@ FILES = 5
 """Files that are kept, the current one included."""
 
 QUEUE_MAX = 10_000
-"""Lines that wait to be written (chosen: some seconds of the busiest process)."""
+"""Lines that wait for one destination (chosen: some seconds of the busiest process)."""
 
 QUEUED_OBJECTS_MAX = 50_000
 """Objects in all those lines (chosen: 50 of the largest DeleteObjects, about 50 MiB with the longest keys)."""
@@ -41,7 +46,7 @@ BATCH_S = 0.5
 """How long lines are collected."""
 
 WEBHOOK_S = 10.0
-"""Timeout of one post. While the webhook fails, lines are only written to the file."""
+"""How long the webhook may be silent during a post."""
 
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 _REFUSED = frozenset({401, 403})
@@ -84,84 +89,127 @@ class AuditLog:
     """The audit log of one API process. `now` is the wall clock."""
 
     def __init__(self, config: AuditConfig, folder: Path, name: str, now: Callable[[], float] = time.time) -> None:
-        self._file = folder / f"{name}.jsonl"
-        self._enabled = config.enabled
-        self._webhook = config.webhook
         self._now = now
-        self._queue: deque[Line] = deque()
-        self._queued = trio.Event()
-        self._queued_objects = 0
-        self._dropped = 0
-        self._failed = ""
+        self._destinations: list[_Destination] = []
+        if config.enabled:
+            self._destinations.append(_Destination("file", partial(_append, folder / f"{name}.jsonl")))
+            if config.webhook:
+                self._destinations.append(_Destination("webhook", partial(_post, config.webhook)))
 
     def note(self, request: Request, status: int, code: str) -> None:
         """Queue the line of a request, if it needs one."""
-        if not self._enabled or (request.method in _READING and status not in _REFUSED):
-            return
-        objects = self._queued_objects + len(request.notes.objects or ())
-        if len(self._queue) >= QUEUE_MAX or objects > QUEUED_OBJECTS_MAX:
-            self._dropped += 1
+        if not self._destinations or (request.method in _READING and status not in _REFUSED):
             return
         line = _line(request, request.notes, status, code, self._now())
-        line.dropped, self._dropped = self._dropped, 0
-        self._queue.append(line)
-        self._queued_objects = objects
-        self._queued.set()
+        for destination in self._destinations:
+            destination.put_nowait(line)
 
     async def run(self) -> None:
         """Write until cancelled; what is queued then is still written."""
+        async with trio.open_nursery() as nursery:
+            for destination in self._destinations:
+                nursery.start_soon(destination.run)
+            await trio.sleep_forever()
+
+
+class _Destination:
+    """The file or the webhook, with its queue. `write` runs in a thread."""
+
+    def __init__(self, name: str, write: Callable[[bytes], None]) -> None:
+        self._name = name
+        self._write = write
+        self._queue: deque[Line] = deque()
+        self._queued = trio.Event()
+        self._queued_objects = 0
+        self._dropped = 0  # after the last line in the queue
+        self._failed = 0  # before the first one: lines of all writes since the last success
+
+    def put_nowait(self, line: Line) -> None:
+        objects = self._queued_objects + len(line.objects)
+        if len(self._queue) >= QUEUE_MAX or objects > QUEUED_OBJECTS_MAX:
+            self._dropped += 1
+            return
+        self._queue.append(_after_dropped(line, self._dropped))
+        self._queued_objects, self._dropped = objects, 0
+        self._queued.set()
+
+    async def run(self) -> None:
         try:
             while True:
                 await self._queued.wait()
                 await trio.sleep(BATCH_S)
-                await self._write()
+                await self._flush()
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + 1):
-                await self._write()
+                await self._flush()
 
-    async def _write(self) -> None:
+    async def _flush(self) -> None:
+        """Write the queue. A failure is logged once until the next success."""
+        if not self._queue:
+            return
+        self._queue[0] = _after_dropped(self._queue[0], self._failed)
+        count = sum(1 + line.dropped for line in self._queue)
         lines = b"".join(_encode(line) + b"\n" for line in self._queue)
         self._queue.clear()
         self._queued_objects = 0
         self._queued = trio.Event()
-        if lines:
-            await self._attempt(self._append, lines)
-            if self._webhook:
-                await self._attempt(self._post, lines)
-
-    async def _attempt(self, write: Callable[[bytes], None], lines: bytes) -> None:
-        """A failure is logged once until the next success."""
         try:
-            await trio.to_thread.run_sync(write, lines, abandon_on_cancel=True)
+            await trio.to_thread.run_sync(self._write, lines, abandon_on_cancel=True)
         except (OSError, ValueError) as error:
-            if str(error) != self._failed:
-                _log.warning("audit_log_failed", reason=str(error))
-            self._failed = str(error)
+            if not self._failed:
+                _log.warning("audit_log_failed", destination=self._name, reason=str(error))
+            self._failed = count
         else:
-            self._failed = ""
+            self._failed = 0
 
-    def _append(self, lines: bytes) -> None:
-        self._file.parent.mkdir(mode=0o700, exist_ok=True)
-        fd = os.open(self._file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        try:
-            os.write(fd, lines)
-            size = os.fstat(fd).st_size
-        finally:
-            os.close(fd)
-        if size >= FILE_BYTES_MAX:
-            for number in range(FILES - 1, 0, -1):
-                older = self._numbered(number - 1)
-                if older.exists():
-                    older.replace(self._numbered(number))
 
-    def _numbered(self, number: int) -> Path:
-        return self._file.with_name(f"{self._file.name}.{number}") if number else self._file
+def _after_dropped(line: Line, count: int) -> Line:
+    """A copy, because the destinations share a line."""
+    return msgspec.structs.replace(line, dropped=line.dropped + count) if count else line
 
-    def _post(self, lines: bytes) -> None:
-        headers = {"content-type": "application/x-ndjson"}
-        request = urllib.request.Request(self._webhook, lines, headers)  # noqa: S310 - checked in the configuration
-        with urllib.request.urlopen(request, timeout=WEBHOOK_S) as response:  # noqa: S310 - as above
-            response.read(1)
+
+def _append(file: Path, lines: bytes) -> None:
+    file.parent.mkdir(mode=0o700, exist_ok=True)
+    fd = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+    try:
+        os.write(fd, lines)
+        size = os.fstat(fd).st_size
+    finally:
+        os.close(fd)
+    if size >= FILE_BYTES_MAX:
+        for number in range(FILES - 1, 0, -1):
+            older = _numbered(file, number - 1)
+            if older.exists():
+                older.replace(_numbered(file, number))
+
+
+def _numbered(file: Path, number: int) -> Path:
+    return file.with_name(f"{file.name}.{number}") if number else file
+
+
+class _NoRedirects(urllib.request.HTTPRedirectHandler):
+    """Makes a redirect an error: urllib would follow it with the password, and without the lines."""
+
+    def redirect_request(self, *_arguments: object, **_named: object) -> None:
+        return None
+
+
+def _post(webhook: str, lines: bytes) -> None:
+    """Raises OSError or ValueError, whose text has neither the password nor the path, which may be a secret too."""
+    url = urlsplit(webhook.rstrip())
+    userinfo, _, host = url.netloc.rpartition("@")
+    headers = {"content-type": "application/x-ndjson"}
+    if userinfo:
+        user, _, password = userinfo.partition(":")
+        headers["authorization"] = "Basic " + base64.b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
+    request = urllib.request.Request(url._replace(netloc=host).geturl(), lines, headers)  # noqa: S310 - checked at load
+    try:
+        urllib.request.build_opener(_NoRedirects).open(request, timeout=WEBHOOK_S).close()
+    except urllib.error.HTTPError as error:
+        error.close()
+        raise ValueError(f"the response has status {error.code}") from error
+    except http.client.HTTPException as error:  # its text may quote the request
+        raise ValueError(f"no valid HTTP response: {type(error).__name__}") from error
 
 
 def _line(request: Request, notes: Notes, status: int, code: str, now: float) -> Line:

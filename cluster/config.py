@@ -14,6 +14,7 @@ import re
 import tomllib
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import msgspec
 
@@ -143,7 +144,8 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The audit log of the API processes: JSON lines in `directory`, and posted to `webhook`, an HTTP URL."""
+    """The audit log of the API processes: JSON lines in `directory`, and posted to `webhook`, an HTTP URL, which
+    may have a user and a password for Basic authentication."""
 
     enabled: bool = True
     directory: str = "audit"
@@ -315,9 +317,22 @@ def _invalid_s3(section: S3Config) -> str | None:
 
 
 def _invalid_audit(section: AuditConfig) -> str | None:
-    if section.webhook and not section.webhook.startswith(("http://", "https://")):
-        return f"audit.webhook is {section.webhook!r}; it must be a URL that begins with http:// or https://"
+    if section.webhook and not _is_http_url(section.webhook.rstrip()):
+        return (  # without the value, which may have a password
+            "audit.webhook must be a URL like https://[USER:PASSWORD@]HOST[:PORT]/PATH, or with http://; spaces, other"
+            " characters than ASCII, and any of /?#[] in the password must be percent-encoded"
+        )
     return None
+
+
+def _is_http_url(text: str) -> bool:
+    try:
+        url = urlsplit(text)
+        has_address = bool(url.hostname) and url.port != 0
+    except ValueError:
+        return False
+    is_encoded = text.isprintable() and " " not in text and (url.path + url.query).isascii()
+    return text.startswith(("http://", "https://")) and has_address and is_encoded
 
 
 def _invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:

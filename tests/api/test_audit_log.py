@@ -1,9 +1,11 @@
 """The audit log names who did what, and never delays a request."""
 
+import base64
 import json
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
@@ -99,43 +101,104 @@ async def test_a_few_files_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     assert kept == {"api-1.jsonl.1": "6", "api-1.jsonl.2": "5", "api-1.jsonl.3": "4", "api-1.jsonl.4": "3"}
 
 
+ACCEPTED = b"HTTP/1.0 204 No Content\r\n\r\n"
+
+
+@dataclass
+class Receiver:
+    """A webhook. It keeps the posts, and sends `response` while `responding` is set."""
+
+    url: str = ""
+    response: bytes = ACCEPTED
+    responding: threading.Event = field(default_factory=threading.Event)
+    bodies: list[bytes] = field(default_factory=list)
+    authorizations: list[str | None] = field(default_factory=list)
+
+
 @contextmanager
-def receiver() -> Iterator[tuple[str, list[bytes]]]:
-    """An HTTP server that keeps the bodies of posts."""
-    bodies: list[bytes] = []
+def receiver() -> Iterator[Receiver]:
+    hook = Receiver()
+    hook.responding.set()
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
-            bodies.append(self.rfile.read(int(self.headers["content-length"])))
-            self.send_response(204)
-            self.end_headers()
+            hook.authorizations.append(self.headers["authorization"])
+            hook.bodies.append(self.rfile.read(int(self.headers["content-length"])))
+            hook.responding.wait()
+            self.wfile.write(hook.response)
 
-        def log_message(self, *_: object) -> None:
-            pass
+        def do_GET(self) -> None:
+            self.wfile.write(ACCEPTED)
 
     server = HTTPServer(("127.0.0.1", 0), Handler)
-    thread = threading.Thread(target=server.serve_forever)
+    hook.url = f"http://127.0.0.1:{server.server_port}/audit"
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
     thread.start()
     try:
-        yield f"http://127.0.0.1:{server.server_port}/audit", bodies
+        yield hook
     finally:
+        hook.responding.set()
         server.shutdown()
         thread.join()
         server.server_close()
 
 
-async def test_a_webhook_gets_the_lines_and_its_failure_is_logged_once(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
-    with receiver() as (url, bodies):
-        log = AuditLog(AuditConfig(webhook=url), tmp_path, "api-1")
-        log.note(request(), 200, "")
-        await written(log)
-        assert bodies == [(tmp_path / "api-1.jsonl").read_bytes()]
+async def post(log: AuditLog) -> None:
+    """Write one line, and wait for its post however long that takes."""
     log.note(request(), 200, "")
-    await written(log)
-    assert len(lines(tmp_path / "api-1.jsonl")) == 2
-    assert "audit_log_failed" in capsys.readouterr().err
+    for destination in log._destinations:
+        await destination._flush()
+
+
+async def test_a_webhook_gets_the_lines_with_the_password_of_its_url(tmp_path: Path) -> None:
+    with receiver() as hook:
+        for url in (hook.url, hook.url.replace("//", "//ann:p%2Fw@")):
+            await post(AuditLog(AuditConfig(webhook=url), tmp_path, "api-1"))
+    assert b"".join(hook.bodies) == (tmp_path / "api-1.jsonl").read_bytes()
+    assert hook.authorizations == [None, f"Basic {base64.b64encode(b'ann:p/w').decode()}"]
+
+
+@pytest.mark.parametrize(
+    "response",
+    [b"ok hunter2\n", b"", b"HTTP/1.0 500 hunter2\r\n\r\n", b"HTTP/1.0 302 Found\r\nlocation: /other\r\n\r\n"],
+    ids=["not HTTP", "nothing", "error", "redirect"],
+)
+async def test_a_failing_webhook_is_logged_once_until_it_works_and_gets_the_number_of_lost_lines(
+    response: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with receiver() as hook:
+        log = AuditLog(AuditConfig(webhook=hook.url.replace("//", "//ann:hunter2@")), tmp_path, "api-1")
+        for each in (response, response, response, ACCEPTED, response):
+            hook.response = each
+            await post(log)
+    assert [json.loads(body).get("dropped") for body in hook.bodies] == [None, 1, 2, 3, None]
+    assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None] * 5
+    logged = capsys.readouterr().err
+    assert logged.count("audit_log_failed") == 2
+    assert "hunter2" not in logged
+
+
+async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in (("BATCH_S", 0), ("WEBHOOK_S", 600), ("QUEUE_MAX", 2)):
+        monkeypatch.setattr(audit_log, name, value)
+    file = tmp_path / "api-1.jsonl"
+    file.touch()
+    with receiver() as hook, trio.fail_after(30):
+        hook.responding.clear()
+        log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(log.run)
+            for count in range(1, 6):
+                log.note(request(), 200, "")
+                await wait_while(lambda count=count: not hook.bodies or file.read_bytes().count(b"\n") < count)
+            hook.responding.set()
+            await wait_while(lambda: len(hook.bodies) < 2)
+            log.note(request(), 200, "")
+            await wait_while(lambda: len(hook.bodies) < 3)
+            nursery.cancel_scope.cancel()
+    assert [json.loads(line).get("dropped") for line in b"".join(hook.bodies).splitlines()] == [None, None, None, 2]
 
 
 async def test_requests_to_a_cluster_are_logged_with_what_decided() -> None:

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from cluster.config import (
     FILE_NAME,
     ApiConfig,
+    AuditConfig,
     ChunkdConfig,
     Config,
     MemberConfig,
@@ -239,3 +240,28 @@ def test_former_names_of_keys_are_read(tmp_path: Path) -> None:
 def test_a_key_under_both_names_is_refused(tmp_path: Path) -> None:
     text = dump(config()) + "[timings]\nwalk_every_s = 7.0\nscrub_interval_s = 8.0\n"
     assert "timings.walk_every_s is the former name of timings.scrub_interval_s" in refusal(tmp_path, text)
+
+
+@pytest.mark.parametrize(
+    "url",
+    [
+        "ftp://ann:hunter2@logs/",
+        "http://ann:hunter2@logs/a b",
+        "http://ann:hunter2@logs/a\nb",
+        "http://ann:hunter2@logs/é",
+        "http://ann:hunter2@/a",
+        "http://ann:hunter2@logs:70000/",
+        "http://ann:hunter2/3@logs/",
+        "http://ann:hunter2@[::1/",
+    ],
+)
+def test_a_webhook_that_cannot_be_posted_to_is_refused_without_its_password(url: str) -> None:
+    reason = invalid(config(audit=AuditConfig(webhook=url)))
+    assert reason is not None
+    assert "audit.webhook" in reason
+    assert "hunter2" not in reason
+
+
+@pytest.mark.parametrize("url", ["http://logs", "https://ann:p%2Fw@logs:8443/a%20b?c=d", "http://[::1]:80/"])
+def test_a_webhook_may_have_a_password_a_port_and_a_query(url: str) -> None:
+    assert invalid(config(audit=AuditConfig(webhook=url))) is None
