@@ -72,7 +72,7 @@ def check_keys(keys: bytes) -> None:
     """Raises ValueError if they are no JWK Set."""
     try:
         _key_set(keys)
-    except (JoseError, KeyError, TypeError) as error:
+    except (JoseError, KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"not a set of keys: {error}") from error
 
 

@@ -99,9 +99,11 @@ class Issuers:
         raise invalid_token("its issuer has no such key")
 
     async def _keys(self, issuer: _Issuer, age_s: float) -> bytes:
-        """The issuer's keys, not older than `age_s` unless they cannot be read."""
+        """The issuer's keys, not older than `age_s` unless they are being read or cannot be."""
         from api.iam.sts.tokens import check_keys
 
+        if issuer.keys is not None and issuer.lock.locked() and age_s == KEYS_S:
+            return issuer.keys  # a slow issuer delays only the request that reads, and tokens with unknown keys
         async with issuer.lock:
             now = trio.current_time()
             if now - issuer.read_at >= (age_s if issuer.keys else NEW_KEYS_S):

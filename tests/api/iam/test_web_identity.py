@@ -14,10 +14,12 @@ import trio
 from joserfc import jwt
 from joserfc.jwk import ECKey, KeySet, RSAKey
 
-from api.iam.sts.web_identity import NEW_KEYS_S, fetch
+from api.iam.sts.web_identity import KEYS_S, NEW_KEYS_S, Issuers, fetch
 from cluster.config import OidcConfig
+from cluster.errors import Refused
 from tests.api.iam.local_iam import Answer, LocalIam
 from tests.api.iam.sdk import document, trust
+from tests.polling import wait_while
 
 ISSUER = "https://login.example.com/realm"
 CONFIG = OidcConfig(issuer=ISSUER, jwks_url="https://login.example.com/keys", audiences=("photos", "other"))
@@ -135,6 +137,37 @@ async def test_new_keys_of_the_issuer_are_found_and_missing_ones_asked_for_rarel
     await trio.sleep(4000)
     assert (await assume(iam, role, token(EC, "ES256", "2"))).status == 200
     assert len(get.reads) == 4
+
+
+@pytest.mark.parametrize("keys", [b"ok\n", b"[]", b'{"keys":[1]}', b"[" * 100_000], ids=range(4))
+async def test_a_document_that_has_no_keys_is_a_failure_of_the_issuer(keys: bytes) -> None:
+    with pytest.raises(Refused) as caught:
+        await Issuers((CONFIG,), lambda _url: keys).verify(token(), time.time())
+    assert caught.value.code == "IDPCommunicationError"
+
+
+async def test_a_hanging_issuer_does_not_delay_other_tokens_with_known_keys(mock_clock: Any) -> None:
+    get, responding = Provider(RSA), threading.Event()
+
+    def slow(url: str) -> bytes:
+        keys = get(url)
+        responding.wait()
+        return keys
+
+    mock_clock.rate = 1
+    issuers = Issuers((CONFIG,), slow)
+    responding.set()
+    await issuers.verify(token(), time.time())
+    responding.clear()
+    mock_clock.jump(KEYS_S)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(issuers.verify, token(), time.time())
+        try:
+            with trio.fail_after(30):
+                await wait_while(lambda: len(get.reads) < 2)
+                assert (await issuers.verify(token(), time.time())).subject == "ann"
+        finally:
+            responding.set()
 
 
 class _Server(BaseHTTPRequestHandler):
