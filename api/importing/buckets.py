@@ -58,7 +58,8 @@ def side_by_side(
 
 
 class Import:
-    """Imports buckets. `deletes`: former copies of what the source has deleted are deleted here too."""
+    """Imports buckets. `deletes`: former copies of what the source has deleted are deleted here too.
+    `opaque_etags`: as for `Transfer`."""
 
     def __init__(
         self,
@@ -69,6 +70,7 @@ class Import:
         report: Report,
         *,
         deletes: bool = False,
+        opaque_etags: bool = False,
         pause: Callable[[float], None] = time.sleep,
     ) -> None:
         self._source = source
@@ -77,6 +79,7 @@ class Import:
         self._record = record
         self._report = report
         self._deletes = deletes
+        self._opaque_etags = opaque_etags
         self._pause = pause
         self._settings = Settings(source, target)
 
@@ -187,11 +190,12 @@ class Import:
                 versioned=bucket.versioned,
                 condition=condition,
                 on_bytes=self._report.transferred,
+                opaque_etags=self._opaque_etags,
             )
             copied = transfer.run()
             if copied.mark is not None:
                 self._record.add(bucket.name, key, [(copied.mark, mark_of_source(version))])
-            self._report.add_copied(version.size, copied.lost)
+            self._report.add_copied(version.size, copied.lost, read_twice=copied.read_twice)
 
     def _delete_stale(self, bucket: Bucket, key: str, difference: Difference, stores: Stores) -> None:
         for version in difference.stale:

@@ -50,6 +50,7 @@ class Report:
         self.copied = 0
         self.copied_bytes = 0
         self.transferred_bytes = 0
+        self.read_twice = 0
         self.deleted = 0
         self.lost: Counter[str] = Counter()
 
@@ -77,11 +78,12 @@ class Report:
         with self._lock:
             self.transferred_bytes += size
 
-    def add_copied(self, size: int, lost: list[str]) -> None:
-        """An object was copied."""
+    def add_copied(self, size: int, lost: list[str], *, read_twice: bool) -> None:
+        """An object was copied. `read_twice`: a second reading was its only check."""
         with self._lock:
             self.copied += 1
             self.copied_bytes += size
+            self.read_twice += read_twice
             self.lost.update(lost)
 
     def add_deleted(self) -> None:

@@ -41,6 +41,11 @@ _KEYS_BYTES_MAX = 4096
 @click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
 @click.option("--follow", is_flag=True, help="Keep copying what is stored, changed and deleted there, until Ctrl-C.")
 @click.option(
+    "--opaque-etags",
+    is_flag=True,
+    help="The source's ETags are no MD5s (minio --no-compat): compare with a second reading instead.",
+)
+@click.option(
     "--jobs",
     type=click.IntRange(1, JOBS_MAX),
     default=JOBS_DEFAULT,
@@ -58,6 +63,7 @@ def s3(
     buckets: tuple[str, ...],
     plan: bool,
     follow: bool,
+    opaque_etags: bool,
     jobs: int,
     keys_file: str | None,
     directory: str | None,
@@ -84,7 +90,7 @@ def s3(
             return
         workers, report = Workers(jobs, source, lambda: S3Client(access)), Report()
         with progress(report, source, names):
-            passes = Import(reader, writer, workers, record, report, deletes=follow)
+            passes = Import(reader, writer, workers, record, report, deletes=follow, opaque_etags=opaque_etags)
             if follow:
                 with contextlib.suppress(KeyboardInterrupt):
                     _follow(passes, lambda: buckets or tuple(_buckets(reader)), report)
@@ -208,6 +214,7 @@ def _print_report(report: Report, *, as_json: bool) -> None:
         document = {
             "copied": report.copied,
             "bytes": report.copied_bytes,
+            "read_twice": report.read_twice,
             "equal": report.equal,
             "deleted": report.deleted,
             "deleted_at_source": report.outdated,
@@ -221,6 +228,11 @@ def _print_report(report: Report, *, as_json: bool) -> None:
     deleted = f", {report.deleted:,} deleted" if report.deleted else ""
     copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
     click.echo(f"{copied}, {report.equal:,} equal already{deleted}")
+    if report.read_twice:
+        click.echo(
+            f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "
+            "computed; that does not find damage on the disks of the source"
+        )
     if report.outdated:
         click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
     _print_list("not copied with them:", not_copied)

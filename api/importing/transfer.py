@@ -2,8 +2,8 @@
 
 An object stored in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly these
 bytes or nothing. The ETag of an object in parts is the MD5 of the parts' MD5s, and is compared before the upload is
-completed. Some ETags are no MD5 (objects encrypted with a KMS key, parts that cannot be read one by one): then the
-bytes are read a second time, and both readings must be equal.
+completed. Some ETags cannot be computed (encrypted objects, parts that cannot be read one by one): then the bytes are
+read a second time, and both readings must be equal. That finds damage in transit, but not on the source's disks.
 """
 
 import hashlib
@@ -48,10 +48,12 @@ class Stores:
 
 @dataclass(slots=True)
 class Copied:
-    """The result: the mark of the copy, None if unknown, and what could not be copied with it."""
+    """The result: the mark of the copy, None if unknown, and what could not be copied with it. `read_twice`: a second
+    reading was its only check."""
 
     mark: str | None
     lost: list[str] = field(default_factory=list)
+    read_twice: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +66,8 @@ class _Part:
 
 class Transfer:
     """The copy of one version. `versioned`: the bucket at the source has or had versions. `condition` has the headers
-    of the write that makes it visible. `on_bytes` gets the size of each piece."""
+    of the write that makes it visible. `on_bytes` gets the size of each piece. `opaque_etags`: the source's ETags may
+    be no MD5s, whatever their form."""
 
     def __init__(
         self,
@@ -76,7 +79,9 @@ class Transfer:
         versioned: bool,
         condition: Mapping[str, str],
         on_bytes: Callable[[int], None],
+        opaque_etags: bool = False,
     ) -> None:
+        self._opaque_etags = opaque_etags
         self._stores = stores
         self._record = record
         self._bucket = bucket
@@ -107,14 +112,14 @@ class Transfer:
     def _whole(self) -> Copied:
         first = self._get()
         is_md5 = _MD5.fullmatch(self._version.etag) and "kms" not in first.headers.get(_ENCRYPTION, "")
-        if is_md5:
+        if is_md5 and not self._opaque_etags:
             expected = self._version.etag
         else:
             expected = _read(first)
             first = self._get()
         headers, lost = self._description(first)
         response = self._send(self._path, {}, {**headers, **self._condition}, first, self._get, expected)
-        return Copied(self._mark(response, _etag(response)), lost)
+        return Copied(self._mark(response, _etag(response)), lost, read_twice=expected != self._version.etag)
 
     def _send(
         self,
@@ -195,10 +200,20 @@ class Transfer:
             etags.append(_etag(self._send(self._path, query, {}, opened, partial(self._get, part), None)))
         etag = f"{hashlib.md5(bytes.fromhex(''.join(etags)), usedforsecurity=False).hexdigest()}-{len(etags)}"
         if etag != self._version.etag:
+            if self._has_md5_of(parts, first):
+                self._abort(upload, source)
+                raise self._mismatch(f"its parts have the ETag {etag} instead of {self._version.etag}")
             self._read_again(parts, etags, upload, source)
         response = self._complete(upload, etags, etag)
         self._record.set_upload(self._bucket, self._version.key, source, None)
-        return Copied(self._mark(response, etag), lost)
+        return Copied(self._mark(response, etag), lost, read_twice=etag != self._version.etag)
+
+    def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
+        """Whether the source's ETag was computed from exactly these parts. MinIO computes it before it compresses."""
+        found = _IN_PARTS.fullmatch(self._version.etag)
+        if found is None or self._opaque_etags or _ENCRYPTION in first.headers:
+            return False
+        return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
 
     def _ranges(self) -> list[_Part]:
         """Parts of equal size, as most clients make them."""

@@ -14,7 +14,8 @@ from cluster.client.access import Access
 @dataclass
 class Stored:
     """An object. `broken`: this many responses end in the middle of the body; `later`: the bytes after `changes_after`
-    responses; `first_part_bytes`: the size of part 1, while other numbers get the error `part_error`."""
+    responses; `first_part_bytes`: the size of part 1, while other numbers get the error `part_error`; `parts`: what
+    it serves by number."""
 
     body: bytes
     etag: str
@@ -24,6 +25,7 @@ class Stored:
     changes_after: int = 1
     first_part_bytes: int = 0
     part_error: str = ""
+    parts: tuple[bytes, ...] = ()
 
 
 def _listing(objects: dict[str, Stored], *, has_versions: bool) -> bytes:
@@ -43,7 +45,7 @@ def _listing(objects: dict[str, Stored], *, has_versions: bool) -> bytes:
 
 @contextmanager
 def odd_source(objects: dict[str, Stored], *, has_versions: bool = True) -> Iterator[Access]:
-    """Serve the objects in the bucket `odd`, listed in the order of the dict. Ranges work, numbers of parts do not."""
+    """Serve the objects in the bucket `odd`, listed in the order of the dict. Ranges work."""
 
     class Handler(BaseHTTPRequestHandler):
         protocol_version = "HTTP/1.1"
@@ -71,6 +73,9 @@ def odd_source(objects: dict[str, Stored], *, has_versions: bool = True) -> Iter
                     self.answer(206, found.body[: found.first_part_bytes], {"x-amz-mp-parts-count": "2"})
                 else:
                     self.answer(416, xml.document("Error", [xml.element("Code", found.part_error)]))
+            elif "partNumber" in query and found.parts:
+                count = {"x-amz-mp-parts-count": str(len(found.parts))}
+                self.answer(206, found.parts[int(query["partNumber"][0]) - 1], count | found.headers)
             elif key in objects:
                 self.object(objects[key])
             else:

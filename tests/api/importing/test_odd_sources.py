@@ -22,8 +22,8 @@ def md5(body: bytes) -> str:
     return hashlib.md5(body).hexdigest()
 
 
-def run(source: Access, target: Access) -> Result:
-    return CliRunner().invoke(s3, [source.endpoint, "odd", "--json", "--endpoint", target.endpoint])
+def run(source: Access, target: Access, *more: str) -> Result:
+    return CliRunner().invoke(s3, [source.endpoint, "odd", "--json", "--endpoint", target.endpoint, *more])
 
 
 @pytest.fixture(autouse=True)
@@ -111,6 +111,7 @@ async def test_each_object_is_verified() -> None:
                 5,
                 ["server-side encryption of objects (2 objects)"],
             )
+            assert found["read_twice"] == 2
             stored = {key: versions[0] for key, versions in keys(client, "odd")}
             assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
             assert stored["parts"].etag == of_parts
@@ -123,6 +124,31 @@ async def test_each_object_is_verified() -> None:
             assert json.loads(run(source, target).stdout)["copied"] == 1
         with odd_source({"b": objects["wrong"], "a": objects["wrong"]}) as source:
             assert "lists the key 'a' after 'b'" in run(source, target).output
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_parts_that_are_damaged_at_the_source_are_not_stored() -> None:
+    etag, damaged = md5(hashlib.md5(b"right").digest()), (b"wrong",)
+    objects = {
+        "damaged": Stored(b"wrong", f"{etag}-1", parts=damaged),
+        "encrypted": Stored(b"wrong", f"{etag}-1", {"X-Amz-Server-Side-Encryption": "aws:kms"}, parts=damaged),
+        "good": Stored(b"right", f"{etag}-1", parts=(b"right",)),
+        "other count": Stored(b"wrong", f"{etag}-2", parts=damaged),
+        "whole": Stored(b"wrong", md5(b"right")),
+    }
+
+    def test(target: Access) -> None:
+        with odd_source(objects) as source, S3Client(target) as client:
+            done = run(source, target)
+            found = json.loads(done.stdout)
+            assert (done.exit_code, found["read_twice"], set(found["errors"])) == (8, 2, {"odd/damaged", "odd/whole"})
+            assert found["errors"]["odd/damaged"].startswith("ChecksumMismatch")
+            assert [key for key, _ in keys(client, "odd")] == ["encrypted", "good", "other count"]
+            assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
+            done = run(source, target, "--opaque-etags")
+            assert (done.exit_code, json.loads(done.stdout)["read_twice"]) == (0, 2)
 
     async with running_cluster() as cluster, served(cluster) as target:
         await trio.to_thread.run_sync(test, target)
