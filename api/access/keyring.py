@@ -141,30 +141,55 @@ class Keyring:
         """The access key of a principal without a session, and the mark of its secret, for a session of it."""
         return principal.access_key or self.root, self._sealer.mark(principal.secret)
 
+    async def key_behind(self, principal: Principal, *, deadline: float, trace_id: str = "") -> KnownKey | None:
+        """The access key that a principal ends with: its own, or the one that its temporary credentials were made with.
+        None if there is none, as for a web identity. Raises Refused (InvalidCredentials), Unavailable, Corrupt."""
+        session = principal.session
+        if principal.kind == "anonymous" or (session is not None and not session.parent):
+            return None
+        access_key, mark = self.mark(principal) if session is None else (session.parent, session.mark)
+        return await self._marked(access_key, mark, deadline, trace_id)
+
     async def _session(self, session: Session, deadline: float, trace_id: str, *, fresh: bool = False) -> KnownKey:
         known = self._sessions.get(session)
-        if not fresh and known is not None and known.revision == self._meta.access_revision != 0:
+        is_current = known is not None and known.revision == self._meta.access_revision != 0
+        if not fresh and known is not None and is_current and self._now() < known.expires_at:
             return known
         if session.role_id:
-            try:
-                query = GetRoleIdentity(session.role_id)
-                found = await self._meta.read(query, deadline=deadline, trace_id=trace_id)
-            except Refused as error:
-                raise _gone() if error.code == "NoSuchEntity" else error from None
-            known = KnownKey(role_session(found, session), session.secret, found.access_revision)
+            known = await self._role_session(session, deadline, trace_id)
         else:
-            parent = self._cached_key(session.parent)
-            if fresh or parent is None or parent.revision != self._meta.access_revision:
-                parent = await self._current(session.parent, deadline, trace_id)
-            variants = self._variants(parent)
-            parent = next((known for known in variants if self._sealer.has_mark(known.secret, session.mark)), None)
-            if parent is None:
-                raise _gone()
-            known = KnownKey(user_session(parent.principal, session), session.secret, parent.revision)
+            parent = await self._marked(session.parent, session.mark, deadline, trace_id, fresh=fresh)
+            principal = user_session(parent.principal, session)
+            known = KnownKey(principal, session.secret, parent.revision, expires_at=parent.expires_at)
         if len(self._sessions) >= CACHE_MAX:
             del self._sessions[next(iter(self._sessions))]
         self._sessions[session] = known
         return known
+
+    async def _role_session(self, session: Session, deadline: float, trace_id: str) -> KnownKey:
+        """The role is read first: that shows whether the cached parent is current, and the result has the older of the
+        two revisions."""
+        try:
+            found = await self._meta.read(GetRoleIdentity(session.role_id), deadline=deadline, trace_id=trace_id)
+        except Refused as error:
+            raise _gone() if error.code == "NoSuchEntity" else error from None
+        known = KnownKey(role_session(found, session), session.secret, found.access_revision)
+        if not session.parent:
+            return known
+        parent = await self._marked(session.parent, session.mark, deadline, trace_id)
+        return replace(known, expires_at=parent.expires_at)
+
+    async def _marked(
+        self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
+    ) -> KnownKey:
+        """A key with the secret that has this mark. Raises Refused (InvalidCredentials)."""
+        known = self._cached_key(access_key)
+        if fresh or known is None or known.revision != self._meta.access_revision:
+            known = await self._current(access_key, deadline, trace_id)
+        found = next((each for each in self._variants(known) if self._sealer.has_mark(each.secret, mark)), None)
+        if found is None:
+            raise _gone()
+        return found
 
     async def _current(self, access_key: str, deadline: float, trace_id: str) -> KnownKey | None:
         """A key as it is now."""

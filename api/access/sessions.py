@@ -1,7 +1,8 @@
 """Temporary credentials. They are not stored: the session token has them, encrypted with the cluster key.
 
-A token can only be decrypted for its own access key, which is the associated data. It names the access key or the role
-that it stands for, so it has the rights that these have at each request, and none after they are gone.
+A token can only be decrypted for its own access key, which is the associated data. It names the access key that it was
+made with and the role that it stands for, so it has the rights that are in force at each request, and none after one of
+the two is gone.
 """
 
 import base64
@@ -23,8 +24,9 @@ _CONTEXT = "session "
 class Session(msgspec.Struct, frozen=True, array_like=True):
     """What a token contains. Times are Unix seconds.
 
-    Either `parent` is the access key for whose user it acts, and `mark` that of its secret (`Sealer.mark`); or
-    `role_id` is the role that was assumed. `name`: of the role's session or the federated user. `policies`: documents
+    `parent` is the access key that it was made with, directly or through other sessions, and `mark` that of its secret
+    (`Sealer.mark`). It acts for the user of that key, unless `role_id` names a role that was assumed; only then may
+    `parent` be empty, as for a web identity. `name`: of the role's session or the federated user. `policies`: documents
     that must allow each request, too. `provider`: who vouched for the user of a role.
     """
 

@@ -3,6 +3,7 @@
 import itertools
 import json
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 import botocore.session
@@ -14,6 +15,7 @@ from botocore.exceptions import ClientError
 
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
+from tests.api.iam.sdk import document, trust
 from tests.folders import short_folder
 from tests.probe.conftest import Http
 
@@ -23,8 +25,8 @@ APIS = 3
 BUCKET = "shared"
 RESOURCE = f"arn:aws:s3:::{BUCKET}/*"
 
-Keys = tuple[str, str] | None
-"""An access key and its secret; None of an anonymous client."""
+Keys = tuple[str, ...] | None
+"""An access key, its secret and, if they are temporary, the token; None of an anonymous client."""
 
 
 class Clients:
@@ -41,7 +43,7 @@ class Clients:
 
     def make(self, service: str, api: int, keys: Keys) -> BaseClient:
         """A client that repeats a request which a busy cluster could not decide (503)."""
-        given = {"aws_access_key_id": keys[0], "aws_secret_access_key": keys[1]} if keys else {}
+        given = dict(zip(("aws_access_key_id", "aws_secret_access_key", "aws_session_token"), keys or (), strict=False))
         config = Config(retries={"mode": "standard", "total_max_attempts": 10}, s3={"addressing_style": "path"})
         endpoint = self._roles.access(api=api).endpoint
         made = self._session.create_client(
@@ -120,6 +122,30 @@ def remove_user(clients: Clients, api: int, name: str) -> tuple[Keys, Callable[[
     return (key["AccessKeyId"], key["SecretAccessKey"]), withdraw
 
 
+def temporary(response: dict[str, Any]) -> Keys:
+    return tuple(response["Credentials"][name] for name in ("AccessKeyId", "SecretAccessKey", "SessionToken"))
+
+
+def user_session(clients: Clients, api: int, name: str) -> tuple[Keys, Callable[[], None]]:
+    keys, withdraw = with_key(delete_key)(clients, api, name)
+    return temporary(clients.make("sts", api, keys).get_session_token()), withdraw
+
+
+def role_session(
+    grant: Callable[[Clients, int, str], Any], links: int, clients: Clients, api: int, name: str
+) -> tuple[Keys, Callable[[], None]]:
+    """A role that may read is assumed by the user of `grant`, and then by its own sessions: `links` times in all."""
+    keys, withdraw = grant(clients, api, name)
+    iam = clients.iam[api]
+    arn = iam.get_user(UserName=name)["User"]["Arn"]
+    role = iam.create_role(RoleName=name, AssumeRolePolicyDocument=trust(arn))["Role"]["Arn"]
+    iam.update_assume_role_policy(RoleName=name, PolicyDocument=trust(arn, role))
+    iam.put_role_policy(RoleName=name, PolicyName="all", PolicyDocument=document("s3:GetObject", "sts:AssumeRole"))
+    for _ in range(links):
+        keys = temporary(clients.make("sts", api, keys).assume_role(RoleArn=role, RoleSessionName="work"))
+    return keys, withdraw
+
+
 def bucket_policy(clients: Clients, api: int, _name: str) -> tuple[Keys, Callable[[], None]]:
     s3 = clients.s3[api]
     s3.put_bucket_policy(Bucket=BUCKET, Policy=policy(Principal="*"))
@@ -145,6 +171,9 @@ CHANGES = {
     "key deleted": with_key(delete_key),
     "policy of the user changed": with_key(change_policy),
     "user removed": remove_user,
+    "key of a session deleted": user_session,
+    "key of a chain of roles deleted": partial(role_session, with_key(delete_key), 2),
+    "user of a role removed": partial(role_session, remove_user, 1),
     "bucket policy deleted": bucket_policy,
     "ACL changed": object_acl,
     "public access blocked": public_access_block,

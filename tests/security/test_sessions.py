@@ -10,8 +10,17 @@ import json
 import time
 from urllib.parse import urlencode
 
-from api.access.sessions import Session, seal_session
+import msgspec
+import pytest
+import trio
+
+from api.access.sessions import Session, open_session, seal_session
+from cluster.errors import Refused
+from cluster.identity import Credentials
 from cluster.sealing import Sealer
+from metaraft.protocol.access.commands import ChangeAccessKey
+from tests.api.iam.local_iam import ROOT, LocalIam, Signer
+from tests.api.iam.sdk import document, trust
 from tests.api.operations.test_users import ANN_SECRET, operator
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
@@ -93,3 +102,71 @@ async def test_s17_a_session_ends_with_the_key_that_it_was_made_by() -> None:
         assert (await operator(on.cluster, "DELETE", "/keys/ANNKEY")).status == 204
         answers = await in_every_way(on, temporary)
         assert [answer.status for answer in answers] == [403] * 4
+
+
+async def role_sessions(iam: LocalIam, by: Signer) -> list[Signer]:
+    """A session of a role that may do everything, and two more, each made by the one before."""
+    number = (await iam("GetCallerIdentity")).value("GetCallerIdentityResult", "Account")
+    await iam.done("CreateRole", RoleName="admin", AssumeRolePolicyDocument=trust(number))
+    await iam.done("PutRolePolicy", RoleName="admin", PolicyName="p", PolicyDocument=document("*"))
+    role, chain = {"RoleArn": f"arn:aws:iam::{number}:role/admin", "RoleSessionName": "work"}, [by]
+    for _ in range(3):
+        chain.append((await iam.done("AssumeRole", chain[-1], **role)).signer)
+    return chain[1:]
+
+
+async def working(iam: LocalIam, signers: list[Signer]) -> list[bool]:
+    """Whether each is accepted as by S3, which uses cached sessions; STS must agree."""
+    found = []
+    for signer in signers:
+        try:
+            await iam.keyring.open_session(signer.access_key, signer.token, deadline=trio.current_time() + 5)
+        except Refused:
+            found.append(False)
+        else:
+            found.append(True)
+        assert ((await iam("GetCallerIdentity", signer)).status == 200) == found[-1]
+    return found
+
+
+@pytest.mark.parametrize("end", ["deleted", "inactive", "expired"])
+async def test_s17_sessions_of_users_and_of_chained_roles_end_with_their_key(end: str) -> None:
+    iam = LocalIam()
+    ann = await iam.user("ann", document("sts:AssumeRole"))
+    sessions = [(await iam.done("GetSessionToken", ann)).signer, *await role_sessions(iam, ann)]
+    iam.meta.state.do(ChangeAccessKey(ann.access_key, expires_ms=int(iam.now() + 300) * 1000))
+    assert await working(iam, sessions) == [True] * 4
+    key = {"UserName": "ann", "AccessKeyId": ann.access_key}
+    if end == "deleted":
+        await iam.done("DeleteAccessKey", **key)
+    elif end == "inactive":
+        await iam.done("UpdateAccessKey", **key, Status="Inactive")
+    else:
+        iam.skipped_s = 300
+    assert await working(iam, sessions) == [False] * 4
+
+
+async def test_s17_sessions_of_roles_end_with_the_secret_of_root_that_made_them() -> None:
+    iam = LocalIam()
+    sessions, rotated = await role_sessions(iam, ROOT), Credentials(ROOT.access_key, "another-secret")
+    iam.keyring.replace_root(rotated, [ROOT.secret_key])
+    assert await working(iam, sessions) == [True] * 3
+    iam.keyring.replace_root(rotated)
+    assert await working(iam, sessions) == [False] * 3
+
+
+async def test_a_session_of_a_role_without_a_key_works_until_it_expires() -> None:
+    iam, sealer = LocalIam(), Sealer(bytes(32))
+    made, *_ = await role_sessions(iam, await iam.user("ann", document("sts:AssumeRole")))
+    content = open_session(sealer, made.access_key, made.token, iam.now())
+    token = seal_session(sealer, made.access_key, msgspec.structs.replace(content, parent="", mark=b""))
+    await iam.done("DeleteAccessKey", UserName="ann", AccessKeyId=content.parent)
+    assert await working(iam, [made, Signer(made.access_key, made.secret_key, token)]) == [False, True]
+
+
+async def test_the_expiration_of_a_session_is_not_later_than_that_of_its_key() -> None:
+    iam = LocalIam()
+    ann, expires_s = await iam.user("ann", document("sts:AssumeRole")), int(iam.now() + 300)
+    iam.meta.state.do(ChangeAccessKey(ann.access_key, expires_ms=expires_s * 1000))
+    for made in [(await iam.done("GetSessionToken", ann)).signer, *await role_sessions(iam, ann)]:
+        assert open_session(Sealer(bytes(32)), made.access_key, made.token, 0).expires_s == expires_s

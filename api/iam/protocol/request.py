@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from api.access.call import Call
-from api.access.keyring import Keyring
+from api.access.keyring import Keyring, KnownKey
 from api.access.policies.decision import Caller
 from api.access.policies.document import Policy
 from api.access.principal import Facts
@@ -70,6 +70,11 @@ class IamRequest:
         if not isinstance(name, str):
             raise invalid("Must specify userName when calling with non-User credentials")
         return name
+
+    async def key_behind(self) -> KnownKey | None:
+        """The access key that the caller ends with, if there is one. Raises Refused (InvalidCredentials)."""
+        call = self.call
+        return await self.services.keyring.key_behind(call.principal, deadline=call.deadline, trace_id=call.trace_id)
 
     # ---- parameters; all raise Refused (ValidationError)
 

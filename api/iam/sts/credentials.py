@@ -37,7 +37,7 @@ async def get_session_token(request: IamRequest) -> str:
     decision = decide(request.caller, "sts:GetSessionToken", "*", request.facts)
     if decision.by == "statement" and not decision.allowed:
         raise refusal(request.caller, "sts:GetSessionToken", "*", str(decision))
-    return _of_user(request, min(duration_s, most))
+    return await credentials(request, min(duration_s, most))
 
 
 async def get_federation_token(request: IamRequest) -> str:
@@ -51,7 +51,8 @@ async def get_federation_token(request: IamRequest) -> str:
     policies = await session_policies(request, request.account) or (NOTHING,)
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
     user = element("FederatedUserId", f"{number}:{name}") + element("Arn", arn)
-    return _of_user(request, min(duration_s, most), name, policies) + group("FederatedUser", user)
+    made = await credentials(request, min(duration_s, most), name=name, policies=policies)
+    return made + group("FederatedUser", user)
 
 
 def session_name(field: str, name: str) -> str:
@@ -66,25 +67,24 @@ def _require_long_term(request: IamRequest) -> None:
         raise refusal(request.caller, f"sts:{request.action}", "*", "it cannot be called with session credentials")
 
 
-def _of_user(request: IamRequest, duration_s: int, name: str = "", policies: tuple[str, ...] = ()) -> str:
-    parent, mark = request.services.keyring.mark(request.call.principal)
-    return credentials(request, duration_s, parent=parent, mark=mark, name=name, policies=policies)
-
-
-def credentials(
+async def credentials(
     request: IamRequest,
     duration_s: int,
     *,
-    parent: str = "",
-    mark: bytes = b"",
     role_id: str = "",
     name: str = "",
     policies: tuple[str, ...] = (),
     provider: str = "",
 ) -> str:
-    """The element `Credentials` with new ones. For the arguments see `Session`."""
+    """The element `Credentials` with new ones, which end with the caller's access key. For the arguments see
+    `Session`."""
+    key = await request.key_behind()
     made, now = new_credentials(), int(request.services.now())
-    session = Session(made.secret_key, now, now + duration_s, parent, mark, role_id, name, policies, provider)
+    parent, mark, expires_s = "", b"", now + duration_s
+    if key is not None:
+        parent, mark = request.services.keyring.mark(key.principal)
+        expires_s = int(min(expires_s, key.expires_at))
+    session = Session(made.secret_key, now, expires_s, parent, mark, role_id, name, policies, provider)
     return group(
         "Credentials",
         element("AccessKeyId", made.access_key),

@@ -108,7 +108,7 @@ async def _session(request: IamRequest, role: Role, name: str, provider: str = "
     if duration_s > most:
         raise invalid(f"the requested DurationSeconds {duration_s} exceeds {most}, the longest session of this role")
     policies = await session_policies(request, role.account)
-    made = credentials(request, duration_s, role_id=role.role_id, name=name, policies=policies, provider=provider)
+    made = await credentials(request, duration_s, role_id=role.role_id, name=name, policies=policies, provider=provider)
     arn = f"arn:aws:sts::{account_id(role.account)}:assumed-role/{role.name}/{name}"
     assumed = element("AssumedRoleId", f"{role.role_id}:{name}") + element("Arn", arn)
     return made + group("AssumedRoleUser", assumed)
