@@ -47,13 +47,14 @@ def _stat_finder(client: Client) -> Callable[[Name], Entry | None]:
 
 def has_bytes_of(client: Client, bucket: str, entry: Entry, file: Path) -> bool:
     """Whether an object has the bytes of a file. Reads the whole file if it has the object's size. False if the object
-    has no checksum to compare."""
+    has no checksum to compare, or was replaced since it was listed."""
     if file.stat().st_size != entry.size:
         return False
     crc: str | None = None
     if entry.sha256 is None:  # objects that were stored in parts have another checksum, which is not in listings
-        crc = objects.stat(client, Name(bucket, entry.key)).get("crc64nvme")
-        if crc is None:
+        facts = objects.stat(client, Name(bucket, entry.key))
+        crc = facts.get("crc64nvme")
+        if crc is None or facts["etag"] != entry.etag:
             return False
     if entry.size > _LONG_BYTES:
         client.close()  # the server would close it before the file is read

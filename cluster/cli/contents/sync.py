@@ -3,11 +3,10 @@
 A file and an object of the same size count as equal without reading them
 
 * if the file has the object's time: `sync` gives it to the files that it downloads;
-* for an upload, if the file was last changed before the object was stored. The change time (ctime) decides, which no
-  program can set: a file that was moved or restored here counts as changed, whatever its modification time.
+* for an upload, if a former run has stored or compared it, and neither it nor the object has changed (`equal_files`).
 
-Otherwise, and for all files with --checksum, their checksums are compared. The clocks of client and server may differ
-by CLOCKS_S. Nothing is deleted before all else has succeeded.
+Otherwise, and for all files with --checksum, their checksums are compared. That a file is older than its object proves
+nothing: so is each file of a backup. Nothing is deleted before all else has succeeded.
 
 What is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content: --delete keeps
 it, and all objects at and below its name.
@@ -23,6 +22,7 @@ from typing import Literal
 
 import click
 
+from cluster.cli.contents.equal_files import EqualFiles, equal_files
 from cluster.cli.objects import fetch_each, files_below, keys_of_files
 from cluster.cli.options import reaches_cluster
 from cluster.cli.output import Skipped, command, human_bytes, meter, print_json, say
@@ -35,8 +35,8 @@ from cluster.client.names import Name
 from cluster.client.progress import Meter, shown
 from cluster.errors import Refused
 
-CLOCKS_S = 300
-"""Files that changed less than this before the object was stored are compared by checksum (chosen, not measured)."""
+LONG_UPLOAD_S = 150
+"""A file that changed during a longer upload is stored again at once, else by the next run (chosen, not measured)."""
 
 _STORES_MAX = 3
 
@@ -65,7 +65,7 @@ class Result:
 @click.argument("source", shell_complete=complete_name_or_file)
 @click.argument("target", shell_complete=complete_name_or_file)
 @click.option("--delete", is_flag=True, help="Delete from TARGET what SOURCE does not have.")
-@click.option("--checksum", is_flag=True, help="Compare all files by checksum; else those whose time leaves doubt.")
+@click.option("--checksum", is_flag=True, help="Compare all files by checksum; else those that may have changed.")
 @click.option("-n", "--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
 @reaches_cluster
 @command
@@ -149,18 +149,19 @@ def _upload(
             f"{folder} has no files, perhaps because its disk is not mounted; nothing was "
             f"deleted. `trilith rm -r {target}` deletes all",
         )
-    for file, name in files:
-        entry = there.pop(name.key, None)
-        with result.skipped.errors_of(str(file)):
-            try:
-                if entry is not None and _is_uploaded(client, target.bucket, entry, file, options):
-                    result.unchanged += 1
-                    continue
-                if not options.dry_run:
-                    _store(access, client, file, name, progress)
-                result.done.append(("store", str(name), file.stat().st_size))
-            except OSError as error:
-                raise Refused("CannotRead", str(error)) from error
+    with equal_files(access.endpoint, folder, target, read_only=options.dry_run) as equal:
+        for file, name in files:
+            entry = there.pop(name.key, None)
+            with result.skipped.errors_of(str(file)):
+                try:
+                    if entry is not None and _is_uploaded(client, target.bucket, entry, file, options, equal):
+                        result.unchanged += 1
+                        continue
+                    if not options.dry_run:
+                        _store(access, client, file, name, progress, equal)
+                    result.done.append(("store", str(name), file.stat().st_size))
+                except OSError as error:
+                    raise Refused("CannotRead", str(error)) from error
     prefix = names.as_folder(target.key)
     for entry in there.values() if options.delete and not result.skipped.errors else ():
         path = folder / entry.key.removeprefix(prefix)
@@ -171,26 +172,31 @@ def _upload(
         result.done.append(("delete", f"{target.bucket}/{entry.key}", entry.size))
 
 
-def _store(access: Access, client: Client, file: Path, name: Name, progress: Meter) -> None:
-    """Store a file, and again if it changed during a long upload: the next `sync` would take it as older than the
-    object. Raises Refused (FileChanged)."""
+def _store(access: Access, client: Client, file: Path, name: Name, progress: Meter, equal: EqualFiles) -> None:
+    """Store a file, and again if it changed during a long upload. Raises Refused (FileChanged)."""
     for _ in range(_STORES_MAX):
         before, started = file.stat(), time.monotonic()
-        multipart.put_file(access, client, file, name, progress, {}, multipart.UploadOptions(), say)
+        stored = multipart.put_file(access, client, file, name, progress, {}, multipart.UploadOptions(), say)
         after = file.stat()
         is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
-        if is_same or time.monotonic() - started < CLOCKS_S / 2:  # else its checksum is compared then
+        if is_same:
+            equal.add(before, name.key, stored["etag"])
+        if is_same or time.monotonic() - started < LONG_UPLOAD_S:
             return
-    raise Refused("FileChanged", f"{file} changed whenever it was stored; sync it with --checksum later")
+    raise Refused("FileChanged", f"{file} changed whenever it was stored; sync it later")
 
 
-def _is_uploaded(client: Client, bucket: str, entry: Entry, file: Path, options: Options) -> bool:
-    facts, created_s = file.stat(), _created_s(entry)
+def _is_uploaded(client: Client, bucket: str, entry: Entry, file: Path, options: Options, equal: EqualFiles) -> bool:
+    facts = file.stat()
     if facts.st_size != entry.size:
         return False
-    if not options.checksum and (_has_time(facts, created_s) or facts.st_ctime < created_s - CLOCKS_S):
+    if not options.checksum and _has_time(facts, _created_s(entry)):
         return True
-    return comparison.has_bytes_of(client, bucket, entry, file)
+    is_known = not options.checksum and equal.has(facts, entry.key, entry.etag)
+    if not is_known and not comparison.has_bytes_of(client, bucket, entry, file):
+        return False
+    equal.add(facts, entry.key, entry.etag)
+    return True
 
 
 def _download(client: Client, source: Name, folder: Path, options: Options, result: Result, progress: Meter) -> None:

@@ -37,7 +37,12 @@ def test_the_bytes_of_a_file_are_compared_with_the_checksum_of_the_object(tmp_pa
     ):
         steps = [answering(200, json.dumps(FACTS | {"crc64nvme": crc}).encode())] if digest is None else []
         with scripted(*steps) as script, client_of(script) as client:
-            assert comparison.has_bytes_of(client, "box", Entry("a", size, "e", WHEN, digest), file) is equal
+            assert comparison.has_bytes_of(client, "box", Entry("a", size, "e-1", WHEN, digest), file) is equal
+    with (
+        scripted(answering(200, json.dumps(FACTS | {"crc64nvme": CRC}).encode())) as script,
+        client_of(script) as client,
+    ):
+        assert not comparison.has_bytes_of(client, "box", Entry("a", 9, "replaced-1", WHEN), file)
 
 
 def test_one_page_answers_for_a_small_prefix_and_requests_for_a_large_one() -> None:

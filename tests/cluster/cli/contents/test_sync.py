@@ -8,8 +8,33 @@ from pathlib import Path
 
 import pytest
 
+from cluster.cli.contents import equal_files
 from cluster.cli.contents import sync as module
+from cluster.client.http import Client
+from cluster.client.listings import Entry
 from tests.cluster.cli.served import commands
+
+
+@pytest.fixture(autouse=True)
+def state(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Path:
+    """The folder of the command's own files."""
+    folder = tmp_path_factory.mktemp("state")
+    monkeypatch.setenv("XDG_STATE_HOME", str(folder))
+    return folder
+
+
+@pytest.fixture
+def compared(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """The names of the files that are read for a comparison."""
+    found: list[str] = []
+    has_bytes_of = module.comparison.has_bytes_of
+
+    def noting(client: Client, bucket: str, entry: Entry, file: Path) -> bool:
+        found.append(file.name)
+        return has_bytes_of(client, bucket, entry, file)
+
+    monkeypatch.setattr(module.comparison, "has_bytes_of", noting)
+    return found
 
 
 def make_tree(folder: Path) -> Path:
@@ -138,12 +163,13 @@ async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
     tree = make_tree(tmp_path / "tree")
     stored: list[str] = []
 
-    def put_file(_access: object, _client: object, file: Path, *_: object) -> None:
+    def put_file(_access: object, _client: object, file: Path, *_: object) -> dict[str, str]:
         stored.append(file.name)
         if (file.name == "a.txt" and stored.count("a.txt") == 1) or file.name != "a.txt":
             file.write_text(f"{len(stored)}")
+        return {"etag": "e"}
 
-    monkeypatch.setattr(module, "CLOCKS_S", 0)  # each upload is a long one
+    monkeypatch.setattr(module, "LONG_UPLOAD_S", 0)  # each upload is a long one
     monkeypatch.setattr(module.multipart, "put_file", put_file)
     async with commands() as (trilith, _):
         done = await trilith("sync", str(tree), "default", code=8)
@@ -151,13 +177,51 @@ async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
     assert "changed whenever it was stored" in done.stderr
 
 
-async def test_files_older_than_the_object_are_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_backup_replaces_a_newer_object_of_the_same_size(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    created_s = module._created_s
+    monkeypatch.setattr(module, "_created_s", lambda entry: created_s(entry) + 3600)  # all files are an hour older
+    async with commands() as (trilith, cluster):
+        await cluster.put("/objects/a", b"good")
+        await trilith("sync", "--delete", "default", str(tmp_path))
+        await cluster.put("/objects/a", b"evil")
+        assert "1 changed" in (await trilith("sync", str(tmp_path), "default")).stderr
+        assert (await trilith("cat", "default/a")).stdout == "good"
+
+
+async def test_a_file_is_read_again_only_if_it_or_its_object_has_changed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compared: list[str], state: Path
+) -> None:
     tree = make_tree(tmp_path / "tree")
-    monkeypatch.setattr(module, "CLOCKS_S", -60)  # as if the files had been stored minutes after their last change
+    monkeypatch.setattr(equal_files, "SETTLED_S", -60)  # as if the files had changed minutes ago
+    async with commands() as (trilith, cluster):
+
+        async def run(*more: str) -> tuple[int, list[str]]:
+            compared.clear()
+            done = await trilith("sync", str(tree), "default/in", "--json", *more)
+            return len(json.loads(done.stdout)["changes"]), list(compared)
+
+        assert [await run(), await run()] == [(2, []), (0, [])]
+        await cluster.put("/objects/in/a.txt", b"ONE")
+        assert [await run(), await run()] == [(1, ["a.txt"]), (0, [])]
+        before = (tree / "a.txt").stat()
+        (tree / "a.txt").write_text("two")
+        os.utime(tree / "a.txt", ns=(before.st_atime_ns, before.st_mtime_ns))
+        assert await run() == (1, ["a.txt"])
+        both = (0, ["a.txt", "b ü.txt"])
+        assert await run("--checksum") == both
+        (cache,) = (state / "trilith" / "synced").iterdir()
+        cache.write_bytes(b"damaged")
+        assert [await run("--dry-run"), await run(), await run()] == [both, both, (0, [])]
+
+
+async def test_a_file_that_has_just_changed_is_not_remembered(tmp_path: Path, compared: list[str]) -> None:
+    (tmp_path / "a").write_text("one")
     async with commands() as (trilith, _):
-        await trilith("sync", str(tree), "default/in")
-        monkeypatch.setattr(module.comparison, "has_bytes_of", None)
-        assert "0 changed, 2 unchanged" in (await trilith("sync", str(tree), "default/in")).stderr
+        for _ in range(2):
+            await trilith("sync", str(tmp_path), "default")
+    assert compared == ["a"]
 
 
 async def test_an_unreadable_object_does_not_stop_the_others(tmp_path: Path) -> None:
