@@ -18,7 +18,7 @@ from api.importing.record import Record
 from api.importing.report import Names, Report, progress
 from api.importing.settings import Settings, versioning
 from api.importing.workers import Workers
-from cluster.cli.options import TEXT, reaches_cluster
+from cluster.cli.options import BUCKET, reaches_cluster
 from cluster.cli.output import command, human_bytes, print_json, say
 from cluster.client.access import Access, find, require_endpoint
 from cluster.client.progress import shown
@@ -37,7 +37,7 @@ _KEYS_BYTES_MAX = 4096
 
 @click.command("s3")
 @click.argument("url")
-@click.argument("buckets", nargs=-1, type=TEXT)
+@click.argument("buckets", nargs=-1, type=BUCKET)
 @click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
 @click.option("--follow", is_flag=True, help="Keep copying what is stored, changed and deleted there, until Ctrl-C.")
 @click.option(

@@ -6,7 +6,7 @@ from typing import Any
 import click
 import msgspec
 
-from cluster.cli.options import client_of, reaches_cluster
+from cluster.cli.options import BUCKET, client_of, reaches_cluster
 from cluster.cli.output import command, human_bytes, print_json
 from cluster.cli.shell.names import complete_bucket, complete_name
 from cluster.client import listings, multipart, names
@@ -29,7 +29,7 @@ def _put(client: Client, path: str, **fields: str | int) -> Response:
 
 
 @click.command()
-@click.argument("bucket")
+@click.argument("bucket", type=BUCKET)
 @click.option("--copies", type=_COPIES, help="Replicas of each object; default: those of the cluster.")
 @reaches_cluster
 @command
@@ -42,7 +42,7 @@ def mb(bucket: str, copies: int | None, directory: str | None, endpoint: str | N
 
 
 @click.command()
-@click.argument("bucket", shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.option("-r", "--recursive", is_flag=True, help="Delete all objects, versions and uploads in it first.")
 @reaches_cluster
 @command
@@ -74,6 +74,7 @@ def _empty(client: Client, bucket: names.Name) -> int:
 @command
 def ls(name: str, recursive: bool, versions: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List buckets, or the objects of BUCKET[/PREFIX]."""
+    name = names.without_scheme(name)
     if versions and not name:
         raise click.UsageError("--versions needs a bucket")
     with client_of(directory, endpoint) as client:
@@ -129,7 +130,7 @@ def _list_versions(client: Client, where: names.Name, delimiter: str, *, as_json
 
 
 @click.command()
-@click.argument("bucket", shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("change", type=click.Choice(list(_STATES)), required=False)
 @reaches_cluster
 @command
@@ -148,7 +149,7 @@ def bucket() -> None:
 
 
 @bucket.command("show")
-@click.argument("name", shell_complete=complete_bucket)
+@click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -171,7 +172,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
 
 
 @bucket.command("set")
-@click.argument("name", shell_complete=complete_bucket)
+@click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
 @reaches_cluster

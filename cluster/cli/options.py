@@ -12,6 +12,7 @@ import click
 from cluster.cli.shell.names import complete_folder
 from cluster.client.access import find
 from cluster.client.http import Client
+from cluster.client.names import without_scheme
 from cluster.errors import Refused
 
 if TYPE_CHECKING:
@@ -74,6 +75,22 @@ class Text(click.ParamType[str]):
 
 
 TEXT = Text()
+
+
+class Bucket(Text):
+    """The name of a bucket: photos, s3://photos, s3://photos/."""
+
+    name = "bucket"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """The name alone. The server checks it."""
+        bucket = without_scheme(super().convert(value, param, ctx)).removesuffix("/")
+        if not bucket:
+            self.fail(f"{value!r} names no bucket", param, ctx)
+        return bucket
+
+
+BUCKET = Bucket()
 
 
 class Aliases(click.Group):

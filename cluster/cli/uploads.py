@@ -2,7 +2,7 @@
 
 import click
 
-from cluster.cli.options import client_of, reaches_cluster
+from cluster.cli.options import BUCKET, client_of, reaches_cluster
 from cluster.cli.output import command, print_json
 from cluster.cli.shell.names import complete_bucket, complete_name
 from cluster.client import listings, names
@@ -31,7 +31,7 @@ def ls(name: str, directory: str | None, endpoint: str | None, as_json: bool) ->
 
 
 @uploads.command()
-@click.argument("bucket", shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("key")
 @click.argument("upload_id", metavar="ID")
 @reaches_cluster

@@ -37,9 +37,14 @@ class Name:
         return f"{self.bucket}/{self.key}"
 
 
+def without_scheme(text: str) -> str:
+    """A name without `s3://` or `trilith://` before it."""
+    return text.removeprefix("trilith://").removeprefix("s3://")
+
+
 def parse(text: str) -> Name:
     """Split `bucket/key` at the first slash. Raises click.UsageError."""
-    bucket, _, key = text.removeprefix("trilith://").removeprefix("s3://").partition("/")
+    bucket, _, key = without_scheme(text).partition("/")
     if not bucket:
         raise click.UsageError(f"{text!r} names no bucket; write BUCKET/KEY")
     return Name(bucket, key)

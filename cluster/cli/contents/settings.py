@@ -7,7 +7,7 @@ import click
 import msgspec
 
 from cluster.cli.contents import s3_documents
-from cluster.cli.options import TEXT, Aliases, reaches_cluster, read_document
+from cluster.cli.options import BUCKET, TEXT, Aliases, reaches_cluster, read_document
 from cluster.cli.output import command, print_json
 from cluster.cli.shell.names import complete_bucket, complete_file, complete_name
 from cluster.client import names
@@ -121,7 +121,7 @@ _ELEMENTS = {
 
 
 @cors.command("set")
-@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("file", shell_complete=complete_file)
 @reaches_cluster
 @command
@@ -151,7 +151,7 @@ def _to_xml(text: bytes, file: str) -> bytes:
 
 
 @cors.command("show")
-@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def show_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -171,7 +171,7 @@ def _rule(element: ET.Element) -> dict[str, Any]:
 
 
 @cors.command("rm")
-@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def remove_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:

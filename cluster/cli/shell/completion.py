@@ -1,10 +1,11 @@
 """`trilith completion`: the script with which a shell completes commands, options, buckets and keys.
 
-The scripts are click's, with two changes for keys: bash gets special characters escaped, and no shell adds a space
-after a slash.
+The scripts are click's, with three changes for keys: bash gets special characters escaped, words that bash splits at
+colons are joined, and no shell adds a space after a slash.
 """
 
 import re
+from itertools import pairwise
 
 import click
 from click.shell_completion import BashComplete, CompletionItem, ZshComplete, add_completion_class, get_completion_class
@@ -19,9 +20,24 @@ class _Bash(BashComplete):
         "    return 0\n", "    [[ ${COMPREPLY[0]-} == */ ]] && compopt -o nospace\n    return 0\n"
     )
 
+    _kept = ""
+    """The word up to its last colon: bash replaces only what follows."""
+
+    def get_completion_args(self) -> tuple[list[str], str]:
+        """The words before the cursor and the one at it. bash passes `s3://box` as `s3`, `:` and `//box`."""
+        args, incomplete = super().get_completion_args()
+        words: list[str] = []
+        for before, word in pairwise(["", *args, incomplete]):
+            if words and word and ":" in (before, word):
+                words[-1] += word
+            else:
+                words.append(word)
+        self._kept = words[-1] if incomplete == ":" else words[-1].removesuffix(incomplete)
+        return words[:-1], words[-1]
+
     def format_completion(self, item: CompletionItem[str]) -> str:
         """A line for the script, with the value as it is written on a command line."""
-        return f"{item.type},{_SPECIAL.sub(r'\\\1', item.value)}"
+        return f"{item.type},{_SPECIAL.sub(r'\\\1', item.value.removeprefix(self._kept))}"
 
 
 @add_completion_class

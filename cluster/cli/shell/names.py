@@ -67,10 +67,12 @@ def _search(directory: str | None, endpoint: str | None, incomplete: str, only_b
     from cluster.client.access import find
     from cluster.client.http import Client
 
+    name = names.without_scheme(incomplete)
+    scheme = incomplete.removesuffix(name)
     with Client(find(directory, endpoint), timeout_s=PATIENCE_S, attempts=1) as client:
-        bucket, slash, _ = incomplete.partition("/")
+        bucket, slash, _ = name.partition("/")
         if not slash or only_buckets:
             end = "" if only_buckets else "/"
-            return [each.name + end for each in listings.buckets(client) if each.name.startswith(incomplete)]
+            return [scheme + each.name + end for each in listings.buckets(client) if each.name.startswith(name)]
         page = next(listings.objects(client, names.parse(incomplete), "/"))
-        return [f"{bucket}/{key}" for key in (*page.prefixes, *(entry.key for entry in page.objects))]
+        return [f"{scheme}{bucket}/{key}" for key in (*page.prefixes, *(entry.key for entry in page.objects))]

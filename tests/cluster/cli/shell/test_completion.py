@@ -62,6 +62,11 @@ async def test_buckets_and_keys_are_completed_one_level_at_a_time(tmp_path: Path
             (("get", "box/in/"), ["box/in/deep/", r"box/in/a\ b", "box/in/a:c"]),
             (("put", "file", "box/in/d"), ["box/in/deep/"]),
             (("sync", "box/in/d"), ["box/in/deep/"]),
+            (("rb", "s3://b"), ["s3://box"]),
+            (("sync", "s3://box/in/d"), ["s3://box/in/deep/"]),
+            (("ls", "s3", ":", "//"), ["//box/", "//default/"]),  # as bash splits words by default
+            (("cp", "s3", ":", "//box/x", "s3", ":", "//box/i"), ["//box/in/"]),
+            (("get", "box/in/a", ":"), ["c"]),
         ):
             lines = await trio.to_thread.run_sync(lambda words=words: complete(*words, **trilith.environment))
             assert lines == [f"plain,{each}" for each in found], words
