@@ -16,6 +16,7 @@ from cluster.client import names, objects
 from cluster.client.access import Access, find, require_endpoint
 from cluster.client.http import Client
 from cluster.client.presigned import EXPIRES_S_MAX, presign
+from cluster.config import FILE_NAME, load
 
 
 @click.command()
@@ -26,8 +27,8 @@ from cluster.client.presigned import EXPIRES_S_MAX, presign
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 @click.option(
     "--endpoint",
-    help="URL of the object port for the link, as others reach it. Keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY "
-    "if they are set, else of the local cluster.",
+    help="URL of the object port for the link, as others reach it (default: s3.public_url of the local cluster). Keys "
+    "from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY if they are set, else of the local cluster.",
 )
 @click.option("--dir", "directory", help="Folder of a local cluster (or TRILITH_DIR; default ./data).")
 @command
@@ -61,14 +62,15 @@ def share(
     else:
         click.echo(link)
     if _is_loopback(urlsplit(shown_endpoint).hostname or ""):
-        say("this link works only on this machine; --endpoint URL gives the address that others use")
+        say("this link works only on this machine; --endpoint URL or s3.public_url gives the address that others use")
 
 
 def _find(directory: str | None, endpoint: str | None) -> tuple[Access, str]:
     """The access to the cluster from here, and the endpoint for others."""
     if endpoint is None:
         access = find(directory, None)
-        return access, access.endpoint
+        public_url = "" if access.directory is None else load(access.directory / FILE_NAME).s3.public_url
+        return access, require_endpoint(public_url) if public_url else access.endpoint
     if directory is None and os.environ.get("AWS_ACCESS_KEY_ID"):
         access = find(None, endpoint)
         return access, access.endpoint

@@ -1,10 +1,14 @@
 """`trilith share`: whose keys sign, which address the link has, and what is refused."""
 
 import json
+from pathlib import Path
 
 from click.testing import CliRunner, Result
+from msgspec.structs import replace
 
 from cluster.cli.main import main
+from cluster.config import FILE_NAME, dump, load
+from tests.cluster.client.test_access import make_folder
 from tests.cluster.http_script import Script, answering, error, scripted
 
 KEYS = {"AWS_ACCESS_KEY_ID": "AKEY", "AWS_SECRET_ACCESS_KEY": "the-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
@@ -52,3 +56,14 @@ def test_wrong_options_are_refused_with_the_way_out() -> None:
         done = CliRunner().invoke(main, ["share", *arguments, "--endpoint", "https://s3.test"], env=KEYS)
         assert done.exit_code == 2
         assert message in " ".join(done.stderr.split())
+
+
+def test_a_link_of_a_local_cluster_has_its_public_url(tmp_path: Path) -> None:
+    file = make_folder(tmp_path / "data") / FILE_NAME
+    words = ["share", "photos/new", "--put", "--dir", str(file.parent)]
+    assert CliRunner().invoke(main, words).stdout.startswith("http://127.0.0.1:9000/photos/new?")
+    config = load(file)
+    file.write_text(dump(replace(config, s3=replace(config.s3, public_url="https://s3.test/"))))
+    done = CliRunner().invoke(main, words)
+    assert (done.stdout.partition("?")[0], done.stderr) == ("https://s3.test/photos/new", "")
+    assert CliRunner().invoke(main, [*words, "--endpoint", "https://b.test"]).stdout.startswith("https://b.test/")
