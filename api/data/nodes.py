@@ -3,7 +3,8 @@
 Rules:
 * The nodes are those of the configuration and those of the registered disks that it does not name. A node whose disk
   was removed is dropped.
-* A node is up while its connection stands. Its status is polled each `timings.reconnect_s`.
+* A node is up while its connection stands. Its status is polled each `timings.reconnect_s`. It is silent after
+  `DOWN_S` without one: a process that hangs keeps its connection.
 * An unknown disk is registered, unless it replaces another one (`api.data.space.may_register`): then it is unused until
   an operator has registered it.
 * A daemon that has started gets the present revision; before that it deletes nothing.
@@ -28,7 +29,7 @@ import trio
 
 from api.data.space import SpaceView, added_daemons, disks_of_node, in_use, may_register, was_removed
 from chunkd.protocol.client import ChunkClient, NodeStatus
-from chunkd.protocol.failure_detector import FailureDetector, Liveness
+from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
@@ -58,8 +59,9 @@ _HALF_LIFE_S = 10.0
 class NodeState:
     """A node for the operator, with the disk that the metadata has for it. `status`: the last one on the present
     connection. `unused`: its disk was replaced, or is not registered yet. `liveness`: that of the daemon on this disk,
-    and `responded_at` (trio clock) when it last responded. `latency_s`: average time to the first byte of a recent
-    read, as this process sees it."""
+    and `responded_at` (trio clock) when it last responded; a response with a failed disk, or another one, counts for
+    neither. `silent`: the daemon has not responded at all for `DOWN_S`. `latency_s`: average time to the first byte of
+    a recent read, as this process sees it."""
 
     name: str
     disk_id: bytes
@@ -71,6 +73,7 @@ class NodeState:
     liveness: Liveness = "up"
     responded_at: float = 0.0
     latency_s: float = 0.0
+    silent: bool = False
 
     @property
     def nearly_full(self) -> bool | None:
@@ -139,6 +142,7 @@ class Nodes:
         )
         self._backoff_until: dict[bytes, float] = {}
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
+        self._answered_at = defaultdict[str, float](trio.current_time)
         self._status: dict[bytes, NodeStatus] = {}
         self._status_connection: dict[bytes, int] = {}
         self._introduced: dict[bytes, bytes] = {}
@@ -194,6 +198,7 @@ class Nodes:
                 liveness=self._detectors[disk_id].state(now),
                 responded_at=self._detectors[disk_id].responded_at,
                 latency_s=self._latencies[disk_id].first_byte_s(now),
+                silent=self._is_silent(node),
             )
             for disk_id, node in self._nodes.items()
         ]
@@ -251,6 +256,9 @@ class Nodes:
     def _is_up(self, node: ChunkClient) -> bool:
         return node.connected and node.name not in self._unused
 
+    def _is_silent(self, node: ChunkClient) -> bool:
+        return trio.current_time() - self._answered_at[node.name] >= DOWN_S
+
     def _state(self, disk_id: bytes) -> str:
         status = self._status.get(disk_id)
         return "ok" if status is None else status.state
@@ -300,6 +308,7 @@ class Nodes:
         self._introduced.pop(node.disk_id, None)
         self._detectors.pop(node.disk_id, None)
         self._answered.pop(node.name, None)
+        self._answered_at.pop(node.name, None)
         self._unused.discard(node.name)
         self._check_registered()
         _log.info("node_dropped", node=node.name, disk=node.disk_id.hex())
@@ -403,6 +412,7 @@ class Nodes:
         except TrilithError as error:
             self.back_off(node)
             return error
+        self._answered_at[node.name] = trio.current_time()
         before = self._status.get(node.disk_id)
         if before is None or before.state != status.state:
             _log.info("node_state", node=node.name, state=status.state, reason=status.reason)
