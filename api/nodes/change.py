@@ -9,7 +9,7 @@ import trio
 from api.check.session import operate
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use, disks_of_node
-from api.nodes.movement import DIRECTORY_HELP, copies_needed, deadline, leaving, rebalancing
+from api.nodes.movement import DIRECTORY_HELP, deadline, leaving, rebalancing, why_needed
 from cluster.cli.options import Size
 from cluster.cli.output import command, human_bytes, meter
 from cluster.client.access import directory_of
@@ -160,24 +160,6 @@ async def _check_drain(
     meta: MetaClient, nodes: Nodes, config: Config, disk: Disk, progress: Meter
 ) -> tuple[str, str | None]:
     """What is moved, and why the other disks cannot take it, or None."""
-    info = await nodes.space.read(since=trio.current_time())
-    others = {
-        other.disk_id
-        for other in info.disks
-        if other.state == "active" and other.weight and other.disk_id != disk.disk_id
-    }
     progress.start("chunks", None)
     found = await leaving(meta, config, disk.disk_id, progress.add)
-    copies, bucket = await copies_needed(meta, config)
-    reserve = config.limits.disk_reserve_bytes
-    free = sum(
-        max(0, state.status.bytes_free - reserve)
-        for state in nodes.status()
-        if state.disk_id in others and state.connected and state.status is not None
-    )
-    reason = None
-    if len(others) < copies:
-        reason = f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
-    elif free < found.bytes:
-        reason = f"the other disks have {human_bytes(free)} free, and {human_bytes(found.bytes)} must be moved"
-    return found.describe(config), reason
+    return found.describe(config), await why_needed(meta, nodes, config, disk, found.bytes)

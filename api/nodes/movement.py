@@ -6,12 +6,13 @@ from typing import Any
 import msgspec
 import trio
 
+from api.data.nodes import Nodes
 from api.steward.replication.throttle import throttled
 from cluster.cli.output import human_bytes, human_seconds
 from cluster.config import Config
 from cluster.placement import place
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Disk
+from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries import ListBuckets, ListChunks, ListedChunk
 
 DIRECTORY_HELP = "Folder of the cluster, on one of its hosts (or TRILITH_DIR; default ./data)."
@@ -69,6 +70,29 @@ async def _sum(
         on_chunks(len(page.chunks))
         cursor = page.cursor
     return found
+
+
+async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, size: int) -> str | None:
+    """Why the other disks cannot take over from this one, which has `size` bytes; None if they can."""
+    info = await nodes.space.read(since=trio.current_time())
+    others = {each.disk_id: each.node for each in info.disks if each.state == "active" and each.weight}
+    others.pop(disk.disk_id, None)
+    copies, bucket = await copies_needed(meta, config)
+    if len(others) < copies:
+        return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
+    working = {
+        state.disk_id: state.status.bytes_free
+        for state in nodes.status()
+        if state.connected and state.status is not None and state.status.state == "ok"
+    }
+    free = [max(0, working[other] - config.limits.disk_reserve_bytes) for other in others if other in working]
+    if sum(free) < size:
+        return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
+    quorum = Replicated(copies).write_quorum
+    if disk.disk_id in working and len(free) < quorum:
+        idle = ", ".join(sorted(name for other, name in others.items() if other not in working))
+        return f"a write to bucket {bucket} needs {quorum} disks, and {len(free)} others work: {idle} take no chunks"
+    return None
 
 
 async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:

@@ -1,7 +1,8 @@
 """`trilith node remove`: takes a drained or lost chunk daemon out of the cluster.
 
 Rules:
-* It is refused while a chunk would lose its last good replica, as `trilith node replace` is.
+* It is refused while a chunk would lose its last good replica, as `trilith node replace` is, and if a
+  drain of the node would be.
 * The disk is restored if a chunk has no other replica after the removal (`api.nodes.last_replicas`).
 * The folder of the disk is left as it is: with it the node can return (`trilith node add`).
 """
@@ -19,7 +20,7 @@ from api.data.nodes import Nodes
 from api.data.space import disks_of_node
 from api.nodes.change import find_disk, first_disk
 from api.nodes.last_replicas import removed_disks, restore_if_needed
-from api.nodes.movement import DIRECTORY_HELP, deadline
+from api.nodes.movement import DIRECTORY_HELP, deadline, leaving, why_needed
 from api.nodes.replace import pid_file
 from cluster.cli.output import command, meter, say
 from cluster.client.access import directory_of
@@ -59,10 +60,14 @@ def remove(name: str, lose_chunks: bool, plan: bool, directory: str | None) -> N
                     await complete_removal(meta, info, config, name)
                 return f"{name} was removed before"
             progress.start("chunks", None)
-            removal = DiskRemoval(meta, nodes, config, find_disk(info, name, config), progress.add)
+            disk = find_disk(info, name, config)
+            removal = DiskRemoval(meta, nodes, config, disk, progress.add)
             await removal.check()
             if plan:
-                return removal.describe()
+                if not removal.chunks:
+                    return removal.describe()
+                moved = await leaving(meta, config, disk.disk_id, progress.add)
+                return f"{removal.describe()}\n{moved.describe(config)}"
             removal.refuse_loss(lose_chunks=lose_chunks)
             await removal.run(lose_chunks=lose_chunks)
             return f"{name} was removed"
@@ -98,6 +103,7 @@ class DiskRemoval:
         self._on_chunks = on_chunks
         self._others = [other for other in nodes.up() if other.disk_id != disk.disk_id]
         self._report = Report()
+        self._needed: str | None = None
 
     @property
     def _serves(self) -> bool:
@@ -123,6 +129,8 @@ class DiskRemoval:
             held_by=self._disk.disk_id,
         )
         self._report = await check.run()
+        if self._serves and self._disk.state == "active" and self._disk.weight:  # else a drain has checked this
+            self._needed = await why_needed(self._meta, self._nodes, self._config, self._disk, 0)
 
     @property
     def chunks(self) -> int:
@@ -133,7 +141,7 @@ class DiskRemoval:
         """What a removal would do."""
         report, name = self._report, self._disk.node
         if not report.chunks:
-            return f"{name} has no chunks left, and can be removed"
+            return f"{name} has no chunks left, {f'but {self._needed}' if self._needed else 'and can be removed'}"
         risk = f"{report.missing} of them are on no other disk that responds"
         if self._serves:
             return f"{name} has {report.chunks} chunks, and must be drained first; {risk}"
@@ -142,7 +150,12 @@ class DiskRemoval:
     def refuse_loss(self, *, lose_chunks: bool) -> None:
         """Raises Refused (NotDrained, LastCopies) unless chunks may be lost."""
         report, name = self._report, self._disk.node
-        if lose_chunks or not report.chunks:
+        if lose_chunks:
+            return
+        if not report.chunks:
+            if self._needed is not None:
+                advice = f"Add a node first, or use `trilith node drain {name} --force`"
+                raise Refused("NotDrained", f"{name} is needed: {self._needed}. {advice}")
             return
         if self._serves:
             raise Refused(

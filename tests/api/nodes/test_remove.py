@@ -6,10 +6,10 @@ import msgspec
 import pytest
 import trio
 
-from api.nodes.movement import copies_needed, leaving, rebalancing
+from api.nodes.movement import copies_needed, leaving, rebalancing, why_needed
 from api.nodes.remove import DiskRemoval, complete_removal, was_removed
 from cluster.errors import Refused
-from metaraft.protocol.commands import Command, DropHolder, RemoveDisk
+from metaraft.protocol.commands import ChangeDisk, Command, DropHolder, RemoveDisk
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries import GetSpace, Query
 from tests.api.local_operations import LocalOperations, running_operations
@@ -137,3 +137,29 @@ async def test_a_plan_counts_the_replicas_that_move(tmp_path: Path) -> None:
         found = await rebalancing(o.meta, config, [first, *others], [first, *others, *added], counted.append)
         assert (found.replicas, found.bytes) == (3, 3 * size)
         assert await copies_needed(o.meta, config) == (3, "bucket")
+
+
+async def test_an_empty_node_is_not_removed_while_its_copies_are_needed(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        made = await removal(o)
+        assert "no chunks left, but 2 other disks take chunks" in made.describe()
+        with pytest.raises(Refused, match="n1 is needed: 2 other disks take chunks, and bucket bucket has 3 copies"):
+            made.refuse_loss(lose_chunks=False)
+        drain = ChangeDisk(o.disks.clients[0].disk_id, state="draining")
+        await o.meta.commit(drain, deadline=trio.current_time() + 5)
+        (await removal(o)).refuse_loss(lose_chunks=False)
+
+
+async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=4) as o:
+        disks = {disk.node: disk for disk in await disks_of(o)}
+
+        async def why(name: str) -> str | None:
+            return await why_needed(o.meta, o.disks.nodes, o.disks.config, disks[name], 0)
+
+        await o.disks.nodes.wait_answered()
+        await stop_daemon(o, 3)
+        assert await why("n1") is None
+        await stop_daemon(o, 2)
+        assert await why("n1") == "a write to bucket bucket needs 2 disks, and 1 others work: n3, n4 take no chunks"
+        assert await why("n3") is None
