@@ -21,6 +21,7 @@ from metaraft.protocol.queries import (
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.lookups import (
+    chunk_schemes,
     decode_bucket,
     decode_chunk,
     decode_part_chunks,
@@ -36,6 +37,7 @@ from metaraft.rows.schema import (
     Kind,
     Reader,
     bucket_key,
+    chunk_key,
     parse_scheme,
     part_key,
     part_number,
@@ -68,7 +70,7 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
     if len(query.cursor) not in (0, SCHEME_BYTES + CHUNK_ID_BYTES):
         return refused("BadQuery", "the cursor is not one that was given")
     limit = min(max(query.limit, 1), CHUNKS_MAX)
-    registered = registered_disks(rows)
+    registered, schemes = registered_disks(rows), chunk_schemes(rows, space)
     chunks: list[ListedChunk] = []
     last, garbage_bytes = b"", 0
     for rows_read, (key, value) in enumerate(scan_after(rows, space_key(space, Kind.CHUNK), query.cursor)):
@@ -80,9 +82,16 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
             scheme = parse_scheme(last[:SCHEME_BYTES])
             holders = tuple(disk_id for disk_id in chunk.holders if disk_id in registered)
             chunks.append(ListedChunk(scheme, last[SCHEME_BYTES:], chunk.size, holders))
-        else:
+        elif not _is_counted_elsewhere(rows, space, schemes, last):
             garbage_bytes += chunk.size
     return ChunksFound(tuple(chunks), None, garbage_bytes)
+
+
+def _is_counted_elsewhere(rows: Reader, space: int, schemes: list[bytes], position: bytes) -> bool:
+    """Whether a chunk is referenced under another scheme, or is garbage under an earlier one: all share its files."""
+    own, chunk_id = position[:SCHEME_BYTES], position[SCHEME_BYTES:]
+    others = ((scheme, rows.get(chunk_key(space, scheme, chunk_id))) for scheme in schemes if scheme != own)
+    return any(row is not None and (scheme < own or decode_chunk(row).count) for scheme, row in others)
 
 
 def list_references(rows: Reader, space: int, query: ListReferences, rows_max: int) -> ReferencesFound | Failed:

@@ -135,3 +135,15 @@ def test_objects_deleted_between_two_pages_are_skipped() -> None:
     for key in ("one", "done", "copy", "twice", "taken down"):
         metadata.do(DeleteObject("b", key))
     assert isinstance(metadata.ask(ListReferences(page.cursor)), ReferencesFound)
+
+
+def test_garbage_is_what_no_scheme_refers_to_and_counts_once() -> None:
+    metadata = with_bucket(disks=3)
+    metadata.do(CreateBucket("two", "o", TWO))
+    metadata.do(put_chunks("k", ["a"], acks(1, 2)))
+    metadata.do(put_chunks("k", ["a"], acks(1, 2), bucket="two", bucket_id=2, scheme=TWO))
+    size = metadata.ask(ListChunks(b"")).chunks[0].size
+    for bucket, garbage_bytes in (("two", 0), ("b", size)):
+        metadata.do(DeleteObject(bucket, "k"))
+        metadata.do(Dereference(1000))
+        assert metadata.ask(ListChunks(b"")).garbage_bytes == garbage_bytes
