@@ -77,6 +77,8 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
     If the cluster has several hosts, this runs the nodes of this one.
     """
     folder = directory_of(directory)
+    if shape["chunkds"] is not None:
+        _refuse_if_running(folder)
     if detach:
         _detach(folder, shape)
         return
@@ -184,6 +186,15 @@ def _with_chunkds(config: Config, count: int | None) -> Config:
         config, node = add_node(config, plan_node(config))
         say(f"added {node.name}")
     return config
+
+
+def _refuse_if_running(folder: Path) -> None:
+    """Raises Refused (AlreadyRunning), with the command that adds chunk daemons then."""
+    try:
+        with locked(folder / RUN_NAME):
+            pass
+    except Refused as error:
+        raise Refused(error.code, f"{error.message}; `trilith node add` adds a chunk daemon while it runs") from None
 
 
 def _listen(configured: str, host: str | None, port: int | None) -> str:

@@ -124,6 +124,7 @@ async def use_keys_of(config: Config, me: NodeIdentity) -> list[str]:
 def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> None:
     with Nodes(folder, "--transport", transport) as cluster:
         with writing(cluster, "a") as stored:
+            assert "trilith node add" in cluster.command("up", str(folder), "--chunkds", "4", check=False).stderr
             assert "chunk-4 would use" in cluster.node("add", "--plan")
             assert "chunk-4 is part of the cluster" in cluster.node("add")
             assert "chunk-5 is part of the cluster" in cluster.node("add", "chunk-5", "--zone", "far")
