@@ -179,6 +179,10 @@ class Nodes:
         """The nodes whose connection stands, on disks that are in use."""
         return [node for node in self._nodes.values() if self._is_up(node)]
 
+    def responding(self) -> list[ChunkClient]:
+        """Those that are up and not silent. One with a failed disk is among them: it serves reads."""
+        return [node for node in self.up() if not self._is_silent(node)]
+
     def node(self, disk_id: bytes) -> ChunkClient | None:
         """The node with that disk, up or not."""
         return self._nodes.get(disk_id)

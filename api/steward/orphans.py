@@ -66,7 +66,7 @@ class OrphanSweep:
             is_due = trio.current_time() >= self._due
             if is_due:
                 self._due = trio.current_time() + HORIZONS * self._timings.horizon_s
-            for node in self._nodes.up():
+            for node in self._nodes.responding():
                 if not is_due and node.disk_id not in disks:
                     continue
                 try:
@@ -106,7 +106,7 @@ class OrphanSweep:
         """Those of the chunks that too few of their holders have."""
         wanted = {
             node: [chunk_id for chunk_id, (_, holders) in needed.items() if node.disk_id in holders]
-            for node in self._nodes.up()
+            for node in self._nodes.responding()
         }
         there = Counter(
             chunk_id for ids in (await find_replicas(wanted, self._deadline())).values() for chunk_id in ids

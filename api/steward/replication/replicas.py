@@ -1,4 +1,8 @@
-"""Works on the replicas of a page of chunks: finds them, makes missing ones, and drops surplus ones."""
+"""Works on the replicas of a page of chunks: finds them, makes missing ones, and drops surplus ones.
+
+Silent daemons (`api.data.nodes`) are left out, because each call would wait for its deadline. Their replicas count, but
+they are neither sources nor targets, and no replica is dropped in reliance on theirs.
+"""
 
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -61,8 +65,8 @@ class Replicas:
         """Find the replicas of some chunks. Those that the metadata does not know are added to it if a chunk needs
         them."""
         async with throttled():
-            up = self._nodes.up()
-            wanted = {node: [chunk.chunk_id for chunk in chunks if node.disk_id in chunk.holders] for node in up}
+            nodes = self._nodes.responding()
+            wanted = {node: [chunk.chunk_id for chunk in chunks if node.disk_id in chunk.holders] for node in nodes}
             found = await find_replicas(wanted, self._deadline())
         located = []
         for chunk in chunks:
@@ -74,15 +78,15 @@ class Replicas:
 
     async def _add_unknown(self, short: Sequence[Located]) -> None:
         """Look for the chunks on the other disks, and add what is found."""
-        up = self._nodes.up()
-        wanted = {node: [one.chunk.chunk_id for one in short if node.disk_id not in one.there] for node in up}
+        nodes = self._nodes.responding()
+        wanted = {node: [one.chunk.chunk_id for one in short if node.disk_id not in one.there] for node in nodes}
         found = await find_replicas(wanted, self._deadline())
         unknown = {}
         for one in short:
             disks = {disk_id for disk_id, ids in found.items() if one.chunk.chunk_id in ids} - one.there
             if disks:
                 unknown[one.chunk.place] = one.chunk, disks
-        added = await self._repair.report(unknown, up)
+        added = await self._repair.report(unknown, nodes)
         for one in short:
             new = added.get(one.chunk.place, set())
             one.there.update(new)
@@ -91,7 +95,8 @@ class Replicas:
     def plan(self, located: Iterable[Located], disks: DiskSet) -> list[ReplicaPlan]:
         """What each of the chunks needs."""
         states = {state.disk_id: state.status for state in self._nodes.status()}
-        able = {node.disk_id for node in self._nodes.up() if (s := states[node.disk_id]) is None or s.state == "ok"}
+        responding = [node.disk_id for node in self._nodes.responding()]
+        able = {disk_id for disk_id in responding if (status := states[disk_id]) is None or status.state == "ok"}
         return [plan_replicas(one.chunk, one.there, disks, able) for one in located]
 
     async def restore(self, chunks: Sequence[ListedChunk], disks: DiskSet) -> Work:
@@ -112,7 +117,7 @@ class Replicas:
         for one in lost:
             if complete and one.chunk.chunk_id not in quarantined:
                 continue
-            disk_id = await rebuild(self._meta, one.chunk, self._nodes.up(), self._timings)
+            disk_id = await rebuild(self._meta, one.chunk, self._nodes.responding(), self._timings)
             if disk_id is not None:
                 for found in (one.there, one.confirmed, one.made):
                     found.add(disk_id)
@@ -134,7 +139,8 @@ class Replicas:
         ]
         located = await self.locate(chunks)  # again: copying may have taken minutes
         states = {state.disk_id: state.status for state in self._nodes.status()}
-        nodes = {node.disk_id: node for node in self._nodes.up() if (s := states[node.disk_id]) and s.state != "failed"}
+        working = {disk_id for disk_id, status in states.items() if status is not None and status.state != "failed"}
+        nodes = {node.disk_id: node for node in self._nodes.responding() if node.disk_id in working}
         surplus: dict[Scheme, list[SurplusReplica]] = {}
 
         async def check(one: Located, plan: ReplicaPlan) -> None:
@@ -156,7 +162,7 @@ class Replicas:
     async def _make(self, wanted: Sequence[tuple[Located, ReplicaPlan]]) -> Work:
         """Make replicas, and add them to the located ones."""
         work = Work()
-        nodes = {node.disk_id: node for node in self._nodes.up()}
+        nodes = {node.disk_id: node for node in self._nodes.responding()}
         jobs = [
             CopyJob(one.chunk, sources, plan.targets, plan.missing)
             for one, plan in wanted
