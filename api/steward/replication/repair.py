@@ -2,12 +2,15 @@
 
 A replica is copied from daemon to daemon; `api.steward.replication.replica_plan` chooses the disk. Reported or made, it
 counts only through an acknowledgement under the present revision, which is committed like a late one.
+
+The chunk's id chooses the source, so all nodes share the work. After an error the next source is tried, unless the
+error is the target's own.
 """
 
 import math
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import batched
 from typing import Literal
 
@@ -40,7 +43,13 @@ CHUNKS_PER_REVISION = 50
 passed its revision, which takes three minutes while a disk is nearly full (`timings.horizon_full_s`)."""
 
 _TRANSIENT = ("NotConnected", "Overloaded", "ShuttingDown")
-"""Errors of a copy that may be those of its source."""
+"""Errors of a copy that cost no time, and may be those of its source."""
+
+_OF_TARGET = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
+"""Errors of a copy that only its target raises."""
+
+type Outcome = Literal["made", "source failed", "target failed", "either failed"]
+"""`either failed`: a stall or a lost connection, which does not show the daemon that caused it."""
 
 type Place = tuple[Scheme, bytes]
 """A chunk under its scheme."""
@@ -54,6 +63,36 @@ class CopyJob:
     sources: frozenset[bytes]
     targets: tuple[bytes, ...]
     count: int
+
+    def ordered_sources(self) -> list[bytes]:
+        """The sources in the order to try: each is the first for an equal share of the chunks."""
+        sources = sorted(self.sources)
+        first = int.from_bytes(self.chunk.chunk_id) % max(1, len(sources))
+        return sources[first:] + sources[:first]
+
+
+@dataclass(slots=True)
+class _Failures:
+    """What is not tried again for the other chunks of one call: `targets`, and `pairs` of source and target."""
+
+    targets: set[bytes] = field(default_factory=set)
+    pairs: set[tuple[bytes, bytes]] = field(default_factory=set)
+
+    def next_source(self, sources: Iterable[bytes], target: bytes) -> bytes | None:
+        """The first source that is worth a try; one that was part of a failure comes last."""
+        if target in self.targets:
+            return None
+        suspect = {source for source, _ in self.pairs}
+        left = [source for source in sources if (source, target) not in self.pairs]
+        return min(left, key=suspect.__contains__, default=None)
+
+    def note(self, outcome: Outcome, job: CopyJob, source: bytes, target: bytes) -> None:
+        """A target has also failed if it has with each of several sources."""
+        if outcome == "either failed":
+            self.pairs.add((source, target))
+        with_all = len(job.sources) > 1 and all((each, target) in self.pairs for each in job.sources)
+        if outcome == "target failed" or with_all:
+            self.targets.add(target)
 
 
 type OnMade = Callable[[Sequence[int]], Awaitable[object]]
@@ -120,17 +159,17 @@ class Repair:
     async def make(self, jobs: Iterable[CopyJob], disks: Mapping[bytes, ChunkClient]) -> dict[Place, set[bytes]]:
         """Make replicas, and add them to the metadata, a batch at a time."""
         made: dict[Place, set[bytes]] = {}
-        failed: set[bytes] = set()
+        failures = _Failures()
         for batch in batched(jobs, CHUNKS_PER_REVISION, strict=False):
             space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
-            new = await self._make(batch, disks, space.revision, failed)
+            new = await self._make(batch, disks, space.revision, failures)
             made |= new
             if self._on_made is not None:
                 await self._on_made([job.chunk.size for job in batch for _ in new.get(job.chunk.place, ())])
         return made
 
     async def _make(
-        self, jobs: Sequence[CopyJob], disks: Mapping[bytes, ChunkClient], seen: int, failed: set[bytes]
+        self, jobs: Sequence[CopyJob], disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures
     ) -> dict[Place, set[bytes]]:
         """Make replicas under the revision `seen`, on disks that have not failed."""
         made: dict[Place, set[bytes]] = {}
@@ -138,20 +177,21 @@ class Repair:
         async def make_one(job: CopyJob, targets: Iterator[bytes]) -> None:
             """One replica, on the first disk that takes it. All replicas of a chunk share the iterator."""
             for target in targets:
-                for source in sorted(job.sources):
+                sources = job.ordered_sources()
+                while sources:
                     async with self._slot(job.chunk.size):
-                        if target in failed:
+                        if (source := failures.next_source(sources, target)) is None:
                             break
+                        sources.remove(source)
                         await self._pace(job.chunk.size)
                         began = trio.current_time()
                         outcome = await self._copy(job.chunk.chunk_id, disks[source], disks[target], seen)
-                        await trio.sleep(REST_PER_COPY * (trio.current_time() - began))
+                        failures.note(outcome, job, source, target)
+                        if outcome != "either failed":  # the time of a stall is no measure of load
+                            await trio.sleep(REST_PER_COPY * (trio.current_time() - began))
                     if outcome == "made":
                         made.setdefault(job.chunk.place, set()).add(target)
                         return
-                    if outcome == "failed":
-                        failed.add(target)
-                        break
 
         async with trio.open_nursery() as nursery:
             for job in jobs:
@@ -181,9 +221,7 @@ class Repair:
         self._start_at = start_at + size / max(1, self._bytes_per_s)
         await trio.sleep_until(start_at)
 
-    async def _copy(
-        self, chunk_id: bytes, source: ChunkClient, target: ChunkClient, seen: int
-    ) -> Literal["made", "source failed", "failed"]:
+    async def _copy(self, chunk_id: bytes, source: ChunkClient, target: ChunkClient, seen: int) -> Outcome:
         """Copy a chunk between two daemons. A corrupt source goes to quarantine."""
         deadline = trio.current_time() + self._timings.request_deadline_s
         try:
@@ -195,7 +233,9 @@ class Repair:
                 with suppress(TrilithError):
                     await source.report(chunk_id, deadline=deadline)
                 return "source failed"
-            return "source failed" if error.code in _TRANSIENT and target.connected else "failed"
+            if error.code in _OF_TARGET or not target.connected:
+                return "target failed"
+            return "source failed" if error.code in _TRANSIENT else "either failed"
         return "made"
 
     async def _add(self, found: Mapping[Place, set[bytes]], chunks: Mapping[Place, ListedChunk], seen: int) -> None:
