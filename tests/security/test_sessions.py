@@ -19,6 +19,7 @@ from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.access.commands import ChangeAccessKey
+from metaraft.protocol.access.queries import GetIdentity
 from tests.api.iam.local_iam import ROOT, LocalIam, Signer
 from tests.api.iam.sdk import document, trust
 from tests.api.operations.test_users import ANN_SECRET, operator
@@ -170,3 +171,28 @@ async def test_the_expiration_of_a_session_is_not_later_than_that_of_its_key() -
     iam.meta.state.do(ChangeAccessKey(ann.access_key, expires_ms=expires_s * 1000))
     for made in [(await iam.done("GetSessionToken", ann)).signer, *await role_sessions(iam, ann)]:
         assert open_session(Sealer(bytes(32)), made.access_key, made.token, 0).expires_s == expires_s
+
+
+@pytest.mark.parametrize("expires", [True, False])
+async def test_s14_a_new_key_expires_with_the_key_that_made_it_also_through_roles(expires: bool) -> None:
+    iam = LocalIam()
+    ann, _ = await iam.user("ann", document("*")), await iam.user("bob")
+    expires_ms = int(iam.now() * 1000) + 7_200_000 if expires else 0
+    iam.meta.state.do(ChangeAccessKey(ann.access_key, expires_ms=expires_ms))
+    for by in (ann, *await role_sessions(iam, ann)):
+        for name in ("ann", "bob"):
+            made = (await iam.done("CreateAccessKey", by, UserName=name)).signer
+            assert iam.meta.answer(GetIdentity(made.access_key)).key.expires_ms == expires_ms
+
+
+async def test_s14_a_key_cannot_activate_one_that_outlasts_it() -> None:
+    iam = LocalIam()
+    ann, expires_ms = await iam.user("ann", document("*")), int(iam.now() * 1000) + 7_200_000
+    other = (await iam.done("CreateAccessKey", ann)).signer.access_key
+    iam.meta.state.do(ChangeAccessKey(ann.access_key, expires_ms=expires_ms))
+    await iam.done("UpdateAccessKey", ann, AccessKeyId=other, Status="Active")  # changes nothing
+    for others_ms, code in ((0, "AccessDenied"), (expires_ms + 1, "AccessDenied"), (expires_ms, "")):
+        iam.meta.state.do(ChangeAccessKey(other, expires_ms=others_ms))
+        await iam.done("UpdateAccessKey", ann, AccessKeyId=other, Status="Inactive")
+        assert (await iam("UpdateAccessKey", ann, AccessKeyId=other, Status="Active")).code == code
+    assert (await iam("UpdateAccessKey", ann, AccessKeyId="AKIAMISSINGMISSING00", Status="Active")).status == 404

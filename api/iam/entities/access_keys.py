@@ -1,16 +1,18 @@
 """Access keys (IAM: CreateAccessKey, UpdateAccessKey, GetAccessKeyLastUsed, ...).
 
 The secret is in the response to CreateAccessKey alone. It is derived from the idempotency key, if the client sent one,
-so that a retry whose first attempt succeeded returns the same access key.
+so that a retry whose first attempt succeeded returns the same access key. A caller whose own key expires can neither
+create nor activate a key that outlasts it.
 """
 
 import base64
+import math
 from collections.abc import Sequence
 
 from api.access.policies.document import Policy
 from api.iam.entities import shown
 from api.iam.protocol.arns import arn, arn_of, invalid
-from api.iam.protocol.authorization import Resource
+from api.iam.protocol.authorization import Resource, refusal
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.protocol.responses import members, time
 from api.s3.protocol.xml import element, group
@@ -75,13 +77,20 @@ async def create_access_key(request: IamRequest) -> str:
     owner = _owner(request)
     await _authorize(request, owner, gives=True)
     made, sealer = _credentials(request, owner), request.services.sealer
-    key = AccessKey(made.access_key, owner.name, sealer.seal(made.secret_key, made.access_key))
+    sealed = sealer.seal(made.secret_key, made.access_key)
+    key = AccessKey(made.access_key, owner.name, sealed, expires_ms=await _own_expiry_ms(request))
     await request.commit(AddAccessKey(key, owner.account))
     found = await request.read(ListAccessKeys(owner))
     stored = next((key for key in found.keys if key.access_key == made.access_key), None)
     if stored is None:
         raise Refused("NoSuchEntity", "the access key was deleted meanwhile")
     return group("AccessKey", shown.access_key(stored, made.secret_key))
+
+
+async def _own_expiry_ms(request: IamRequest) -> int:
+    """When the caller's access key expires, or the one that its session was made with; 0: never."""
+    key = await request.key_behind()
+    return 0 if key is None or math.isinf(key.expires_at) else round(key.expires_at * 1000)
 
 
 def _credentials(request: IamRequest, owner: Entity) -> Credentials:
@@ -111,7 +120,21 @@ async def update_access_key(request: IamRequest) -> None:
     if status not in ("Active", "Inactive"):
         raise invalid(f"Status is {status[:40]!r}; it must be Active or Inactive")
     await _authorize(request, _owner(request), access_key, gives=status == "Active")
+    if status == "Active":
+        await _require_not_outlasting(request, access_key)
     await request.commit(ChangeAccessKey(access_key, active=status == "Active"))
+
+
+async def _require_not_outlasting(request: IamRequest, access_key: str) -> None:
+    """Raises Refused (AccessDenied) if the key is inactive and expires later than the caller's; NoSuchAccessKey."""
+    limit_ms = await _own_expiry_ms(request)
+    if not limit_ms:
+        return
+    found = await request.read(GetIdentity(access_key))
+    if not found.key.active and not 0 < found.key.expires_ms <= limit_ms:
+        reason = "the access key would outlast that of the caller"
+        request.call.notes.refuse(reason)
+        raise refusal(request.caller, "iam:UpdateAccessKey", arn_of(found.user), reason)
 
 
 async def delete_access_key(request: IamRequest) -> None:
