@@ -4,7 +4,8 @@
     POST /access/explain?user=&action=&resource=    200 {"allowed": true, "reason": "..."}
 
 Both use the code that serves requests, and change nothing. A policy in the body of `explain` replaces that of the
-bucket. `access_key` instead of `user` is one key of it; without both, the request is anonymous. Parameters with a colon
+bucket. `user` stands for a key without a policy of its own; if the user has no key that works, the response has a
+`note`. `access_key` instead of `user` is one key of it; without both, the request is anonymous. Parameters with a colon
 are condition keys, such as `aws:SourceIp`; others are those of the call itself.
 """
 
@@ -27,8 +28,17 @@ from api.native.headers import known_parameters
 from api.operations.access.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operations.commits import read
 from cluster.errors import Refused
-from metaraft.protocol.access.model import AccessKey, Entity
-from metaraft.protocol.access.queries import GetIdentity, ListAccessKeys
+from metaraft.protocol.access.model import AccessKey, Entity, ManagedPolicy
+from metaraft.protocol.access.queries import (
+    AccessKeysFound,
+    AppliedPolicy,
+    EntityFound,
+    GetEntity,
+    GetIdentity,
+    GetPolicyDocument,
+    IdentityFound,
+    ListAccessKeys,
+)
 from metaraft.protocol.client import Metadata
 
 PREFIX = b"/access/"
@@ -73,46 +83,74 @@ class AccessHandlers:
         check = _check_of(own.get("action", ""), own.get("resource", ""), Context(request.client, facts))
         document = await read_whole(request, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
         policy = parse(document, "bucket", check.bucket) if document else None
-        caller = await self._caller(own, call)
+        caller, note = await self._of_user(own, call) if "user" in own else (await self._of_key(own, call), "")
         if isinstance(caller, str):
             return json_response(200, {"allowed": False, "reason": f"denied: {caller}"})
         decision = await self._authorizer.explain(caller, check, call, policy)
-        return json_response(200, {"allowed": decision.allowed, "reason": str(decision)})
+        noted = {"note": note} if note else {}
+        return json_response(200, {"allowed": decision.allowed, "reason": str(decision), **noted})
 
-    async def _caller(self, query: Mapping[str, str], call: Call) -> Caller | str:
+    async def _of_user(self, query: Mapping[str, str], call: Call) -> tuple[Caller, str]:
+        """The caller of a user's key that has no policy of its own, and a note if no key of the user works."""
+        name = query["user"]
+        if "access_key" in query:
+            raise Refused("InvalidArgument", "user and access_key name a caller each; give one of them")
+        try:
+            listed = await read(self._meta, ListAccessKeys(Entity("user", "", name)), call)
+            found = await self._identity(listed, call)
+        except Refused as error:
+            if error.code != "NoSuchEntity":
+                raise
+            if name == "root":
+                return call.principal.caller, ""
+            raise Refused("NoSuchUser", f"there is no user {name[:80]!r}") from None
+        note = ""
+        if all(map(_unusable, listed.keys)):
+            note = f"the user {name!r} has no access key that works; this is the answer for a new one"
+        return replace(identity_of(found).caller, key_policy=None), note
+
+    async def _of_key(self, query: Mapping[str, str], call: Call) -> Caller | str:
         """Whose request it is, or why it is refused whatever it asks for."""
         access_key = query.get("access_key")
-        if "user" in query:
-            if access_key is not None:
-                raise Refused("InvalidArgument", "user and access_key name a caller each; give one of them")
-            try:
-                keys = await self._keys(query["user"], call)
-            except Refused as error:
-                if error.code == "NoSuchUser" and query["user"] == "root":
-                    return call.principal.caller
-                raise
-            if not keys:
-                return f"the user {query['user']!r} has no access key"
-            found = await read(self._meta, GetIdentity(keys[0].access_key), call)
-            return replace(identity_of(found).caller, key_policy=None)
         if access_key is None:
             return ANONYMOUS.caller
         if access_key == call.principal.name:
             return call.principal.caller
         found = await read(self._meta, GetIdentity(access_key), call)
-        if not found.key.active:
-            return "the access key is inactive"
-        if found.key.expires_ms and found.key.expires_ms <= time.time() * 1000:
-            return "the access key has expired"
-        return identity_of(found).caller
+        return _unusable(found.key) or identity_of(found).caller
 
-    async def _keys(self, user: str, call: Call) -> tuple[AccessKey, ...]:
-        try:
-            return (await read(self._meta, ListAccessKeys(Entity("user", "", user)), call)).keys
-        except Refused as error:
-            if error.code != "NoSuchEntity":
-                raise
-            raise Refused("NoSuchUser", f"there is no user {user[:80]!r}") from None
+    async def _identity(self, listed: AccessKeysFound, call: Call) -> IdentityFound:
+        """What `GetIdentity` returns for a key of the user. Without a key, the policies are read one by one."""
+        if listed.keys:
+            return await read(self._meta, GetIdentity(listed.keys[0].access_key), call)
+        user = listed.user
+        entity = Entity("user", user.account, user.name)
+        found = await read(self._meta, GetEntity(entity), call)
+        policies = await self._policies(entity, found, call)
+        for group in found.groups:
+            source = Entity("group", group.account, group.name)
+            policies += await self._policies(source, await read(self._meta, GetEntity(source), call), call)
+        boundary = None if found.boundary is None else await self._managed(entity, found.boundary, call)
+        return IdentityFound(AccessKey("", user.name, b""), user, tuple(policies), boundary, 0)
+
+    async def _policies(self, source: Entity, found: EntityFound, call: Call) -> list[AppliedPolicy]:
+        inline = [
+            AppliedPolicy(name, (await read(self._meta, GetPolicyDocument(source, name), call)).document, source)
+            for name in found.inline
+        ]
+        return inline + [await self._managed(source, policy, call) for policy in found.attached]
+
+    async def _managed(self, source: Entity, policy: ManagedPolicy, call: Call) -> AppliedPolicy:
+        managed = Entity("policy", policy.account, policy.name)
+        found = await read(self._meta, GetPolicyDocument(managed), call)
+        return AppliedPolicy(policy.name, found.document, source, managed)
+
+
+def _unusable(key: AccessKey) -> str:
+    """Why a key does not work; empty if it does."""
+    if not key.active:
+        return "the access key is inactive"
+    return "the access key has expired" if 0 < key.expires_ms <= time.time() * 1000 else ""
 
 
 def _parse_identity(document: bytes) -> Policy:

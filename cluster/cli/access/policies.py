@@ -115,6 +115,8 @@ def explain(
     with operator_client(directory, endpoint) as client:
         found = decode(_send(client, "POST", "/access/explain", document, query), dict[str, Any])
     print_json(found) if as_json else click.echo(shown(found["reason"]))
+    if "note" in found and not as_json:
+        click.echo(f"note: {shown(found['note'])}", err=True)
 
 
 def _path(bucket: str) -> str:

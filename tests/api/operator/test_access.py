@@ -4,6 +4,7 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from tests.api.iam.sdk import document, running_sdk
 from tests.api.operations.test_users import ANN, BOB, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import ACCESS, WholeCluster, refused, running_cluster
 
@@ -74,6 +75,29 @@ async def test_a_key_is_explained_with_its_policy_and_state() -> None:
         await operator(cluster, "PUT", "/keys/NARROW", {"active": False})
         reason = await explain(cluster, "s3:ListAllMyBuckets", "", access_key="NARROW")
         assert reason == "denied: the access key is inactive"
+
+
+async def test_a_user_without_a_key_is_explained_as_with_one_and_with_a_note() -> None:
+    async def answers() -> list[dict[str, object]]:
+        actions = ("PutObject", "GetObject", "DeleteObject", "PutObjectTagging", "GetObjectTagging")
+        targets = [f"/access/explain?user=app&action=s3:{action}&resource=default/k" for action in actions]
+        return [(await operator(sdk.cluster, "POST", target)).json for target in targets]
+
+    async with running_sdk() as sdk:
+        iam, app = sdk.client("iam"), {"UserName": "app"}
+        limit = document("s3:*Object", "s3:PutObjectTagging")
+        boundary = (await iam.create_policy(PolicyName="limit", PolicyDocument=limit))["Policy"]["Arn"]
+        await iam.create_user(**app, PermissionsBoundary=boundary)
+        await iam.put_user_policy(**app, PolicyName="own", PolicyDocument=document("s3:PutObject"))
+        await iam.create_group(GroupName="staff")
+        await iam.add_user_to_group(**app, GroupName="staff")
+        await iam.put_group_policy(GroupName="staff", PolicyName="tidy", PolicyDocument=document("s3:DeleteObject"))
+        await iam.attach_group_policy(GroupName="staff", PolicyArn="arn:aws:iam::aws:policy/AmazonS3ReadOnlyAccess")
+        without = await answers()
+        assert [answer["allowed"] for answer in without] == [True, True, True, False, False]
+        assert all("has no access key" in str(answer.pop("note")) for answer in without)
+        await iam.create_access_key(**app)
+        assert await answers() == without
 
 
 async def test_condition_keys_are_parameters() -> None:

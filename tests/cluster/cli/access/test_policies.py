@@ -55,9 +55,9 @@ def test_a_check_names_the_fault() -> None:
 
 def test_an_explanation_is_asked_for_with_all_that_was_given() -> None:
     question = ["--action", "s3:GetObject", "--resource", "photos/a b", "--user", "app"]
-    with scripted(answering(200, b'{"allowed": false, "reason": "denied: so"}')) as script:
+    with scripted(answering(200, b'{"allowed": false, "reason": "denied: so", "note": "no key"}')) as script:
         done = policy(script, "explain", *question, "--context", "aws:SourceIp=::1", "--policy", "-", given=b"{}")
-    assert done.stdout == "denied: so\n"
+    assert (done.stdout, done.stderr) == ("denied: so\n", "note: no key\n")
     expected = "/access/explain?action=s3%3AGetObject&resource=photos%2Fa%20b&user=app&aws%3ASourceIp=%3A%3A1"
     assert (script.seen[0].target, script.seen[0].body) == (expected, b"{}")
     refused = CliRunner().invoke(main, ["policy", "explain", *question, "--context", "user=eve"], env=KEYS)
