@@ -18,7 +18,7 @@ import pytest
 
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import CHUNKS, CHUNKS_TRAILER, UNSIGNED, UNSIGNED_TRAILER, Client, session
-from tests.api.whole_cluster import ACCESS, SECRET, Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, Answer, WholeCluster, running_cluster
 
 PATH, DATA = "/default/key", "some data"
 CHECKSUM = "x-amz-checksum-sha256:" + base64.b64encode(hashlib.sha256(DATA.encode()).digest()).decode()
@@ -26,7 +26,8 @@ CHECKSUM = "x-amz-checksum-sha256:" + base64.b64encode(hashlib.sha256(DATA.encod
 
 @dataclass(frozen=True)
 class Sent:
-    """A request. The signature does not cover `unsigned_body`; of a form it covers only `fields`."""
+    """A request. The signature does not cover `unsigned_body`; of a form it covers only `fields`. One that is not
+    `signed` has a key in its headers, which covers nothing else."""
 
     method: str = "PUT"
     target: str = PATH
@@ -34,6 +35,7 @@ class Sent:
     body: str = ""
     unsigned_body: str = ""
     fields: dict[str, str] = field(default_factory=dict)
+    signed: bool = True
 
     async def to(self, cluster: WholeCluster) -> Answer:
         body, headers = (self.body + self.unsigned_body).encode(), self.headers
@@ -43,9 +45,10 @@ class Sent:
 
     def changed(self) -> Iterator["Sent"]:
         """Each request that differs in one signed byte."""
-        yield from (replace(self, method=each) for each in flipped(self.method))
-        # `api.edge.http1`, which these requests do not pass, refuses a target without its first slash.
-        yield from (replace(self, target=f"/{each}") for each in flipped(self.target[1:]))
+        if self.signed:
+            yield from (replace(self, method=each) for each in flipped(self.method))
+            # `api.edge.http1`, which these requests do not pass, refuses a target without its first slash.
+            yield from (replace(self, target=f"/{each}") for each in flipped(self.target[1:]))
         yield from (replace(self, headers=each) for each in flipped_items(self.headers))
         yield from (replace(self, body=each) for each in flipped(self.body))
         yield from (replace(self, fields=each) for each in flipped_items(self.fields))
@@ -139,6 +142,10 @@ def sts(client: Client) -> Sent:
     return Sent("POST", "/", signed, body)
 
 
+def with_key(headers: dict[str, str], _root: Client) -> Sent:
+    return Sent(target="/objects/key", headers=headers, unsigned_body=DATA, signed=False)
+
+
 FORMS: dict[str, Callable[[Client], Sent]] = {
     "header": header,
     "unsigned payload": unsigned_payload,
@@ -156,6 +163,8 @@ FORMS: dict[str, Callable[[Client], Sent]] = {
     "form with token": form,
     "V2 header with token": header_v2,
     "V2 presigned with token": presigned_v2,
+    "Bearer": partial(with_key, KEY),
+    "Basic": partial(with_key, BASIC),
 }
 
 
@@ -167,9 +176,9 @@ async def test_a_request_with_any_changed_byte_is_refused(name: str) -> None:
         statuses = Counter[int]()
         for changed in request.changed():
             answer = await changed.to(cluster)
-            assert answer.status in (400, 403, 405), (changed, answer.body)
+            assert answer.status in ((400, 403, 405) if request.signed else (401,)), (changed, answer.body)
             statuses[answer.status] += 1
         print(f"\n{name}: {dict(sorted(statuses.items()))}")  # noqa: T201 - the figures in docs/security.md
         assert (await cluster.get("/buckets/default/objects")).json["objects"] == []
         answer = await request.to(cluster)  # last: it also shows that none was refused for its age
-        assert answer.status in (200, 204), answer.body
+        assert answer.status in (200, 201, 204), answer.body
