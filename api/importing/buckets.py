@@ -14,7 +14,7 @@ from api.importing.client import S3Client, path_of
 from api.importing.listing import NULL, Versions, keys, versions_of
 from api.importing.record import Record
 from api.importing.report import Report
-from api.importing.settings import Settings, set_versioning, versioning
+from api.importing.settings import Settings, versioning
 from api.importing.transfer import Stores, Transfer
 from api.importing.workers import Workers
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, Unavailable
@@ -81,7 +81,7 @@ class Import:
         self._deletes = deletes
         self._opaque_etags = opaque_etags
         self._pause = pause
-        self._settings = Settings(source, target)
+        self._settings = Settings(source, target, record)
 
     def run(self, names: Iterable[str]) -> None:
         """One pass through the buckets. Raises Refused, Unavailable and Corrupt if no further object can be copied."""
@@ -104,9 +104,13 @@ class Import:
                     raise
                 self._report.add_failed(name, f"{error.code}: {error.message}")
                 return
-        if state and state != present:
-            set_versioning(self._target, name, state)
-        is_suspended = state == "Suspended"
+        kept = self._settings.versioning_to_keep(name, state, present or "")
+        switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
+        if kept != (present or ""):
+            switch(kept)
+        if state and kept != state:
+            self._report.settings.append(f"{name}: versioning: it is {state} at the source, and stays {kept} here")
+        is_suspended = must_suspend = bool(state) and kept == "Suspended"
         bucket = Bucket(name, versioned=bool(state))
         source = keys(self._source, name)
         first = next(source, None)
@@ -119,13 +123,23 @@ class Import:
                 known = copies(key) if theirs else {}
                 if self._differs(bucket, key, ours, theirs, known):
                     if is_suspended:  # only now: Ctrl-C in a pass without changes must leave it suspended
-                        set_versioning(self._target, name, "Enabled")
+                        switch("Enabled")
                         is_suspended = False
                     self._workers.submit(partial(self._copy_key, bucket, key, ours, theirs))
         self._workers.wait()
-        if state == "Suspended" and not is_suspended:
-            set_versioning(self._target, name, state)
-        self._report.settings += self._settings.copy(name)
+        if must_suspend and not is_suspended:
+            switch("Suspended")
+        self._report.settings += self._settings.copy(name, partial(self._foreign_key, name))
+
+    def _foreign_key(self, bucket: str) -> str | None:
+        """The first key here with a version that is neither a recorded copy nor at the source."""
+        copies = self._record.scan(bucket)
+        for key, versions in keys(self._target, bucket):
+            known = copies(key)
+            etags = {each.etag for each in versions if mark_of_copy(each.version_id, each.etag) not in known} - {""}
+            if etags and not etags <= {each.etag for each in versions_of(self._source, bucket, key)}:
+                return key
+        return None
 
     def _differs(self, bucket: Bucket, key: str, source: Versions, target: Versions, copies: Mapping[str, str]) -> bool:
         """Count what is equal; whether there is something to store or to delete."""

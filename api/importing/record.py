@@ -1,8 +1,9 @@
 """What imports have copied into a cluster: which version here is a copy of which one at the source.
 
 A SQLite file per pair of endpoints, `$XDG_STATE_HOME/trilith/imports/ID.db`. Losing it, or its last rows, is safe: the
-listings of both stores then show what is missing. It allows two more things: to tell copies from versions that clients
-have stored here, and to continue an unfinished upload. In WAL mode a commit does not wait for the disk.
+listings of both stores then show what is missing. It allows two more things: to tell copies from the versions and
+settings that others have stored here, and to continue an unfinished upload. In WAL mode a commit does not wait for the
+disk.
 """
 
 import contextlib
@@ -11,6 +12,7 @@ import os
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
 
@@ -28,7 +30,18 @@ _TABLES = """
     CREATE TABLE IF NOT EXISTS uploads (
         bucket TEXT, key TEXT, source TEXT, upload_id TEXT, PRIMARY KEY (bucket, key, source)
     ) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS settings (
+        bucket TEXT, name TEXT, source TEXT, copy TEXT, PRIMARY KEY (bucket, name)
+    ) WITHOUT ROWID;
 """
+
+
+@dataclass(frozen=True, slots=True)
+class CopiedSetting:
+    """The value of a setting at the source, and the one that this cluster showed after it was set."""
+
+    source: str
+    copy: str
 
 
 class Record:
@@ -102,9 +115,26 @@ class Record:
             database.execute("DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ?", (bucket, key, copy))
 
     def forget(self, bucket: str) -> None:
-        """Forget the copies in a bucket that no longer exists."""
+        """Forget the copies and settings of a bucket that no longer exists."""
         with self._using() as database:
             database.execute("DELETE FROM copied WHERE bucket = ?", (bucket,))
+            database.execute("DELETE FROM settings WHERE bucket = ?", (bucket,))
+
+    def setting(self, bucket: str, name: str) -> CopiedSetting | None:
+        """What an import has last set of a setting."""
+        with self._using() as database:
+            query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
+            found = database.execute(query, (bucket, name)).fetchone()
+            return None if found is None else CopiedSetting(*found)
+
+    def set_setting(self, bucket: str, name: str, copied: CopiedSetting | None) -> None:
+        """Store what an import has set, or forget it."""
+        with self._using() as database:
+            if copied is None:
+                database.execute("DELETE FROM settings WHERE bucket = ? AND name = ?", (bucket, name))
+            else:
+                row = (bucket, name, copied.source, copied.copy)
+                database.execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", row)
 
     def upload(self, bucket: str, key: str, source: str) -> str | None:
         """The id of the unfinished upload of a version."""

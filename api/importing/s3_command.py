@@ -183,7 +183,7 @@ def _planned(source: S3Client, target: S3Client, record: Record, name: str) -> d
         objects += len(difference.missing)
         size += sum(version.size for version in difference.missing)
         equal += len(ours) - len(difference.missing)
-    unsupported = list(Settings(source, target).unsupported(name))
+    unsupported = list(Settings(source, target, record).unsupported(name))
     return {
         "name": name,
         "objects": objects,

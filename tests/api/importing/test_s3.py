@@ -117,6 +117,8 @@ async def test_versions_and_delete_markers_keep_their_order_also_when_the_record
             assert list(content(theirs, "history")) == list(content(ours, "history"))
             assert client_of_target[1:] == tuple(keys(theirs, "history"))[1:]
             set_versioning(ours, "history", "Suspended")
+            assert "stays Enabled here" in run(source, target, "history").output  # the record knew who enabled it
+            set_versioning(theirs, "history", "Suspended")
             put(ours, "history", "a", b"replaces the null version")
             assert run(source, target, "history").exit_code == 0
             assert versioning(theirs, "history") == "Suspended"
@@ -358,18 +360,18 @@ async def test_public_access_ends_here_when_it_ends_at_the_source_and_a_block_he
     block = b"<PublicAccessBlockConfiguration>%b</PublicAccessBlockConfiguration>" % inner
 
     def test(source: Access, target: Access) -> None:
-        with S3Client(source) as ours, S3Client(target) as theirs:
+        with S3Client(source) as ours, S3Client(target) as theirs, Record("a", "b") as record:
             ours.call("PUT", "/box", headers={"x-amz-object-ownership": "ObjectWriter"}).body()
             theirs.call("PUT", "/box").body()
             ours.call("DELETE", "/box", query={"publicAccessBlock": ""}).body()
             ours.call("PUT", "/box", query={"acl": ""}, headers={"x-amz-acl": "public-read"}).body()
             ours.send("PUT", "/box", policy, {"policy": ""}).body()
-            settings = Settings(ours, theirs)
-            assert list(settings.copy("box")) == []
+            settings = Settings(ours, theirs, record)
+            assert list(settings.copy("box", lambda: None)) == []
             assert b"AllUsers" in theirs.call("GET", "/box", query={"acl": ""}).body()
             ours.call("PUT", "/box", query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
             ours.call("DELETE", "/box", query={"policy": ""}).body()
-            assert list(settings.copy("box")) == []
+            assert list(settings.copy("box", lambda: None)) == []
             assert b"AllUsers" not in theirs.call("GET", "/box", query={"acl": ""}).body()
             with pytest.raises(Refused) as refused:
                 theirs.call("GET", "/box", query={"policy": ""})
@@ -377,7 +379,7 @@ async def test_public_access_ends_here_when_it_ends_at_the_source_and_a_block_he
 
             theirs.send("PUT", "/box", block, {"publicAccessBlock": ""}).body()
             ours.call("PUT", "/box", query={"acl": ""}, headers={"x-amz-acl": "public-read"}).body()
-            (left,) = Settings(ours, theirs).copy("box")
+            (left,) = Settings(ours, theirs, record).copy("box", lambda: None)
             assert "blocks public access" in left
             assert b"AllUsers" not in theirs.call("GET", "/box", query={"acl": ""}).body()
 
