@@ -16,6 +16,7 @@ from cluster.client.access import find
 from cluster.client.http import Client
 from cluster.client.progress import shown
 from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX
 
 _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
 """Errors that concern one file. After others, such as a full disk, the next file would fail too."""
@@ -48,7 +49,8 @@ def put(
     """Store a file, or standard input (-), as BUCKET/KEY.
 
     A file above 64 MiB is stored in parts. After an interruption the same command resumes the upload, unless the file
-    has changed. With --recursive, files that are stored already are left out.
+    has changed. With --recursive, files that are stored already are left out, and a file whose name cannot be a key
+    does not stop the others; the exit code is 8 then.
     """
     if recursive and source == "-":
         raise click.UsageError("standard input (-) is no folder; leave out --recursive")
@@ -57,6 +59,7 @@ def put(
     stored: list[dict[str, Any]] = []
     notes: list[str] = []
     equal: list[str] = []
+    skipped = Skipped()
     access = find(directory, endpoint)
     with (
         _report(lambda: _stored_lines(stored), notes, quiet=as_json),
@@ -70,7 +73,7 @@ def put(
         if source == "-":
             stored.append(objects.put_stream(client, names.with_key(target), progress, headers))
         elif recursive:
-            files, _ = files_below(Path(source), names.parse(target))
+            files, _ = files_below(Path(source), names.parse(target), skipped)
             find_stored = comparison.finder(client, names.parse(target))
             for file, name in files:
                 entry = find_stored(name)
@@ -83,9 +86,12 @@ def put(
             name = names.target_for(names.parse(target), source)
             stored.append(put_file(Path(source), name))
     if as_json:
-        print_json({"stored": stored, "unchanged": equal} if recursive else {"stored": stored})
+        print_json(
+            {"stored": stored, "unchanged": equal, "failed": skipped.as_json()} if recursive else {"stored": stored}
+        )
     elif equal:
         say(f"stored already: {len(equal)}")
+    skipped.finish()
 
 
 def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
@@ -97,8 +103,11 @@ def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
         yield line
 
 
-def files_below(folder: Path, target: names.Name) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
-    """All regular files (or links to them) below a folder, with their names; and what is left out, which is printed."""
+def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
+    """All regular files (or links to them) below a folder, with their names; and what is left out, which is printed.
+
+    A file whose name cannot be a key is added to `skipped`.
+    """
     if not folder.is_dir():
         raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a folder")
 
@@ -115,7 +124,13 @@ def files_below(folder: Path, target: names.Name) -> tuple[list[tuple[Path, name
                 left_out.add(path)
                 say(f"left out: {shown(str(path))} ({'a link to no file' if path.is_symlink() else 'no file'})")
     prefix = names.as_folder(target.key)
-    named = [(path, names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())) for path in sorted(found)]
+    named: list[tuple[Path, names.Name]] = []
+    for path in sorted(found):
+        with skipped.errors_of(str(path)):
+            name = names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())
+            if (size := len(name.key.encode())) > KEY_BYTES_MAX:
+                raise Refused("KeyTooLong", f"its key would have {size} bytes; at most {KEY_BYTES_MAX} are allowed")
+            named.append((path, name))
     return named, left_out
 
 

@@ -132,8 +132,25 @@ class Skipped:
 
 
 def print_json(value: Any) -> None:
-    """Print a JSON document, in UTF-8 whatever the terminal's encoding."""
-    click.echo(msgspec.json.format(msgspec.json.encode(value)))
+    """Print a JSON document, in UTF-8 whatever the terminal's encoding. Bytes of a file name that are not UTF-8 are
+    written as `\\xff`."""
+    try:
+        document = msgspec.json.encode(value)
+    except UnicodeEncodeError:
+        document = msgspec.json.encode(_as_utf8(msgspec.to_builtins(value)))
+    click.echo(msgspec.json.format(document))
+
+
+def _as_utf8(value: Any) -> Any:
+    match value:
+        case str():
+            return value.encode(errors="surrogateescape").decode(errors="backslashreplace")
+        case dict():
+            return {_as_utf8(name): _as_utf8(each) for name, each in value.items()}
+        case list() | tuple():
+            return [_as_utf8(each) for each in value]
+        case _:
+            return value
 
 
 def say(text: str) -> None:

@@ -142,8 +142,8 @@ def _upload(
     access: Access, client: Client, folder: Path, target: Name, options: Options, result: Result, progress: Meter
 ) -> None:
     there = _objects_below(client, target)
-    files, left_out = files_below(folder, target)
-    if options.delete and not files and there:
+    files, left_out = files_below(folder, target, result.skipped)
+    if options.delete and not files and not result.skipped.errors and there:
         raise Refused(
             "EmptyFolder",
             f"{folder} has no files, perhaps because its disk is not mounted; nothing was "

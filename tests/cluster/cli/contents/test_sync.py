@@ -157,6 +157,24 @@ async def test_keys_that_cannot_be_files_do_not_stop_the_others(tmp_path: Path, 
     assert {path.name for path in tree.parent.rglob("*") if path.is_file()} == {"a.txt", "b ü.txt", "y", "z"}
 
 
+@pytest.mark.parametrize("words", [("put", "-r"), ("sync", "--delete")])
+async def test_files_that_cannot_be_keys_do_not_stop_the_others(tmp_path: Path, words: tuple[str, ...]) -> None:
+    tree = make_tree(tmp_path / "tree")
+    long = tree.joinpath(*["d" * 250] * 5)
+    for file in (tree / os.fsdecode(b"\xff"), tree / os.fsdecode(b"a\xfe") / "f", long):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        file.write_text("x")
+    async with commands() as (trilith, _):
+        assert "3 could not be transferred" in (await trilith(*words, str(tree), "default", code=8)).stderr
+        assert (await trilith("find", "default")).stdout == "default/a.txt\ndefault/deep/b ü.txt\n"
+        failed = json.loads((await trilith(*words, str(tree), "default", "--json", code=8)).stdout)["failed"]
+    assert {each["name"]: each["code"] for each in failed} == {
+        rf"{tree}/\xff": "InvalidKey",
+        rf"{tree}/a\xfe/f": "InvalidKey",
+        str(long): "KeyTooLong",
+    }
+
+
 async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
