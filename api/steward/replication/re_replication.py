@@ -9,7 +9,8 @@ Rules (`api.steward.replication.replica_plan` decides for a single chunk):
   returned, or has another weight) or a bucket was converted, and until nothing is left to do; otherwise once in
   `HORIZONS` times `timings.horizon_s`, because a replica may vanish unnoticed.
 * Chunks with a single replica are restored first, then the other under-replicated ones; only then do replicas move.
-* The metadata has the progress, so another steward continues where the last one stopped.
+* The metadata has the progress, so another steward continues where the last one stopped. It has no cursor until all
+  chunks with a single replica were tried: before that another steward begins with a count.
 * The last replicas of a new chunk arrive after its commit. Some may be copied here as well, which is harmless.
 """
 
@@ -74,12 +75,13 @@ class DisksChanged(Exception):
 @dataclass(slots=True)
 class Count:
     """What a check of all chunks found. `short`: chunks with too few replicas, of which `lost` have none; the first are
-    in `names`, and in `single` those with one replica. `missing` and `moving`: replicas to be made and their bytes,
-    because a chunk is short, or belongs to another disk. `surplus`: replicas to be dropped."""
+    in `names`. `singles` of them have one replica; the first are in `single`. `missing` and `moving`: replicas to be
+    made and their bytes, because a chunk is short, or belongs to another disk. `surplus`: replicas to be dropped."""
 
     chunks: int = 0
     short: int = 0
     lost: int = 0
+    singles: int = 0
     missing: tuple[int, int] = (0, 0)
     moving: tuple[int, int] = (0, 0)
     surplus: int = 0
@@ -107,8 +109,10 @@ class Count:
         self.lost += not one.there
         if self.short <= REMEMBERED_MAX:
             self.names.setdefault(chunk.scheme, []).append(chunk.chunk_id)
-        if len(one.there - absent) == 1 and len(self.single) < REMEMBERED_MAX:
-            self.single.append(chunk)
+        if one.is_single(absent):
+            self.singles += 1
+            if self.singles <= REMEMBERED_MAX:
+                self.single.append(chunk)
 
 
 class ReReplication:
@@ -214,7 +218,8 @@ class ReReplication:
     async def _repair_for(self, space: SpaceInfo) -> bool:
         """Pass after pass, while each leaves less to do than the one before."""
         disks, last = self._disks(space), space.repair or self._progress
-        resumed = last.disks == disks.identity and last.step in ("restoring", "moving")
+        has_place = last.step == "moving" or (last.step == "restoring" and last.cursor != b"")
+        resumed = last.disks == disks.identity and has_place
         if resumed:
             self._progress = last
             await self._finish_pass(disks)
@@ -253,6 +258,8 @@ class ReReplication:
         for batch in batched(found.single, WORKED_MAX, strict=False):
             await self._check_disks(disks)
             await self._replicas.restore(batch, disks)
+        if found.singles > len(found.single):
+            await self._restore_single(disks)
         if found.short > REMEMBERED_MAX:
             return
         done = {chunk.place for chunk in found.single}
@@ -262,6 +269,17 @@ class ReReplication:
                 await self._check_disks(disks)
                 await self._replicas.restore(await self._rows(scheme, names), disks)
         await self._save(step="moving", checked=0)
+
+    async def _restore_single(self, disks: DiskSet) -> None:
+        """Search all chunks for those with a single replica, and restore them. Raises DisksChanged."""
+        cursor: bytes | None = b""
+        while cursor is not None:
+            page = await self._read_page(disks, cursor)
+            single = [one.chunk for one in await self._replicas.locate(page.chunks) if one.is_single(disks.absent)]
+            for batch in batched(single, WORKED_MAX, strict=False):
+                await self._check_disks(disks)
+                await self._replicas.restore(batch, disks)
+            cursor = page.cursor
 
     async def _work_on(
         self, disks: DiskSet, work: Callable[[Sequence[ListedChunk]], Awaitable[Work]], page: ChunksFound
@@ -318,7 +336,8 @@ class ReReplication:
     async def _recheck(self, found: Count, disks: DiskSet) -> Count:
         """The count with the chunks that are still short."""
         names = found.names
-        found = replace(found, chunks=found.chunks - found.short, short=0, lost=0, missing=(0, 0), names={}, single=[])
+        others = found.chunks - found.short
+        found = replace(found, chunks=others, short=0, lost=0, singles=0, missing=(0, 0), names={}, single=[])
         for scheme, chunk_ids in names.items():
             for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
                 located = await self._replicas.locate(await self._rows(scheme, batch))
@@ -331,9 +350,7 @@ class ReReplication:
         dropped = 0
         cursor: bytes | None = self._progress.cursor
         while cursor is not None:
-            async with throttled():
-                page = await self._meta.read(ListChunks(cursor, _QUERIED_MAX), deadline=self._deadline())
-            await self._check_disks(disks)
+            page = await self._read_page(disks, cursor)
             done = await work(page)
             dropped += done.dropped
             cursor = page.cursor
@@ -342,6 +359,13 @@ class ReReplication:
             if cursor is not None:
                 await self._save_sometimes()
         return dropped
+
+    async def _read_page(self, disks: DiskSet, cursor: bytes) -> ChunksFound:
+        """The chunks from a cursor on. Raises DisksChanged."""
+        async with throttled():
+            page = await self._meta.read(ListChunks(cursor, _QUERIED_MAX), deadline=self._deadline())
+        await self._check_disks(disks)
+        return page
 
     async def _check_disks(self, disks: DiskSet) -> None:
         """Raises DisksChanged if other disks are in use than those."""

@@ -4,7 +4,7 @@ Silent daemons (`api.data.nodes`) are left out, because each call would wait for
 they are neither sources nor targets, and no replica is dropped in reliance on theirs.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import batched
@@ -41,6 +41,10 @@ class Located:
     there: set[bytes]
     confirmed: set[bytes]
     made: set[bytes] = field(default_factory=set)
+
+    def is_single(self, absent: Set[bytes]) -> bool:
+        """Whether one replica is left of several, not counting the absent disks."""
+        return len(self.there - absent) == 1 < self.chunk.scheme.disks
 
 
 @dataclass(slots=True)
