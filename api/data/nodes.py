@@ -9,9 +9,9 @@ Rules:
   an operator has registered it.
 * A daemon that has started gets the present revision; before that it deletes nothing.
 * Writes go to disks that are registered, active and up, in the order of weighted rendezvous, distinct failure zones
-  first; a disk that is full, has just failed, or is not reliably up (`chunkd.protocol.failure_detector`) comes last. A
-  write is refused at the start if too few disks can take a chunk by their last status: NoSpace if the full ones make
-  the difference, else TooFewDisks.
+  first; a disk that is full, has just failed, or is not reliably up (`chunkd.protocol.failure_detector`) comes last,
+  and a slow one (`chunkd.protocol.slow_detector`) just before these. A write is refused at the start if too few disks
+  can take a chunk by their last status: NoSpace if the full ones make the difference, else TooFewDisks.
 * Reads go to the least busy, fastest holder.
 """
 
@@ -30,6 +30,7 @@ import trio
 from api.data.space import SpaceView, added_daemons, disks_of_node, in_use, may_register, was_removed
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
+from chunkd.protocol.slow_detector import SlowDetector
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
@@ -142,6 +143,7 @@ class Nodes:
         )
         self._backoff_until: dict[bytes, float] = {}
         self._detectors = defaultdict[bytes, FailureDetector](lambda: FailureDetector(trio.current_time()))
+        self._slow = defaultdict[bytes, SlowDetector](SlowDetector)
         self._answered_at = defaultdict[str, float](trio.current_time)
         self._status: dict[bytes, NodeStatus] = {}
         self._status_connection: dict[bytes, int] = {}
@@ -220,9 +222,23 @@ class Nodes:
         return Unavailable("NoSpace" if ok + full >= quorum else "TooFewDisks", text, retry_after_s=1.0)
 
     def for_put(self, chunk_id: bytes, space: SpaceInfo) -> list[ChunkClient]:
-        """The nodes that may get a chunk, in the order to try: registered, active, up; full and failing ones last."""
+        """The nodes that may get a chunk, in the order to try: registered, active, up; slow and failing ones last."""
         order = [self._nodes[disk.disk_id] for disk in place(chunk_id, self._active(space))]
-        return sorted(order, key=lambda node: self._state(node.disk_id) != "ok" or self._is_backing_off(node))
+        now = trio.current_time()
+
+        def rank(node: ChunkClient) -> tuple[bool, bool]:
+            failing = self._state(node.disk_id) != "ok" or self._is_backing_off(node)
+            return failing, self._slow[node.disk_id].is_slow(now)
+
+        return sorted(order, key=rank)
+
+    def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
+        """Compare a put with the fastest one of the same chunk; one that is not `complete` was cancelled."""
+        detector, now = self._slow[node.disk_id], trio.current_time()
+        was_slow = detector.is_slow(now)
+        detector.note_put(now, took_s, fastest_s, complete=complete)
+        if detector.is_slow(now) and not was_slow:
+            _log.warning("node_slow", node=node.name, put_s=round(took_s, 3), fastest_s=round(fastest_s, 3))
 
     def for_get(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
         """The holders of a chunk, in the order to try; those that are not up, or have just failed, come last.
@@ -311,6 +327,7 @@ class Nodes:
             known.pop(node.disk_id, None)
         self._introduced.pop(node.disk_id, None)
         self._detectors.pop(node.disk_id, None)
+        self._slow.pop(node.disk_id, None)
         self._answered.pop(node.name, None)
         self._answered_at.pop(node.name, None)
         self._unused.discard(node.name)

@@ -5,6 +5,7 @@ Replicas that are still on their way then are stragglers. They hold the chunk's 
 repair, when an upload waits for memory.
 """
 
+import math
 from collections import deque
 from dataclasses import dataclass
 
@@ -128,6 +129,7 @@ class Replication:
         self._running: dict[bytes, trio.CancelScope] = {}
         self._errors: list[str] = []
         self._full = 0
+        self._fastest_s = math.inf
         self._decided = trio.Event()
         self._failure: Unavailable | None = None
         self._in_commit: frozenset[bytes] = frozenset()
@@ -204,12 +206,15 @@ class Replication:
         assert self._chunk is not None
         chunk = self._chunk
         acked = failed = False  # neither: cancelled
+        began = trio.current_time()
         try:
             with scope:
                 acked = await self._try_put(node, chunk)
                 failed = not acked
         finally:
             del self._running[node.disk_id]
+            if not failed:
+                self._time_put(node, trio.current_time() - began, acked=acked)
             if acked:
                 self.acks[node.disk_id] = self._seen
             elif not failed:
@@ -219,6 +224,13 @@ class Replication:
             self._proceed()
         if acked and self._committed:
             self._shared.late_acks.add(self._scheme, self._stored(node.disk_id))
+
+    def _time_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
+        """Pass the duration of a put on, if there are others to compare it with."""
+        if acked:
+            self._fastest_s = min(self._fastest_s, took_s)
+        if self._scheme.n > 1:
+            self._shared.nodes.note_put(node, took_s, self._fastest_s, complete=acked)
 
     async def _try_put(self, node: ChunkClient, chunk: NamedChunk) -> bool:
         """Whether the node has made the chunk durable; errors are noted."""

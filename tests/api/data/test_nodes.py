@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import pytest
@@ -9,10 +10,11 @@ import trio
 import trio.testing
 
 from api.data.nodes import LatencyEstimate
+from chunkd.protocol import slow_detector
 from cluster.config import address
 from cluster.errors import Unavailable
 from metaraft.protocol.model import Disk
-from tests.api.chunk_daemons import ChunkDaemons, random_bytes, running_daemons
+from tests.api.chunk_daemons import ChunkDaemons, all_returned, random_bytes, running_daemons
 from tests.api.whole_cluster import running_cluster
 from tests.polling import wait_while
 
@@ -91,6 +93,24 @@ async def test_a_node_that_failed_comes_last_for_a_while(tmp_path: Path) -> None
         w.nodes.back_off(w.clients[0])
         assert {w.nodes.for_put(name, info)[-1].name for name in names} == {"n1"}
         assert all(len(w.nodes.for_put(name, info)) == 3 for name in names)
+
+
+async def test_a_node_whose_puts_are_slow_comes_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(slow_detector, "FLOOR_S", 0.0)
+    async with running_daemons(tmp_path) as w:
+        put = w.clients[0].put
+
+        async def put_slowly(*arguments: Any, **options: Any) -> None:
+            began = trio.current_time()
+            await put(*arguments, **options)
+            await trio.sleep(min(3.0, 10 * (trio.current_time() - began)))
+
+        monkeypatch.setattr(w.clients[0], "put", put_slowly)
+        info = await w.nodes.space.read()
+        with trio.fail_after(40):
+            while {w.nodes.for_put(bytes([number]) * 32, info)[-1].name for number in range(20)} != {"n1"}:
+                await w.store(random_bytes(20_000))
+                await all_returned(w)
 
 
 async def test_reads_go_to_fast_idle_nodes_first_and_to_those_that_are_down_last(tmp_path: Path) -> None:
