@@ -60,6 +60,7 @@ from api.operator.users import UserHandlers
 from api.request_limit import RequestLimit
 from api.router import Router
 from api.s3.composition import S3, compose_s3
+from api.s3.formats.regions import Regions
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.identity import Credentials, NodeIdentity
@@ -144,9 +145,9 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
     sealer = Sealer(cluster_key)
     key_uses = KeyUses(meta, deadline_s)
     keyring = Keyring(meta, sealer, root, clock, uses=key_uses)
-    authenticator, authorizer = Authenticator(keyring), Authorizer(meta, keyring, may_exist)
+    authorizer = Authorizer(meta, keyring, may_exist, Regions(config.s3.region).of)
     access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root))
-    cursors = Cursors(cluster_key)
+    authenticator, cursors = Authenticator(keyring), Cursors(cluster_key)
     native = compose_native(config, operations, access, authenticator, cursors)
     s3 = compose_s3(config, name, operations, keyring, access)
     iam = compose_iam(meta, keyring, sealer, config.oidc)

@@ -7,21 +7,25 @@ As in S3, a caller with a key gets NoSuchBucket for a missing bucket and AccessD
 without a key the response does not reveal whether a bucket exists.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import partial
 
 from api.access.call import Call
 from api.access.identities import bucket_rules
 from api.access.keyring import Keyring
-from api.access.policies.acl import owner_of_new_object
+from api.access.policies.acl import DELETIONS, owner_of_new_object
 from api.access.policies.actions import ACTIONS
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.decision import Caller, Decision, StoredObject, decide
 from api.access.policies.document import Policy
-from api.access.principal import Context, Facts, account_id, denied
+from api.access.principal import Context, account_id, denied, tag_facts
 from api.http.records import record
+from api.http.version_ids import which_id
 from cluster.errors import Refused, TrilithError
+from metaraft.protocol.access.model import ALL_USERS, AUTHENTICATED_USERS
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket, Version, Which
 from metaraft.protocol.queries import GetBucket, GetBucketAccess, GetObject
 
@@ -68,8 +72,16 @@ class _Known:
 class Authorizer:
     """Decides by the rules in force."""
 
-    def __init__(self, meta: AccessMetadata, keyring: Keyring, may_exist: Callable[[str], bool]) -> None:
-        """`may_exist`: whether a bucket can have that name; others are not looked up."""
+    def __init__(
+        self,
+        meta: AccessMetadata,
+        keyring: Keyring,
+        may_exist: Callable[[str], bool],
+        region_of: Callable[[Bucket | None], str] | None = None,
+    ) -> None:
+        """`may_exist`: whether a bucket can have that name; others are not looked up. `region_of`: the region of a
+        bucket, or of requests to none, for policies."""
+        self._region_of = region_of
         self._meta = meta
         self._keyring = keyring
         self._may_exist = may_exist
@@ -96,19 +108,32 @@ class Authorizer:
         call.authority.add(self._meta, decide_again, await self._require(check, call))
 
     async def require_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
-        """Raises Refused as `require` if the caller may do none of the actions on any object of the bucket. Each object
-        needs a decision of its own."""
+        """Raises Refused as `require` if the caller may do none of the actions on any object of the bucket, or (without
+        a bucket) on anything. For requests whose body says more: it is not read then. `require` must follow."""
         fresh = False
         while True:
             revision = self._meta.access_revision
-            rules = (await self._bucket(bucket, call, fresh=fresh)).rules
-            principal = await self._keyring.in_force(call.principal, deadline=call.deadline, trace_id=call.trace_id)
+            rules = (await self._bucket(bucket, call, fresh=fresh)).rules if bucket else None
+            principal = await self._keyring.in_force(
+                call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=fresh and not bucket
+            )
             if _may_some(actions, principal.caller, rules):
                 return
             if fresh and self._meta.access_revision == revision:
-                call.notes.refuse("not allowed on any object of the bucket")
+                call.notes.refuse(f"not allowed on any {'object of the bucket' if bucket else 'bucket'}")
                 raise denied(call.principal, f"do {actions[0].removeprefix('s3:')}")
             fresh = True
+
+    async def require_tags(
+        self, source: ObjectName, target: ObjectName, call: Call, context: Context, tags: Mapping[str, str]
+    ) -> None:
+        """Raises as `require` unless the caller may copy these tags from one object to another."""
+        if tags:
+            reading = "s3:GetObjectTagging" if source.which is None else "s3:GetObjectVersionTagging"
+            await self.require(reading, source.bucket, source.key, call, context, source.which)
+            await self.require(
+                "s3:PutObjectTagging", target.bucket, target.key, call, context.with_facts(tag_facts(tags))
+            )
 
     @property
     def has_rules(self) -> bool:
@@ -169,10 +194,10 @@ class Authorizer:
     async def explain(self, caller: Caller, check: Check, call: Call, policy: Policy | None = None) -> Decision:
         """What decides a request of some caller, by the rules as they are now, or with this policy of the bucket. The
         call itself is the operator's. Raises Refused (NoSuchBucket), Unavailable."""
-        rules = (await self._read_and_keep(check.bucket, call)).rules if check.on_bucket else None
-        if rules is not None and policy is not None:
-            rules = replace(rules, policy=policy)
-        return await self._by_rules(caller, check, call, rules)
+        known = await self._read_and_keep(check.bucket, call) if check.on_bucket else None
+        if known is not None and policy is not None:
+            known = replace(known, rules=replace(known.rules, policy=policy))
+        return await self._by_rules(caller, check, call, known)
 
     async def _decide(self, check: Check, call: Call, *, fresh: bool) -> Decision:
         principal = await self._keyring.in_force(
@@ -184,22 +209,34 @@ class Authorizer:
         call.admit(known.row)
         if check.action == "s3:PutObject" and principal.name != self._keyring.root:
             call.owners.setdefault(check.bucket, self._owner_of_new(principal.name, known.rules))
-        return await self._by_rules(principal.caller, check, call, known.rules)
+        return await self._by_rules(principal.caller, check, call, known)
 
-    async def _by_rules(self, caller: Caller, check: Check, call: Call, rules: Rules | None) -> Decision:
-        keys = caller.condition_keys
+    async def _by_rules(self, caller: Caller, check: Check, call: Call, known: _Known | None) -> Decision:
+        keys, rules = caller.condition_keys, known and known.rules
         if rules is not None and rules.policy is not None:
             keys |= rules.policy.condition_keys
-        facts = check.context.facts() if keys else {}
+        facts = self._facts(check, known and known.row) if keys else {}
         stored = None
-        if rules is not None and check.key:
+        if known is not None and check.key:
             needs_tags = any(key.startswith(_EXISTING_TAG) for key in keys)
             if check.new:
-                stored = StoredObject(self._owner_of_new(caller.account, rules))
-            elif needs_tags or rules.needs_object(check.action):
-                stored, tags = await self._object(check, call)
-                facts = {**facts, **tags}
+                stored = StoredObject(self._owner_of_new(caller.account, known.rules))
+            elif needs_tags or known.rules.needs_object(check.action):
+                name = ObjectName(check.bucket, check.key, check.version)
+                version = await call.authority.depend_on(name, partial(self._read_version, name, call))
+                if version is not None:
+                    stored = StoredObject(self.owner_of(version, known.row), version.acl or ())
+                    facts |= {_EXISTING_TAG + tag.lower(): value for tag, value in version.tags.items()}
         return decide(caller, check.action, check.arn, facts, rules, stored)
+
+    def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
+        """The condition keys of the request, and those of the version and the bucket that it names."""
+        facts = dict(check.context.facts())
+        if self._region_of is not None:
+            facts.setdefault("aws:requestedregion", self._region_of(bucket))
+        if check.version is not None:
+            facts["s3:versionid"] = which_id(check.version)
+        return facts
 
     def writer(self, account: str, rules: Rules) -> str:
         """The account (canonical id) that counts as the writer of an object. The superuser acts as the owner of the
@@ -240,27 +277,35 @@ class Authorizer:
         found = await self._meta.read(GetBucketAccess(name), deadline=call.deadline, trace_id=call.trace_id)
         return _Known(found.bucket, bucket_rules(found), found.access_revision)
 
-    async def _object(self, check: Check, call: Call) -> tuple[StoredObject | None, Facts]:
-        """Owner and ACL of the object, if there is one, and its tags as condition keys."""
-        query = GetObject(check.bucket, check.key, which=check.version)
+    async def _read_version(self, name: ObjectName, call: Call) -> Version | None:
+        query = GetObject(name.bucket, name.key, with_holders=False, which=name.which)
         try:
-            found = await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)
+            return (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).version
         except Refused:
-            return None, {}
-        version = found.version
-        tags = {_EXISTING_TAG + name.lower(): value for name, value in version.tags.items()}
-        return StoredObject(self.owner_of(version, found.bucket), version.acl or ()), tags
+            return None
 
     def owner_of(self, version: Version, bucket: Bucket) -> str:
         """Canonical id of the account that owns an object, if the bucket's owner does not own all."""
         return bucket.owner if version.owner in ("", self._keyring.root) else version.owner
 
 
-def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules) -> bool:
-    """Whether the caller may do one of the actions on some object, as far as the rules of the bucket tell."""
-    sources = [attached.policy for attached in caller.identity_policies]
-    if rules.policy is not None:
-        sources.append(rules.policy)
-    is_owner = caller.kind == "root" and (caller.superuser or caller.account == rules.owner)
-    by_policy = any(policy.allowing(action) for policy in sources for action in actions)
-    return is_owner or by_policy or rules.ownership != "BucketOwnerEnforced"
+def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:
+    """Whether the caller may do one of the actions on something, whatever the resource and the conditions are."""
+
+    def allows(policy: Policy) -> bool:
+        return any(policy.allowing(action) for action in actions)
+
+    if not all(allows(limit.policy) for limit in (caller.limits if rules is None else caller.key_limit)):
+        return False
+    if any(allows(attached.policy) for attached in caller.identity_policies):
+        return True
+    if rules is None:
+        return caller.kind == "root"
+    if caller.kind == "root" and (caller.superuser or caller.account == rules.owner):
+        return True
+    if (policy := rules.policy) is not None and any(
+        statement.means(caller.names) for action in actions for statement in policy.allowing(action)
+    ):
+        return True
+    by_acl = bool(caller.account) and rules.ownership != "BucketOwnerEnforced" and not DELETIONS.isdisjoint(actions)
+    return by_acl and any(grant.grantee in (caller.account, AUTHENTICATED_USERS, ALL_USERS) for grant in rules.acl)

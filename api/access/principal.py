@@ -17,6 +17,13 @@ from cluster.errors import Refused
 type Facts = Mapping[str, str | tuple[str, ...]]
 """Values of condition keys, by the key in lower case."""
 
+_BY_HEADER = {
+    "user-agent": "aws:useragent",
+    "referer": "aws:referer",
+    "if-match": "s3:if-match",
+    "if-none-match": "s3:if-none-match",
+}
+
 
 @record
 class Principal:
@@ -82,13 +89,21 @@ def common_facts(request: Request, now: float) -> dict[str, str | tuple[str, ...
     facts: dict[str, str | tuple[str, ...]] = {
         "aws:sourceip": request.client,
         "aws:securetransport": "true" if request.scheme == "https" else "false",
+        "aws:viaawsservice": "false",
         "aws:currenttime": iso_second(int(now * 1000)),
         "aws:epochtime": str(int(now)),
     }
-    for header, key in (("user-agent", "aws:useragent"), ("referer", "aws:referer")):
-        if header in request.headers:
-            facts[key] = request.headers[header]
-    return facts
+    if request.tls_version:
+        facts["s3:tlsversion"] = request.tls_version
+    return facts | {key: request.headers[name] for name, key in _BY_HEADER.items() if name in request.headers}
+
+
+def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
+    """The condition keys of the tags that a request gives to an object."""
+    if not tags:
+        return {}
+    facts: dict[str, str | tuple[str, ...]] = {"s3:requestobjecttagkeys": tuple(tags)}
+    return facts | {f"s3:requestobjecttag/{key.lower()}": value for key, value in tags.items()}
 
 
 ANONYMOUS = Principal("", "anonymous")

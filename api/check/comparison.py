@@ -16,7 +16,7 @@ from api.check.replicas import Fault, ReplicaCheck
 from api.check.session import silent
 from api.check.trace import trace
 from api.data.nodes import Nodes
-from api.operations.values import version_id
+from api.http.version_ids import version_id
 from api.steward.replication.repair import Place
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 from hypercorn.typing import ASGIReceiveCallable, ASGIReceiveEvent, ASGISendCallable, HTTPScope
 
-from api.edge.connection_limits import HAS_BODY_BYTES, LATE_HEADERS, TAKE_BACK, ClientGone, ErrorResponse
+from api.edge.connection_limits import HAS_BODY_BYTES, LATE_HEADERS, TAKE_BACK, TLS_VERSION, ClientGone, ErrorResponse
 from api.edge.request_log import RequestLog
 from api.http.counters import RequestCounters
 from api.http.messages import Request, Response, Returnable, encode_headers, parse_headers
@@ -231,6 +231,7 @@ class ObjectPort:
             request_id=request_id,
             deadline=began + self._deadline_s,
             scheme=scheme,
+            tls_version=extensions.get(TLS_VERSION, "") if peer and client == peer[0] else "",
         )
 
 

@@ -25,6 +25,7 @@ from api.edge.connection_limits import (
     LINGER_S,
     READ_BYTES,
     TAKE_BACK,
+    TLS_VERSION,
     ClientGone,
     Connections,
     Stream,
@@ -170,6 +171,8 @@ class Connection:
             found[HAS_BODY_BYTES] = self.has_bytes
         if head.minor:  # in HTTP/1.0 a truncated head would look like a response without a body
             found[LATE_HEADERS] = {}
+        if isinstance(self._stream, trio.SSLStream):
+            found[TLS_VERSION] = self._stream.version().removeprefix("TLSv")
         return found
 
     async def _head(self) -> Head | None:

@@ -47,6 +47,9 @@ _WATCH_S = 0.5
 HAS_BODY_BYTES = "trilith.has_body_bytes"
 """ASGI extension: a function that returns whether the next piece of a body can be read without waiting."""
 
+TLS_VERSION = "trilith.tls_version"
+"""ASGI extension: the version of the connection's TLS, such as `1.3`."""
+
 LATE_HEADERS = "trilith.late_headers"
 """ASGI extension: an `http.response.start` message in which this key is true leaves the head open. Messages of this
 type add their `headers`; the first message of the body ends the head."""

@@ -129,6 +129,8 @@ class Request:
     deadline: float
     scheme: str = "http"
     notes: Notes = field(default_factory=Notes, compare=False)
+    tls_version: str = ""
+    """Such as `1.3`, if the client's own connection has TLS; behind a proxy it is not known."""
 
 
 @record

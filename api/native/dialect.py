@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from urllib.parse import unquote_to_bytes
 
@@ -13,7 +14,15 @@ from api.http.messages import Request, Response, parse_query
 from api.native.buckets import BucketHandlers
 from api.native.cursors import Cursors
 from api.native.errors import error_response, no_route
-from api.native.headers import COPY_SOURCE, copied, idempotency_key, known_parameters
+from api.native.headers import (
+    COPY_SOURCE,
+    METADATA_DIRECTIVE,
+    copied,
+    copy_source,
+    idempotency_key,
+    known_parameters,
+    named_version,
+)
 from api.native.listings import ListingHandlers
 from api.native.objects import ObjectHandlers
 from api.native.request import NativeRequest
@@ -34,8 +43,11 @@ _OF_VERSION = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s3:Del
 
 _KEY_IN_QUERY = frozenset({"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload"})
 
-_BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys", "version": "s3:versionid"}
+_BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
 """Condition keys by query parameter."""
+
+_CREATES_OBJECT = {"object": "true", "upload": "true", "uploads": "false", "part": "false"}
+"""`s3:ObjectCreationOperation` by the kind of path, where the action is `s3:PutObject`."""
 
 
 class NativeDialect:
@@ -75,11 +87,11 @@ class NativeDialect:
         action, handler, parameters = methods[request.method]
         try:
             bucket, query = _bucket_name(route.bucket), parse_query(request.query)
-            key = ""
+            key, version = "", None
             if route.target == "object":
                 key = decode_key(unquote_to_bytes(route.key))
-                if "version" in query:
-                    action = _OF_VERSION.get(action, action)
+                if "version" in query and action in _OF_VERSION:
+                    action, version = _OF_VERSION[action], named_version(query)
             elif action in _KEY_IN_QUERY:
                 key = _key_in(query)
         except Refused:
@@ -87,8 +99,10 @@ class NativeDialect:
                 raise denied(principal, "") from None
             raise
         call = Call(principal, request.deadline, request.request_id, idempotency_key(headers), notes=request.notes)
-        context = Context(request.client, partial(_facts, request, query))
-        await self._authorizer.require(action, bucket, key, call, context)
+        context = Context(request.client, partial(_facts, request, route.target, action, query))
+        await self._authorizer.require(action, bucket, key, call, context, version)
+        if "if-match" in headers and action == "s3:PutObject":  # the response shows whether the client knows the object
+            await self._authorizer.require("s3:GetObject", bucket, key, call, context)
         if COPY_SOURCE in headers and action == "s3:PutObject":
             source = copied(headers)
             reading = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
@@ -104,9 +118,16 @@ class NativeDialect:
             raise
 
 
-def _facts(request: Request, query: Mapping[str, str]) -> Facts:
-    """The condition keys of a request."""
+def _facts(request: Request, target: Target, action: str, query: Mapping[str, str]) -> Facts:
+    """The condition keys of a request: those that the same request has in S3."""
     facts = {_BY_PARAMETER[name]: value for name, value in query.items() if name in _BY_PARAMETER}
+    if action == "s3:PutObject":
+        facts["s3:objectcreationoperation"] = _CREATES_OBJECT[target]
+    if COPY_SOURCE in request.headers:
+        with suppress(Refused):  # the handler refuses it
+            facts["s3:x-amz-copy-source"] = "/".join(copy_source(request.headers[COPY_SOURCE]))
+        if METADATA_DIRECTIVE in request.headers:
+            facts["s3:x-amz-metadata-directive"] = request.headers[METADATA_DIRECTIVE].upper()
     return common_facts(request, time.time()) | facts
 
 
@@ -130,7 +151,7 @@ def compose_native(
     limits = config.limits
     buckets = BucketHandlers(operations.buckets, access, cursors, limits)
     listings = ListingHandlers(operations.listing, operations.uploads, cursors)
-    objects = ObjectHandlers(operations.objects, limits)
+    objects = ObjectHandlers(operations.objects, access.authorizer, limits)
     uploads = UploadHandlers(operations.uploads, cursors, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(

@@ -11,8 +11,9 @@ from collections.abc import Mapping
 from urllib.parse import unquote_to_bytes
 
 from api.http.digests import ExpectedDigests
+from api.http.version_ids import parse_version
 from api.operations.names import decode_key
-from api.operations.values import Description, Source, parse_version
+from api.operations.values import Description, Source
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
 from metaraft.protocol.model import ChecksumAlgorithm, Which
@@ -23,6 +24,7 @@ STORED_HEADERS = ("cache-control", "content-disposition", "content-encoding", "c
 METADATA_PREFIX = "x-amz-meta-"
 COPY_SOURCE = "x-copy-source"
 COPY_SOURCE_VERSION = "x-copy-source-version"
+METADATA_DIRECTIVE = "x-metadata-directive"
 DEFAULT_CONTENT_TYPE = "application/octet-stream"
 IDEMPOTENCY_KEY_CHARS_MAX = 255
 
@@ -128,7 +130,7 @@ def copied(headers: Mapping[str, str]) -> Source:
 
 def replaces_metadata(headers: Mapping[str, str]) -> bool:
     """Whether a copy gets its metadata from the request. Raises Refused (InvalidArgument)."""
-    directive = headers.get("x-metadata-directive", "COPY").upper()
+    directive = headers.get(METADATA_DIRECTIVE, "COPY").upper()
     if directive not in ("COPY", "REPLACE"):
         raise Refused("InvalidArgument", f"x-metadata-directive is {directive[:40]!r}; it must be COPY or REPLACE")
     return directive == "REPLACE"

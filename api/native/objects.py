@@ -1,5 +1,8 @@
 """Handlers for requests on objects: PUT (also copies), GET, HEAD, DELETE."""
 
+from functools import partial
+
+from api.access.authorizer import Authorizer
 from api.http.conditions import (
     CONDITION_HEADERS,
     decide_read,
@@ -28,6 +31,7 @@ from api.operations.objects import Objects
 from api.operations.values import shown_version
 from cluster.errors import Refused
 from cluster.limits import Limits
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Version
 from metaraft.protocol.queries import ObjectFound
 
@@ -35,7 +39,8 @@ from metaraft.protocol.queries import ObjectFound
 class ObjectHandlers:
     """Requests on one object."""
 
-    def __init__(self, objects: Objects, limits: Limits) -> None:
+    def __init__(self, objects: Objects, authorizer: Authorizer, limits: Limits) -> None:
+        self._authorizer = authorizer
         self._objects = objects
         self._limits = limits
 
@@ -63,14 +68,17 @@ class ObjectHandlers:
     async def _copy(self, request: NativeRequest) -> Response:
         headers = request.headers
         refuse_body(request.http, f"a request with {COPY_SOURCE}")
+        source = copied(headers)
+        names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
         written = await self._objects.copy(
-            copied(headers),
+            source,
             (request.bucket, request.key),
             replace=description(headers, self._limits) if replaces_metadata(headers) else None,
             replace_tags=None,
             source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
             condition=parse_conditions(headers),
             call=request.call,
+            require_tags=partial(self._authorizer.require_tags, *names, request.call, request.context),
         )
         return written_response(written)
 

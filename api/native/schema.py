@@ -7,7 +7,8 @@ import msgspec
 
 from api.data.segments import parts_count
 from api.http.timestamps import iso_time
-from api.operations.values import PartStored, Written, shown_version, upload_id, version_id
+from api.http.version_ids import version_id
+from api.operations.values import PartStored, Written, shown_version, upload_id
 from metaraft.protocol.model import (
     Bucket,
     Checksum,

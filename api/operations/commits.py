@@ -9,8 +9,9 @@ from api.http.conditions import with_header
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands import Command
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries import Query
+from metaraft.protocol.queries import GetObject, GetSpace, ObjectFound, Query
 
 
 async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
@@ -21,6 +22,8 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     except Refused:
         await call.authority.confirm()  # only the authorized may learn what is missing
         raise
+    if isinstance(query, GetObject) and isinstance(found, ObjectFound):
+        call.authority.note_found(ObjectName(query.bucket, query.key, query.which), found.version)
     await call.authority.confirm()
     if isinstance(bucket := getattr(found, "bucket", None), Bucket):
         call.check(bucket)
@@ -40,10 +43,13 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
                 trace_id=call.trace_id,
                 buckets=call.admitted,
                 access_revision=authority.revision,
+                objects=authority.objects,
             )
         except Unavailable as error:
             if error.code != "AccessChanged":
                 raise
+            await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # any read brings the revision
+            authority.forget_objects()
             await authority.renew()
         else:
             authority.confirmed = True

@@ -12,8 +12,9 @@ from api.http.conditions import decide_read, decided_by, precondition_failed
 from api.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.http.messages import Buffer, Stream
 from api.http.ranges import Span
+from api.http.version_ids import version_id
 from api.operations.commits import read
-from api.operations.values import Source, version_id
+from api.operations.values import Source
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata

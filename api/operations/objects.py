@@ -5,6 +5,7 @@ that is certain to fail is refused before its body is read, except under a clien
 the first attempt may be in the log.
 """
 
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 
 from api.access.call import Call
@@ -14,10 +15,11 @@ from api.http.conditions import NO_CONDITION, precondition_failed, write_must_fa
 from api.http.digests import ExpectedDigests
 from api.http.messages import RequestBody
 from api.http.ranges import Span
+from api.http.version_ids import which_id
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.object_reads import Reads
-from api.operations.values import Deleted, Description, Source, Written, done_version, shown_version, which_id
+from api.operations.values import Deleted, Description, Source, Written, done_version, shown_version
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.access.model import Acl
 from metaraft.protocol.client import Metadata
@@ -133,13 +135,14 @@ class Objects(Reads):
         algorithm: ChecksumAlgorithm | None = None,
         own_headers: dict[str, str | None] | None = None,
         acl: Acl | None = None,
+        require_tags: Callable[[Mapping[str, str]], Awaitable[None]] | None = None,
     ) -> Written:
         """Write a new version of `target` (bucket, key) that references the chunks of `source`.
 
         Metadata that is not replaced is copied, except for `own_headers`, which the copy gets instead (None: removed).
-        `algorithm`: the full-object checksum that the copy has; the bytes are read if the source has none. Raises
-        Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, PreconditionFailed), Unavailable (SourceChanged if it changed
-        during each attempt).
+        `algorithm`: the full-object checksum that the copy has; the bytes are read if the source has none.
+        `require_tags` authorizes the tags that are copied. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion,
+        PreconditionFailed), Unavailable (SourceChanged if it changed during each attempt).
         """
         own = own_headers or {}
         requested = None if replace is None else (replace.content_type, replace.headers, replace.user_metadata)
@@ -150,6 +153,8 @@ class Objects(Reads):
             found, refused = await self._source_of_copy(
                 source, source_condition, renewed, with_holders=algorithm is not None
             )
+            if found is not None and replace_tags is None and require_tags is not None:
+                await require_tags(found.version.tags)
             checksums = {} if found is None else await self._checksums(found, algorithm, renewed)
             command = CopyObject(
                 source_bucket=source.bucket,

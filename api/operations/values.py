@@ -1,19 +1,17 @@
-"""Arguments and results of the operations, and the ids of versions and uploads as text. Pure.
+"""Arguments and results of the operations, and the ids of uploads as text. Pure.
 
-The id of a version is its revision in 16 lower-case hex digits, or `null` if versioning was not enabled when it was
-written. The id of an upload has 16 bytes, the revision of its start and 8 random ones, shown as 32 hex digits.
+The id of an upload has 16 bytes, the revision of its start and 8 random ones, shown as 32 hex digits.
 """
 
 import re
 from dataclasses import dataclass, field
 
 from api.http.records import record
+from api.http.version_ids import version_id
 from cluster.errors import Refused
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
 from metaraft.protocol.results import ObjectDone
 
-NULL = "null"
-_VERSION = re.compile(r"[0-9a-f]{16}", re.ASCII)
 _UPLOAD = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 
@@ -97,25 +95,6 @@ class PartStored:
     created_ms: int
     checksums: dict[ChecksumAlgorithm, Checksum]
     source_version_id: str | None = None
-
-
-def version_id(revision: int, null: bool) -> str:
-    """The id of a version."""
-    return NULL if null else f"{revision:016x}"
-
-
-def parse_version(text: str) -> Which:
-    """The version of an id. Raises Refused (InvalidArgument)."""
-    if text == NULL:
-        return Which(None)
-    if _VERSION.fullmatch(text) is None:
-        raise Refused("InvalidArgument", "Invalid version id specified")
-    return Which(int(text, 16))
-
-
-def which_id(which: Which) -> str:
-    """The id of a version that a request named."""
-    return version_id(which.revision or 0, which.revision is None)
 
 
 def shown_version(bucket: Bucket, version: Version) -> str | None:

@@ -16,9 +16,9 @@ from api.access.call import Call, invocation_id
 from api.access.policies.actions import action_of
 from api.access.principal import ANONYMOUS, Context
 from api.http.messages import Request, Response, parse_query
+from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
-from api.operations.values import parse_version
 from api.s3.access.condition_keys import request_facts
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.cors import CorsHandlers
@@ -114,7 +114,7 @@ class S3Dialect:
         call = Call(
             sender.principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
         )
-        facts = partial(request_facts, request, query, sender.signature, self._components.now())
+        facts = partial(request_facts, request, operation.name, query, sender.signature, self._components.now())
         context = Context(request.client, facts)
         try:
             await self._authorize(operation, query, bucket, key, call, context, expects="if-match" in request.headers)
@@ -157,6 +157,8 @@ class S3Dialect:
             await authorizer.require_any(("s3:PutObjectTagging", "s3:PutObjectVersionTagging"), bucket, call)
             return
         if operation.name == "CreateBucket" and call.principal.kind != "anonymous":
+            call.notes.attempt("s3:CreateBucket", f"arn:aws:s3:::{bucket}")
+            await authorizer.require_any(("s3:CreateBucket",), "", call)
             return
         action = action_of(operation.name, version="versionId" in query)
         await authorizer.require(action, bucket, key, call, context, _version_of(query))

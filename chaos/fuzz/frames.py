@@ -171,6 +171,7 @@ class FrameFuzzer:
                 not_after_ms=int(time.time() * 1000) + 60_000,
                 buckets=(),
                 access_revision=0,
+                objects=(),
             )
         if isinstance(node, ChunkdConfig) and random.random() < _SOUND_SHARE:
             content = bytes([random.randrange(4)]) * random.choice(_CHUNK_BYTES)

@@ -19,6 +19,7 @@ from cluster.identity import NodeIdentity
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address
 from metaraft.protocol.commands import Command
+from metaraft.protocol.envelope import Objects
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import Query
@@ -50,6 +51,7 @@ class Metadata(Protocol):
         trace_id: str = "",
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
+        objects: Objects = (),
     ) -> R: ...
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A: ...
@@ -166,12 +168,13 @@ class MetaClient:
         space: int = DEFAULT_SPACE,
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
+        objects: Objects = (),
     ) -> R:
         """Apply a command exactly once per `key` (16 bytes; a new one by default), if these `buckets` still have their
         ids. Raises Refused and Unavailable as the state machine decides (its `Failed`); Unavailable (NoQuorum,
         Overloaded, LogFull, NoSpace, ...) if it was not applied, also (AccessChanged) because the cluster has another
-        `access_revision` than the one given, unless that is 0; OutcomeUnknown if it may have been. After a cancel it
-        may have been, too."""
+        `access_revision` than the one given, unless that is 0, or one of the `objects` is different; OutcomeUnknown if
+        it may have been. After a cancel it may have been, too."""
         key = key or os.urandom(16)
         call = Commit(
             self._known,
@@ -181,6 +184,7 @@ class MetaClient:
             space=space,
             buckets=buckets,
             access_revision=access_revision,
+            objects=objects,
         )
         return await self._run(call, trace_id, space)
 

@@ -29,7 +29,7 @@ import msgspec
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.command_levels import version_needed
 from metaraft.protocol.commands import AnyCommand, Command
-from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.envelope import Envelope, Objects
 from metaraft.protocol.messages import (
     MemberStatus,
     Method,
@@ -199,7 +199,7 @@ class RetryState:
 
 
 class Commit[R]:
-    """The call of a command: `Call[R]`. `key` has 16 bytes; `buckets` and `access_revision` as in an `Envelope`."""
+    """The call of a command: `Call[R]`. `key` has 16 bytes; the other options are those of an `Envelope`."""
 
     def __init__(
         self,
@@ -211,16 +211,18 @@ class Commit[R]:
         space: int = DEFAULT_SPACE,
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
+        objects: Objects = (),
     ) -> None:
         self._members = members
         self._retries = RetryState(members, deadline)
         self._command = cast(AnyCommand, command)
-        self._version = max(version_needed(self._command), 2 if access_revision else 1)
+        self._version = max(version_needed(self._command), 2 if access_revision or objects else 1)
         self._key = key
         self._deadline = deadline
         self._space = space
         self._buckets = tuple((buckets or {}).items())
         self._access_revision = access_revision
+        self._objects = objects
         self._body: bytes | None = None
 
     def next(self, now: float) -> Send | Backoff:
@@ -240,6 +242,7 @@ class Commit[R]:
                     self._command,
                     self._buckets,
                     self._access_revision,
+                    self._objects,
                 )
             )
         return self._retries.next(Method.COMMIT, self._body, now)

@@ -272,7 +272,8 @@ class Machine:
             bucket = counters.bucket(name)
             if bucket is None or bucket.bucket_id != bucket_id:
                 return no_such_bucket(name), True
-        if envelope.access_revision not in (0, counters.state.access_revision):
+        same_rules = envelope.access_revision in (0, counters.state.access_revision)
+        if not same_rules or any(objects.access_to(counters, name) != access for name, access in envelope.objects):
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False
         command = envelope.command

@@ -9,6 +9,7 @@ import msgspec
 
 from metaraft.protocol.commands import CopyObject, DeleteObject, PutObject, SetAcl, SetTags
 from metaraft.protocol.conditions import unmet
+from metaraft.protocol.envelope import ObjectAccess, ObjectName, access_of
 from metaraft.protocol.model import (
     Assembled,
     Body,
@@ -220,6 +221,17 @@ def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
     if isinstance(found, Failed):
         return found
     return _change(counters, bucket, found, msgspec.structs.replace(found.version, acl=command.acl))
+
+
+def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
+    """What access to a version depends on, also to a delete marker."""
+    bucket = counters.bucket(name.bucket)
+    place = None if bucket is None else place_of(bucket, name.key)
+    if not isinstance(place, Place):
+        return None
+    newest = newest_version(counters, place)
+    found = newest if name.which is None else named_version(counters, place, name.which, newest)
+    return access_of(None if found is None else found.version)
 
 
 def _change(counters: Counters, bucket: Bucket, found: Found, version: Version) -> Result:

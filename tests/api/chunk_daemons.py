@@ -55,7 +55,12 @@ class SpaceMetadata(FakeMetadata):
         return sum(isinstance(query, GetSpace) for query in self.queries)
 
     def apply(
-        self, command: Command, key: bytes | None, buckets: Mapping[str, int] | None, access_revision: int
+        self,
+        command: Command,
+        key: bytes | None,
+        buckets: Mapping[str, int] | None,
+        access_revision: int,
+        objects: object,
     ) -> Result:
         """Register a disk, or add late acknowledgements."""
         match command:

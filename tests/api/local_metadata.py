@@ -15,6 +15,7 @@ from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands import Command
+from metaraft.protocol.envelope import Objects
 from metaraft.protocol.queries import Query, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.rows.lookups import access_revision
@@ -71,11 +72,12 @@ class FakeMetadata:
         trace_id: str = "",
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
+        objects: Objects = (),
     ) -> Result:
         """Apply a command at once."""
         await self._arrive(command)
         self.commits.append(command)
-        return await self._return(command, self.apply(command, key, buckets, access_revision))
+        return await self._return(command, self.apply(command, key, buckets, access_revision, objects))
 
     async def read(self, query: Query, *, deadline: float, trace_id: str = "") -> QueryResult:
         """Answer a query."""
@@ -84,10 +86,15 @@ class FakeMetadata:
         return await self._return(query, self.answer(query))
 
     def apply(
-        self, command: Command, key: bytes | None, buckets: Mapping[str, int] | None, access_revision: int
+        self,
+        command: Command,
+        key: bytes | None,
+        buckets: Mapping[str, int] | None,
+        access_revision: int,
+        objects: Objects,
     ) -> Result:
         """The result of a command."""
-        return self.state.do(command, key=key, buckets=buckets, access_revision=access_revision)
+        return self.state.do(command, key=key, buckets=buckets, access_revision=access_revision, objects=objects)
 
     def answer(self, query: Query) -> QueryResult:
         """The response to a query."""

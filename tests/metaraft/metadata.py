@@ -7,7 +7,7 @@ import msgspec
 
 from metaraft.protocol.command_levels import version_needed
 from metaraft.protocol.commands import Ack, Command, Condition, CreateBucket, PutObject, RegisterDisk, StoredChunk
-from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.envelope import Batch, Envelope, Objects
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Disk, Inline, Part, Parts, Replicated
 from metaraft.protocol.queries import Query, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
@@ -54,12 +54,12 @@ def envelope(
     space: int = DEFAULT_SPACE,
     buckets: Mapping[str, int] | None = None,
     access_revision: int = 0,
+    objects: Objects = (),
 ) -> msgspec.Raw:
     """An encoded command in a batch."""
     version = version_needed(command) if version is None else version
-    return msgspec.Raw(
-        encode(Envelope(version, space, key, not_after_ms, command, tuple((buckets or {}).items()), access_revision))
-    )
+    named = tuple((buckets or {}).items())
+    return msgspec.Raw(encode(Envelope(version, space, key, not_after_ms, command, named, access_revision, objects)))
 
 
 def batch(state_time_ms: int, envelopes: Sequence[msgspec.Raw]) -> bytes:
@@ -154,10 +154,13 @@ class Metadata:
         not_after_ms: int | None = None,
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
+        objects: Objects = (),
     ) -> Result:
         """Apply a command in its own log entry."""
         limit = self.now_ms + 5_000 if not_after_ms is None else not_after_ms
-        sent = envelope(command, key or self.next_key(), limit, buckets=buckets, access_revision=access_revision)
+        sent = envelope(
+            command, key or self.next_key(), limit, buckets=buckets, access_revision=access_revision, objects=objects
+        )
         return self.enter([sent])[0]
 
     def enter(self, envelopes: Sequence[msgspec.Raw]) -> list[Result]:

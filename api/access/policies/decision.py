@@ -117,6 +117,7 @@ class Caller:
         if self.account:
             found |= {
                 "aws:principalaccount": self.account_id,
+                "aws:principalisawsservice": "false",
                 "aws:principalarn": self.parent_arn if of_role else self.arn,
             }
         return found

@@ -5,11 +5,12 @@ keys'. Only the parameters and headers that have a meaning here are looked at, s
 """
 
 from collections.abc import Mapping
-from urllib.parse import unquote
+from contextlib import suppress
 
 from api.access.policies.condition_keys import CONDITION_KEYS
-from api.access.principal import Facts, common_facts
+from api.access.principal import Facts, common_facts, tag_facts
 from api.http.messages import Request
+from api.s3.formats.copy_source import parse_source
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.protocol.request import Signature
 from cluster.errors import Refused
@@ -18,33 +19,37 @@ _COPY_SOURCE = "x-amz-copy-source"
 _TAGGING = "x-amz-tagging"
 _TAGGING_DIRECTIVE = "x-amz-tagging-directive"
 
-_PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys", "versionId": "versionid"}
+_PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys"}
 """Condition key, without `s3:`, by query parameter."""
 
-_HEADERS = frozenset(key.removeprefix("s3:") for key in CONDITION_KEYS if key.startswith(("s3:x-amz-", "s3:if-")))
+_HEADERS = frozenset(key.removeprefix("s3:") for key in CONDITION_KEYS if key.startswith("s3:x-amz-"))
+
+_CREATES_OBJECT = {
+    **dict.fromkeys(("PutObject", "PostObject", "CopyObject", "CompleteMultipartUpload"), "true"),
+    **dict.fromkeys(("CreateMultipartUpload", "UploadPart", "UploadPartCopy"), "false"),
+}
+"""`s3:ObjectCreationOperation` of the operations that `s3:PutObject` allows."""
 
 
-def request_facts(request: Request, query: Mapping[str, str], signature: Signature | None, now: float) -> Facts:
+def request_facts(
+    request: Request, operation: str, query: Mapping[str, str], signature: Signature | None, now: float
+) -> Facts:
     """The condition keys of a request. `now` is the wall clock in Unix seconds."""
     headers = request.headers
     facts = common_facts(request, now)
     if signature is not None:
         facts["s3:authtype"], facts["s3:signatureversion"] = signature.kind, signature.version
-        if signature.kind == "REST-QUERY-STRING" and signature.signed_at is not None:
+        if signature.kind != "REST-HEADER" and signature.signed_at is not None:
             facts["s3:signatureage"] = str(max(0, int((now - signature.signed_at) * 1000)))
     facts |= {f"s3:{key}": query[name] for name, key in _PARAMETERS.items() if name in query}
     facts |= {f"s3:{name}": headers[name] for name in _HEADERS if name in headers}
     if _COPY_SOURCE in headers:
-        facts[f"s3:{_COPY_SOURCE}"] = unquote(headers[_COPY_SOURCE].partition("?")[0]).removeprefix("/")
+        with suppress(Refused):  # the handler refuses it
+            source = parse_source(headers[_COPY_SOURCE])
+            facts[f"s3:{_COPY_SOURCE}"] = f"{source.bucket}/{source.key}"
+    if operation in _CREATES_OBJECT:
+        facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
     return facts | tag_facts(_header_tags(headers))
-
-
-def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of the tags that a request gives to an object."""
-    if not tags:
-        return {}
-    facts: dict[str, str | tuple[str, ...]] = {"s3:requestobjecttagkeys": tuple(tags)}
-    return facts | {f"s3:requestobjecttag/{key.lower()}": value for key, value in tags.items()}
 
 
 def _header_tags(headers: Mapping[str, str]) -> Mapping[str, str]:

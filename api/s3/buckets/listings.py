@@ -9,9 +9,10 @@ from dataclasses import dataclass, replace
 
 from api.access.call import Call
 from api.http.messages import Response
+from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.listings import Listing, Page, UploadReads
-from api.operations.values import parse_upload_id, parse_version
+from api.operations.values import parse_upload_id
 from api.s3.formats import listing_xml
 from api.s3.formats.continuation_tokens import decode_token, encode_token
 from api.s3.formats.listing_parameters import ListParameters, parse_marker, parse_parameters, parse_text

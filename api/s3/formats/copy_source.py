@@ -11,9 +11,10 @@ from urllib.parse import unquote_to_bytes
 
 from api.access.authorizer import Authorizer
 from api.http.ranges import Span
+from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
-from api.operations.values import Source, parse_version
+from api.operations.values import Source
 from api.s3.formats.owners import EXPECTED_SOURCE_OWNER, require_owner
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request

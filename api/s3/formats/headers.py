@@ -12,7 +12,8 @@ from collections.abc import Mapping
 
 from api.access.principal import Principal
 from api.http.conditions import parse_shown_ms
-from api.operations.values import Description, parse_version
+from api.http.version_ids import parse_version
+from api.operations.values import Description
 from api.s3.protocol.errors import invalid_argument
 from cluster.errors import Refused
 from cluster.limits import Limits

@@ -10,8 +10,9 @@ from functools import cache, partial
 
 from api.access.principal import Principal
 from api.http.timestamps import iso_second
+from api.http.version_ids import version_id
 from api.operations.listings import Page
-from api.operations.values import upload_id, version_id
+from api.operations.values import upload_id
 from api.s3.formats.listing_parameters import ListParameters
 from api.s3.formats.owners import owner_element
 from api.s3.protocol import xml

@@ -7,15 +7,16 @@ then the data is read.
 
 from collections.abc import Mapping
 from dataclasses import dataclass
+from functools import partial
 
 from api.access.authorizer import Authorizer
+from api.access.principal import tag_facts
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
 from api.operations.objects import Objects
 from api.operations.values import Source
-from api.s3.access.condition_keys import tag_facts
 from api.s3.access.new_objects import NewObjects
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
 from api.s3.formats.headers import REDIRECT, parse_description, redirect_location, refuse_version_id, version_headers
@@ -30,6 +31,7 @@ from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.access.model import Acl
+from metaraft.protocol.envelope import ObjectName
 
 SOURCE_VERSION = "x-amz-copy-source-version-id"
 """Response header with the version that was copied."""
@@ -60,11 +62,6 @@ class CopyHandler:
         tags = await self._check_source(source, request)
         if _replaces(request.headers, _TAGGING):
             tags = parse_tagging_header(request.headers.get("x-amz-tagging", ""))
-        elif tags:
-            reading = "s3:GetObjectTagging" if source.version is None else "s3:GetObjectVersionTagging"
-            await self.authorizer.require(
-                reading, source.bucket, source.key, request.call, request.context, source.version
-            )
         target = (request.bucket, request.key)
         context = request.context.with_facts(tag_facts(tags))
         acl = await self.new_objects.authorize(request.headers, tags, target, request.call, context)
@@ -74,6 +71,7 @@ class CopyHandler:
         headers = request.headers
         algorithm, tags = headers.get(_ALGORITHM), headers.get("x-amz-tagging", "")
         replaces = _replaces(headers, _METADATA)
+        names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
         try:
             written = await self.objects.copy(
                 source,
@@ -86,6 +84,7 @@ class CopyHandler:
                 algorithm=None if algorithm is None else parse_algorithm(algorithm),
                 own_headers=None if replaces else {REDIRECT: redirect_location(headers)},
                 acl=acl,
+                require_tags=partial(self.authorizer.require_tags, *names, request.call, request.context),
             )
         except Refused as error:
             raise no_such_key(error, request.key) from None

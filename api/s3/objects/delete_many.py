@@ -13,9 +13,10 @@ from api.access.authority import Authority
 from api.access.authorizer import Authorizer
 from api.http.conditions import parse_tags
 from api.http.messages import Notes, ObjectNote, Response
+from api.http.version_ids import parse_version
 from api.operations.names import decode_key
 from api.operations.objects import Objects
-from api.operations.values import Deleted, parse_version
+from api.operations.values import Deleted
 from api.s3.formats.headers import parse_byte_count, parse_time_ms
 from api.s3.objects.lookup import delete_version
 from api.s3.protocol import xml

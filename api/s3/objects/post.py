@@ -18,14 +18,14 @@ import trio
 
 from api.access.authorizer import Authorizer
 from api.access.call import Call
-from api.access.principal import ANONYMOUS, Context, Principal
+from api.access.principal import ANONYMOUS, Context, Principal, tag_facts
 from api.http.conditions import NO_CONDITION
 from api.http.messages import Request, RequestBody, Response
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
-from api.s3.access.condition_keys import request_facts, tag_facts
+from api.s3.access.condition_keys import request_facts
 from api.s3.access.new_objects import NewObjects
 from api.s3.auth.authentication import Keys, match_key
 from api.s3.auth.post_policy import Policy, SizeRange, parse_policy
@@ -79,7 +79,7 @@ class FormPosts:
         call = Call(principal, request.deadline, request.request_id, notes=request.notes)
         as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields
         given = replace(request, headers=_effective(request.headers, as_headers))
-        facts = partial(request_facts, given, {}, signature, self.now())
+        facts = partial(request_facts, given, "PostObject", {}, signature, self.now())
         context = Context(request.client, facts).with_facts(tag_facts(_tags(fields)))
         await self.authorizer.require("s3:PutObject", bucket, fields.get("key", ""), call, context)
         await require_owner(self.buckets, bucket, request.headers.get(EXPECTED_OWNER), call)

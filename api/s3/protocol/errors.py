@@ -144,6 +144,8 @@ def s3_code(error: TrilithError) -> str:
 
 def s3_message(error: TrilithError) -> str:
     """The message in the response."""
+    if error.code == "Unauthorized":  # its own message names the headers of the REST API
+        return "Access Denied"
     return MESSAGES.get(s3_code(error), error.message)
 
 

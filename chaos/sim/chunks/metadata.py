@@ -16,7 +16,7 @@ from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.command_levels import version_needed
 from metaraft.protocol.commands import AnyCommand, Command
-from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.envelope import Batch, Envelope, Objects
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import AnyQuery, Query, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
@@ -93,6 +93,7 @@ class MetadataClient:
         trace_id: str = "",
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
+        objects: Objects = (),
     ) -> R:
         """Apply a command once per key."""
         world, state = self._world, self._state
@@ -107,6 +108,7 @@ class MetadataClient:
                 command=known,
                 buckets=tuple((buckets or {}).items()),
                 access_revision=access_revision,
+                objects=objects,
             )
         )
         arrives = self._arrival()

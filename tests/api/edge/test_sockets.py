@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from api.access.principal import common_facts
 from api.edge.asgi import ObjectPort
 from api.edge.connection_limits import Connections, tls_context
 from api.edge.request_log import request_ids
@@ -57,7 +58,13 @@ async def test_tls_serves_and_offers_no_http2(tmp_path: Path) -> None:
     client.set_alpn_protocols(["h2", "http/1.1"])
     ids = request_ids()
     limits = Limits()
-    app = ObjectPort(echo, in_json, limits, ids, deadline_s=5)
+    facts = {}
+
+    async def answer_with_facts(request):
+        facts.update(common_facts(request, 0))
+        return await echo(request)
+
+    app = ObjectPort(answer_with_facts, in_json, limits, ids, deadline_s=5)
     stopping = trio.Event()
 
     async with trio.open_nursery() as nursery:
@@ -84,6 +91,7 @@ async def test_tls_serves_and_offers_no_http2(tmp_path: Path) -> None:
             assert stream.selected_alpn_protocol() == "http/1.1"
         assert answer.startswith(b"HTTP/1.1 200 ")
         assert answer.endswith(b"/objects/a 3000000")
+        assert (facts["aws:securetransport"], facts["s3:tlsversion"]) == ("true", "1.3")
         stopping.set()
 
 

@@ -10,7 +10,8 @@ import trio
 from api.data.segments import part_span
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
-from api.operations.values import Description, NamedPart, PartStored, Source, Written, parse_version
+from api.http.version_ids import parse_version
+from api.operations.values import Description, NamedPart, PartStored, Source, Written
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.commands import Command, Condition, CopyObject, CopyPart

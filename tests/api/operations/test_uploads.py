@@ -11,7 +11,8 @@ from api.data.segments import part_span, parts_count
 from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
 from api.http.ranges import Span
-from api.operations.values import Description, NamedPart, Source, parse_version
+from api.http.version_ids import parse_version
+from api.operations.values import Description, NamedPart, Source
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.commands import PutPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload

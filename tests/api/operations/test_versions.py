@@ -8,16 +8,8 @@ from hypothesis import strategies as st
 
 from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
-from api.operations.values import (
-    Deleted,
-    Description,
-    parse_upload_id,
-    parse_version,
-    shown_version,
-    upload_id,
-    version_id,
-    which_id,
-)
+from api.http.version_ids import parse_version, version_id, which_id
+from api.operations.values import Deleted, Description, parse_upload_id, shown_version, upload_id
 from cluster.errors import Refused
 from metaraft.protocol.commands import Condition
 from metaraft.protocol.model import Which

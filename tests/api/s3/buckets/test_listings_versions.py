@@ -6,7 +6,7 @@ from urllib.parse import quote, unquote
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from api.operations.values import parse_version, version_id
+from api.http.version_ids import parse_version, version_id
 from metaraft.protocol.commands import CreateUpload, DeleteObject, SetVersioning
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries import ListVersions, VersionsFound
