@@ -21,7 +21,7 @@ import msgspec
 import trio
 
 from api.check.trace import trace
-from api.operations.values import version_id
+from api.http.version_ids import version_id
 from api.steward.replication.rebuild import find_quarantined, rebuild
 from api.steward.replication.repair import Place, Repair
 from api.steward.replication.replicas import find_replicas
@@ -56,9 +56,9 @@ class Report(msgspec.Struct):
     """The result.
 
     `thin`: chunks with fewer replicas than a write needs; `under_replicated`: with as many, but fewer than the bucket
-    requires. `untold`: replicas that the metadata does not know; `told`: those that were reported to it; `made`: new
-    ones. `silent`: daemons that did not respond, so what they have is unknown. `untraced`: missing and thin chunks
-    beyond `LACKING_MAX`; what references no others is not in `objects`, nor counted in `objects_*`."""
+    requires. `untold`: replicas of such chunks that the metadata does not know; `told`: those that were reported to it;
+    `made`: new ones. `silent`: daemons that did not respond, so what they have is unknown. `untraced`: missing and thin
+    chunks beyond `LACKING_MAX`; what references no others is not in `objects`, nor counted in `objects_*`."""
 
     chunks: int = 0
     missing: int = 0
@@ -148,8 +148,10 @@ class ConsistencyCheck:
         self._disks = [disk for disk in self._disks if disk.disk_id in found]
         there = {chunk_id: {disk_id for disk_id, has in found.items() if chunk_id in has} for chunk_id in ids}
         known = {chunk.place: there[chunk.chunk_id] & {*chunk.holders} for chunk in chunks}
-        unknown = {
-            place: (chunk, there[chunk.chunk_id] - known[place]) for place, chunk in zip(known, chunks, strict=True)
+        unknown = {  # further replicas of a chunk that has enough are surplus, such as those on a drained disk
+            chunk.place: (chunk, there[chunk.chunk_id] - known[chunk.place])
+            for chunk in chunks
+            if len(known[chunk.place]) < chunk.scheme.disks
         }
         self.report.untold += sum(len(disks) for _, disks in unknown.values())
         if self._repair is not None:

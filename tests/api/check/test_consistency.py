@@ -1,6 +1,7 @@
 """The consistency check: missing chunks are traced to the objects that reference them, and repaired."""
 
 import os
+import shutil
 from pathlib import Path
 
 import msgspec
@@ -99,6 +100,17 @@ async def test_unknown_replicas_are_added_to_the_metadata_only_by_a_repair(tmp_p
         assert set(rows(o)[chunk].holders) == set(holders)
         assert await check(o) == Report(chunks=1)
         assert await o.get("k") == data
+
+
+async def test_surplus_replicas_are_not_added_to_the_metadata(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=4) as o:
+        await stored(o, "k")
+        (chunk,) = rows(o)
+        holders = rows(o)[chunk].holders
+        (spare,) = (number for number, client in enumerate(o.disks.clients) if client.disk_id not in holders)
+        shutil.copy(files_of(o, chunk)[0], o.disks.chunk_file(spare, bytes.fromhex(chunk)))
+        assert await check(o, repair=True, disks=4) == Report(chunks=1)
+        assert rows(o)[chunk].holders == holders
 
 
 async def test_missing_replicas_are_copied_from_daemon_to_daemon(tmp_path: Path) -> None:
