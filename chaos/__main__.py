@@ -11,12 +11,13 @@ import click
 import msgspec
 
 from chaos import fault_commands, fuzz_commands, sim_commands, storage_commands
-from chaos.bench import comparison, overload, throughput
+from chaos.bench import access_checks, comparison, overload, throughput
 from chaos.bench import listings as listings_run
 from chaos.sim import campaign, simulate
 from chaos.sim.cluster.transcript import Transcript
 from chaos.storage_commands import disks_option, results_option, run_benchmark
 from cluster.cli.output import command as reports_errors
+from cluster.log import quiet
 
 SEEDS = 200
 """Number of seeds of `sim` by default."""
@@ -29,7 +30,7 @@ def main() -> None:
     """Run benchmarks, inject faults, and simulate the cluster.
 
     \b
-    benchmarks        bench, overload, listings, copy
+    benchmarks        bench, overload, listings, access-checks, copy
     simulation        sim: metadata; chunks: data and steward; mutants and unguarded test the simulators
     fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;
                       ledger sums their runs
@@ -81,6 +82,16 @@ def listings(few: int, many: int, rounds: int) -> None:
 
     for cost in run_benchmark(None, compare):
         click.echo(f"{cost.page:<22} {cost.few_ms:>8} ms  {cost.many_ms:>8} ms  ratio {cost.ratio}")
+
+
+@main.command("access-checks")
+@click.option("--rounds", type=click.IntRange(min=1), default=14, show_default=True, help="Rounds of each caller.")
+@click.option("--seconds", default=1.0, show_default=True, help="Length of a round.")
+def measure_access_checks(rounds: int, seconds: float) -> None:
+    """Compare small GETs by root and by a user with a policy of 20 statements."""
+    quiet()
+    for cost in run_benchmark(None, functools.partial(access_checks.run, rounds=rounds, seconds=seconds)):
+        click.echo(str(cost))
 
 
 @main.command()

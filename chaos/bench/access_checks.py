@@ -1,0 +1,102 @@
+"""The cost of access checks: signed GETs of a small object by root, and by a user with a long policy.
+
+Both callers take turns on one cluster, so that their ratio stays valid when the machine's speed changes.
+"""
+
+import os
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.check.session import connected
+from api.operations.users import POLICY_NAME
+from chaos.bench.throughput import Operation, Target, content, getter, send, timed
+from chaos.harness.local_cluster import LocalCluster
+from cluster.client.access import Access
+from cluster.limits import KIB
+from metaraft.protocol.access.commands import SetInlinePolicy
+from metaraft.protocol.access.model import Entity
+from metaraft.protocol.access.queries import GetIdentity
+
+CLIENTS = 8
+STATEMENTS = 20
+
+_KEY = f"{STATEMENTS - 1}/object"
+"""Only the last statement allows to read it."""
+
+
+@dataclass
+class Cost:
+    """The sums of all rounds of a caller. `cpu_s` is that of all servers."""
+
+    caller: str
+    access: Access
+    requests: int = 0
+    took_s: float = 0
+    cpu_s: float = 0
+
+    def __str__(self) -> str:
+        rate, cpu_ms = self.requests / self.took_s, 1000 * self.cpu_s / self.requests
+        return f"{self.caller:<26} {rate:>7.0f} requests/s  {cpu_ms:>6.2f} ms of CPU per request"
+
+
+async def run(folder: Path, *, rounds: int, seconds: float) -> list[Cost]:
+    """Measure a new cluster in `folder`; each caller has `rounds` rounds."""
+    cluster = LocalCluster(folder / "cluster")
+    async with cluster.running():
+        target = Target(cluster.access(), s3=True)
+        await send(target.connection(), "PUT", target.path(_KEY), content(KIB))
+        target.close()
+        costs = [Cost("root", cluster.access()), Cost(f"user with {STATEMENTS} statements", await _add_user(cluster))]
+        pids = [pid for node in cluster.config.nodes if (pid := cluster.pid(node.name)) is not None]
+        for cost in costs:
+            await _round(replace(cost), pids, seconds)  # warms up, and is not counted
+        for number in range(rounds):
+            for cost in reversed(costs) if number % 2 else costs:
+                await _round(cost, pids, seconds)
+    return costs
+
+
+async def _add_user(cluster: LocalCluster) -> Access:
+    operator = Target(cluster.access(operator=True))
+    user = msgspec.json.encode({"name": "reader", "buckets": ["default"], "rights": ["read"]})
+    key = msgspec.json.decode((await send(operator.connection(), "POST", "/users", user)).body)
+    operator.close()
+    statements = [
+        {"Effect": "Allow", "Action": "s3:GetObject", "Resource": f"arn:aws:s3:::default/{number}/*"}
+        for number in range(STATEMENTS)
+    ]
+    document = msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
+    async with connected(cluster.config) as (meta, _):
+        deadline = trio.current_time() + 60
+        account = (await meta.read(GetIdentity(key["access_key"]), deadline=deadline)).user.account
+        await meta.commit(SetInlinePolicy(Entity("user", account, "reader"), POLICY_NAME, document), deadline=deadline)
+    return replace(cluster.access(), access_key=key["access_key"], secret_key=key["secret_key"])
+
+
+async def _round(cost: Cost, pids: list[int], seconds: float) -> None:
+    """Add a round to `cost`. It counts the requests itself: `timed` leaves out the first ones, the CPU time cannot."""
+    target = Target(cost.access, s3=True)
+
+    def make(client: int) -> Operation:
+        get = getter(target, [_KEY], KIB)(client)
+
+        async def counted() -> None:
+            await get()
+            cost.requests += 1
+
+        return counted
+
+    began, cpu_s = trio.current_time(), _cpu_s(pids)
+    await timed(cost.caller, CLIENTS, KIB, seconds, make)
+    cost.took_s += trio.current_time() - began
+    cost.cpu_s += _cpu_s(pids) - cpu_s
+    target.close()
+
+
+def _cpu_s(pids: list[int]) -> float:
+    """User and system time of the processes so far (proc_pid_stat(5): utime, stime)."""
+    stats = (Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split() for pid in pids)
+    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
