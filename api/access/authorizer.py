@@ -212,10 +212,11 @@ class Authorizer:
         return await self._by_rules(principal.caller, check, call, known)
 
     async def _by_rules(self, caller: Caller, check: Check, call: Call, known: _Known | None) -> Decision:
-        keys, rules = caller.condition_keys, known and known.rules
+        keys = caller.condition_keys
+        row, rules = (None, None) if known is None else (known.row, known.rules)
         if rules is not None and rules.policy is not None:
             keys |= rules.policy.condition_keys
-        facts = self._facts(check, known and known.row) if keys else {}
+        facts = self._facts(check, row) if keys else {}
         stored = None
         if known is not None and check.key:
             needs_tags = any(key.startswith(_EXISTING_TAG) for key in keys)
