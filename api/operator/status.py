@@ -18,12 +18,12 @@ from api.http.messages import Request, Response
 from api.native.bodies import json_response
 from api.native.errors import no_route
 from chunkd.protocol.client import NodeStatus
-from cluster.config import Config
+from cluster.config import Address, Config, TcpAddress, address
 from cluster.errors import TrilithError
 from cluster.local.hints import check, replace_disk
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
-from metaraft.protocol.model import RepairProgress, SpaceInfo
+from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
 
 PATH = b"/status"
 
@@ -31,7 +31,8 @@ PATH = b"/status"
 class MemberFacts(msgspec.Struct):
     """A metadata member: its `MemberStatus`. `set_hash` is equal at equal `applied`; `compared` is the newest index at
     which a majority was found to be equal. The current scrub has read `walk_rows`; the last one ended at `walked_ms`,
-    by the wall clock. `error`: why the member cannot be reached, or how its database is corrupt."""
+    by the wall clock. `error`: why the member cannot be reached, or how its database is corrupt. `host`: where this
+    process reaches it; empty for a Unix socket."""
 
     name: str
     slot: int
@@ -53,6 +54,7 @@ class MemberFacts(msgspec.Struct):
     walk_rows: int
     walked_ms: int
     error: str
+    host: str = ""
 
 
 class ChunkdFacts(msgspec.Struct):
@@ -60,7 +62,8 @@ class ChunkdFacts(msgspec.Struct):
     from which its replicas are `absent` after a while. `draining`: how many chunks a draining disk still has (None: it
     is not draining, or they are not counted yet). `latency_ms`: average time to the first byte of recent reads.
     `scrubbed_ms`: end of the last scrub by the wall clock; `scrub_percent` of the present one are done, and it ends in
-    about `scrub_seconds_left`. `errors`: failed disk calls and corrupt replicas since the daemon's start."""
+    about `scrub_seconds_left`. `errors`: failed disk calls and corrupt replicas since the daemon's start. `host`: where
+    other nodes reach it; empty for a Unix socket, and for a daemon of another host while there is no leader."""
 
     name: str
     up: bool
@@ -84,6 +87,7 @@ class ChunkdFacts(msgspec.Struct):
     scrub_seconds_left: int = 0
     bad_bytes: int = 0
     errors: int = 0
+    host: str = ""
 
 
 class ApiFacts(msgspec.Struct):
@@ -192,6 +196,7 @@ class StatusHandler:
         chunkds = [_chunkd(node, space, self._config, now_ms) for node in nodes]
         leaders = sorted((member for member in members if member.role == "leader"), key=lambda member: member.term)
         leader = leaders[-1] if leaders else None
+        differing = {} if leader is None else leader.differing
         under_replicated = None if space is None else space.under_replicated
         blocked, degraded = self._reasons(members, leader, chunkds, space)
         return StatusFacts(
@@ -201,7 +206,7 @@ class StatusHandler:
             leader=None if leader is None else leader.name,
             term=max((member.term for member in members), default=0),
             state_time_ms=now_ms,
-            members=[_member(member, {} if leader is None else leader.differing) for member in members],
+            members=[_member(member, differing, self._meta.channel(member.slot).dial) for member in members],
             chunkds=chunkds,
             api=self._process.facts(),
             level=max((member.level for member in members), default=0),
@@ -253,9 +258,12 @@ def _too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: 
     up, needed = sum(chunkd.up for chunkd in chunkds), copies // 2 + 1
     if up < needed:
         return [f"{up} chunk daemons are up; a write needs {needed}"], []
+    working = [chunkd for chunkd in chunkds if chunkd.up and chunkd.state not in ("failed", "new_disk")]
+    if len(working) < needed:
+        return [f"{len(working)} chunk daemons have a working disk; a write needs {needed}"], []
     disks = () if space is None else disks_in_use(space)
     closed = {disk.disk_id.hex() for disk in disks if disk.state == "draining" or not disk.weight}
-    taking = sum(chunkd.up and chunkd.disk_id not in closed for chunkd in chunkds)
+    taking = sum(chunkd.disk_id not in closed for chunkd in working)
     text = f"{taking} disks take new chunks, and {len(closed)} are draining or have weight 0"
     if taking < needed:
         return [f"{text}; a write needs {needed}"], []
@@ -283,17 +291,18 @@ def _repair(progress: RepairProgress) -> RepairFacts:
     )
 
 
-def _member(status: MemberStatus, differing: dict[int, str]) -> MemberFacts:
+def _member(status: MemberStatus, differing: dict[int, str], place: Address) -> MemberFacts:
     facts = msgspec.structs.asdict(status) | {
         "up": status.role != "unreachable",
         "bytes_free": status.free_bytes,
         "error": differing.get(status.slot, status.error),
+        "host": _host(place),
     }
     return msgspec.convert(facts, MemberFacts)
 
 
 def _chunkd(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: int) -> ChunkdFacts:
-    up = node.connected and node.liveness != "down"  # a process that was stopped keeps its connection
+    up = node.connected and not node.silent  # a process that was stopped keeps its connection
     status = node.status if up else None
     state, reason = _state(node, status, config.base, up=up)
     disk = None if space is None else next((disk for disk in space.disks if disk.disk_id == node.disk_id), None)
@@ -323,7 +332,18 @@ def _chunkd(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: in
         else 0,
         bad_bytes=0 if status is None else status.bad_bytes,
         errors=0 if status is None else status.errors,
+        host=_chunkd_host(node.name, disk, config),
     )
+
+
+def _chunkd_host(name: str, disk: Disk | None, config: Config) -> str:
+    configured = next((node.dial or node.listen for node in config.chunkd if node.name == name), "")
+    place = configured or ("" if disk is None else disk.address)
+    return _host(address(place)) if place.startswith("tcp:") else ""
+
+
+def _host(place: Address) -> str:
+    return place.host if isinstance(place, TcpAddress) else ""
 
 
 def _state(node: NodeState, status: NodeStatus | None, folder: str, *, up: bool) -> tuple[str, str]:

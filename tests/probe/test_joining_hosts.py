@@ -5,6 +5,7 @@ import json
 import os
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -13,13 +14,22 @@ from pathlib import Path
 import pytest
 
 from cluster.process import read_pid
-from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, trilith
+from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, name_of, trilith
 
 pytestmark = [pytest.mark.probe, NEEDED]
 
 HOSTS = (1, 2, 3, 4, 5)
 JOIN_S = 500
 OK_S = 180
+
+SCRAPE = """
+import http.client, pathlib, sys
+connection = http.client.HTTPConnection(sys.argv[1], timeout=60)
+token = pathlib.Path(sys.argv[2]).read_text().strip()
+connection.request("GET", "/metrics", headers={"Authorization": f"Bearer {token}"})
+print(connection.getresponse().read().decode())
+"""
+"""A program that reads the metrics of a target with the token in a file."""
 
 
 class Hosts:
@@ -111,6 +121,29 @@ def hosts(short_folder: Path) -> Iterator[Hosts]:
             for host in HOSTS:
                 if made.folders[host].exists():
                     trilith(host, "down", str(made.folders[host]), check=False)
+
+
+def test_one_scrape_configuration_reads_all_hosts(hosts: Hosts) -> None:
+    def scrape_config(host: int) -> tuple[list[str], str]:
+        done = trilith(host, "metrics", "scrape-config", "--dir", str(hosts.folders[host]))
+        return sorted(json.loads(done.stdout.partition("targets: ")[2])), done.stderr
+
+    everyone = [f"{address_of(host)}:9001" for host in (1, 2, 3)]
+    targets, messages = scrape_config(1)
+    assert targets == everyone
+    assert "the operator port of this host listens on loopback only" in messages
+    assert f"no connection to {everyone[1]}, {everyone[2]}:" in messages
+
+    trilith(3, "down", str(hosts.folders[3]))
+    trilith(3, "up", str(hosts.folders[3]), "--detach", "--admin-listen", "0.0.0.0", "--insecure-listen")
+    hosts.wait_ok(3)
+    assert not (hosts.folders[3] / "metrics.token").exists()
+    token = hosts.folders[1] / "metrics.token"
+    line = ["ip", "netns", "exec", name_of(1), sys.executable, "-c", SCRAPE, everyone[2], str(token)]
+    assert "trilith_api_up{" in subprocess.run(line, capture_output=True, text=True, check=True).stdout
+    targets, messages = scrape_config(3)
+    assert targets == everyone
+    assert "the operator port of this host" not in messages
 
 
 def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> None:

@@ -1,7 +1,8 @@
 """`GET /metrics`: the metrics of the API processes behind this port, of their host and of the cluster.
 
-It needs the root key, or the token of `metrics.token_file`, which permits nothing else: `Authorization: Bearer TOKEN`,
-or HTTP Basic with the token as password. The file is read for each request, so a new token is valid at once.
+It needs the root key, or a token that permits nothing else: `Authorization: Bearer TOKEN`, or HTTP Basic with the token
+as password. That is the token in `metrics.token_file`, or one that is derived from a cluster key, and so valid on all
+hosts. The files are read for each request, so a new token is valid at once.
 
 The format is Prometheus' text format, or OpenMetrics if the client accepts it. It is written in a thread: that takes
 some milliseconds.
@@ -20,6 +21,7 @@ from api.native.errors import error_response, no_route
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.status import StatusFacts, StatusHandler
+from cluster.cli.monitoring.token import PREFIX, derived_tokens
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token
@@ -70,11 +72,17 @@ class MetricsHandler:
             given = pair(request.headers.get("authorization", "")).rpartition(":")[2]
         except Refused:
             return False
-        token = await trio.to_thread.run_sync(self._token)
-        return token != "" and hmac.compare_digest(given.encode(), token.encode())
+        return await trio.to_thread.run_sync(self._is_token, given)
+
+    def _is_token(self, given: str) -> bool:
+        tokens = [self._token()]
+        if given.startswith(PREFIX):
+            with contextlib.suppress(Refused):  # `api.key_files` logs it
+                tokens += derived_tokens(self._config)
+        return any(token != "" and hmac.compare_digest(given.encode(), token.encode()) for token in tokens)
 
     def _token(self) -> str:
-        """The token; empty if there is none that can be used."""
+        """The token in the file; empty if there is none that can be used."""
         reason = ""
         try:
             return read_token(self._token_file)

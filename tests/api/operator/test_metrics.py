@@ -2,6 +2,7 @@
 
 import base64
 import re
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -12,8 +13,10 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from api.http.counters import DURATIONS_S, RequestCounters
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
+from cluster.cli.monitoring.token import PREFIX, derived_tokens
 from cluster.config import MetricsConfig
-from cluster.identity import NodeIdentity, make_ca, make_token
+from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
+from cluster.sealing import ClusterKeys
 from tests.api.native.test_native import LARGE, SMALL
 from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
 from tests.api.whole_cluster import Answer, WholeCluster, refused, running_cluster
@@ -183,6 +186,25 @@ async def test_the_token_reads_the_metrics_and_nothing_else() -> None:
             refused(await cluster.call("GET", "/buckets", key=key), 401, "InvalidCredentials")
         token_file(cluster)  # the old one is void at once
         refused(await operator(cluster, "GET", "/metrics", key=bearer), 401, "InvalidCredentials")
+
+
+async def test_the_token_of_a_cluster_key_needs_no_file_and_is_valid_until_that_key_is_removed() -> None:
+    async with running_cluster() as cluster:
+        file = cluster.config.path(cluster.config.identity.cluster_key)
+
+        async def status(token: str, path: str = "/metrics") -> int:
+            return (await operator(cluster, "GET", path, key={"authorization": f"Bearer {token}"})).status
+
+        assert await status(PREFIX) == 401  # without a key
+        both = ClusterKeys(b"o" * 32, next=b"n" * 32)
+        write_cluster_keys(file, both)
+        old, new = derived_tokens(cluster.config)
+        assert [await status(old), await status(new), await status(old, "/status")] == [200, 200, 401]
+        write_cluster_keys(file, both.switched(datetime.now(UTC)))
+        own = token_file(cluster)
+        assert [await status(old), await status(new), await status(own)] == [200, 200, 200]
+        write_cluster_keys(file, ClusterKeys(b"n" * 32))
+        assert [await status(old), await status(new), await status(own)] == [401, 200, 200]
 
 
 @pytest.mark.parametrize(("content", "mode"), [("", 0o600), ("short", 0o600), ("x" * 40, 0o604), ("é" * 40, 0o600)])

@@ -1,0 +1,111 @@
+"""The operator ports of all hosts, as Prometheus reaches them.
+
+`trilith join` gives each host an API with the ports of the inviting one, and a cluster.toml without the other APIs. So
+the hosts are those of the members and disks in `GET /status`, and their port is that of this host.
+"""
+
+import socket
+from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+from cluster.config import Config
+from cluster.local.hosts import is_this_host, local_nodes_only
+from cluster.ports import is_loopback, join_listen, parse_listen
+
+_ANY = ("0.0.0.0", "::")  # noqa: S104 - compared, not listened on
+_LISTEN = "0A"  # TCP_LISTEN in /proc/net/tcp
+
+_REACH_S = 3.0
+"""Timeout of a connection to an operator port (chosen)."""
+
+
+class Node(msgspec.Struct, frozen=True):
+    """A member or chunk daemon. `host` is empty for a Unix socket, or if it is not known."""
+
+    name: str
+    host: str = ""
+
+
+class Places(msgspec.Struct, frozen=True):
+    """The part of `GET /status` that says where the nodes are."""
+
+    members: tuple[Node, ...] = ()
+    chunkds: tuple[Node, ...] = ()
+
+    @property
+    def hosts(self) -> list[str]:
+        """Each host once, without loopback addresses."""
+        return sorted({node.host for node in self.members + self.chunkds if node.host and not is_loopback(node.host)})
+
+
+def find_targets(config: Config, places: Places, running: str, *, is_open: bool) -> list[str]:
+    """`HOST:PORT` of each operator port once, that of this host first. `running`: where this host reaches its own;
+    `is_open`: that port listens on all addresses."""
+    host, port = parse_listen(running)
+    own = [name for name in places.hosts if is_this_host(name)]
+    others = _other_ports(config, places, own, port)
+    if is_loopback(host) and (is_open or others):
+        host = own[0] if own else _host_name() if is_open else host
+    return list(dict.fromkeys([join_listen(host, port), *others]))
+
+
+def _other_ports(config: Config, places: Places, own: Collection[str], port: int) -> list[str]:
+    local = local_nodes_only(config)
+    found, is_complete = [], True
+    for api in config.api:
+        if api in local.api and api.operator_listen == local.api[0].operator_listen:
+            continue  # the running one, whose port may be chosen at the start
+        host, its_port = parse_listen(api.operator_listen)
+        if host in _ANY or (is_loopback(host) and api not in local.api):
+            host = next(iter(own), api.host) if api in local.api else api.host
+        if is_loopback(host) and api not in local.api:
+            is_complete = False  # it runs where its key is
+        else:
+            found.append(join_listen(host, its_port))
+    hosts = set(places.hosts)
+    if is_complete and (local.api, local.chunkd) != (config.api, config.chunkd):
+        # Set up by hand: the file names all APIs, and other hosts have none, except for those that joined later.
+        configured = {node.name for node in config.chunkd}
+        hosts &= {node.host for node in places.chunkds if node.name not in configured}
+        hosts -= {node.host for node in places.chunkds if node.name in configured}
+    named = {parse_listen(target)[0] for target in found}
+    return found + [join_listen(host, port) for host in sorted(hosts.difference(own, named))]
+
+
+def _host_name() -> str:
+    """For a cluster whose nodes have no address: the name of this machine, if it resolves."""
+    name = socket.gethostname()
+    with suppress(OSError, UnicodeError):
+        socket.getaddrinfo(name, 0)
+        return name
+    return "127.0.0.1"
+
+
+def listens_on_all_addresses(port: int) -> bool:
+    """Whether a socket listens on this port of 0.0.0.0 or ::. `trilith up --admin-listen` is in no file, and
+    endpoints.json has a loopback address instead. Source: proc_net(5)."""
+    for table in ("tcp", "tcp6"):
+        with suppress(FileNotFoundError):  # no IPv6
+            for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
+                _, local, _, state, *_ = line.split()
+                if state == _LISTEN and local.lstrip("0") == f":{port:04X}":
+                    return True
+    return False
+
+
+def unreachable(targets: list[str]) -> list[str]:
+    """The targets that accept no connection from this host."""
+    with ThreadPoolExecutor(32) as pool:
+        return [target for target, accepts in zip(targets, pool.map(_accepts, targets), strict=True) if not accepts]
+
+
+def _accepts(target: str) -> bool:
+    try:
+        socket.create_connection(parse_listen(target), _REACH_S).close()
+    except (OSError, UnicodeError):
+        return False
+    return True

@@ -1,0 +1,21 @@
+"""The token with which Prometheus reads the metrics of all hosts.
+
+It is derived from the cluster key, which each host with an API has, and does not reveal that key. An API accepts the
+token of each key in its file, so scrapes go on while the cluster key is replaced, until the former key is removed.
+"""
+
+from blake3 import blake3
+
+from cluster.config import Config
+from cluster.identity import read_cluster_keys
+
+PREFIX = "cluster-"
+"""Distinguishes a derived token from one that was chosen or is random, which must never be overwritten."""
+
+_CONTEXT = "trilith 2026 metrics token v1"
+
+
+def derived_tokens(config: Config) -> list[str]:
+    """The token of each cluster key, that of the current one first. Blocking. Raises Refused (NoClusterKey)."""
+    keys = read_cluster_keys(config.path(config.identity.cluster_key))
+    return [PREFIX + blake3(key, derive_key_context=_CONTEXT).hexdigest() for key in keys.all]
