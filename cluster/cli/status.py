@@ -103,25 +103,32 @@ def _print_status(facts: dict[str, Any]) -> None:
         for line in _repair(facts["repair"]):
             click.echo(f"  {line}")
     stopped = {process["name"] for process in facts.get("processes", []) if process["state"] == "stopped"}
-    for member in facts["members"]:
-        if not member["up"]:
-            click.echo(f"  {member['name']:<10} {'stopped' if member['name'] in stopped else 'down'}")
-            continue
-        click.echo(
-            f"  {member['name']:<10} {member['role']:<10} term {member['term']}  commit {member['commit']}"
-            f"  applied {member['applied']}  log {human_bytes(member['log_bytes'])}"
-            f"{_scrub(member)}"
-        )
-    for chunkd in facts["chunkds"]:
-        if not chunkd["up"]:
-            click.echo(f"  {chunkd['name']:<10} {'stopped' if chunkd['name'] in stopped else 'down'}")
-            continue
-        click.echo(
-            f"  {chunkd['name']:<10} {chunkd['state']:<10} {chunkd['chunks']} chunks"
-            f"  {human_bytes(chunkd['bytes_free'])} free of {human_bytes(chunkd['bytes_total'])}"
-            f"{''.join(f'  {fact}' for fact in _disk_facts(chunkd))}{_draining(chunkd)}"
-        )
+    nodes = [*((node, _member) for node in facts["members"]), *((node, _chunkd) for node in facts["chunkds"])]
+    is_spread = len({node.get("host") for node, _ in nodes} - {None, ""}) > 1
+    for node, describe in nodes:
+        state = describe(node) if node["up"] else "stopped" if node["name"] in stopped else "down"
+        where = f"  on {node['host']}" if is_spread and node["host"] else ""
+        click.echo(f"  {node['name']:<10} {state}{where}")
+    if is_spread and facts.get("processes"):
+        click.echo("processes of this host (APIs and stewards of other hosts are not shown):")
     _print_processes(facts.get("processes", []))
+
+
+def _member(member: dict[str, Any]) -> str:
+    """The state of a member that is up."""
+    return (
+        f"{member['role']:<10} term {member['term']}  commit {member['commit']}"
+        f"  applied {member['applied']}  log {human_bytes(member['log_bytes'])}{_scrub(member)}"
+    )
+
+
+def _chunkd(chunkd: dict[str, Any]) -> str:
+    """The state of a chunk daemon that is up."""
+    return (
+        f"{chunkd['state']:<10} {chunkd['chunks']} chunks"
+        f"  {human_bytes(chunkd['bytes_free'])} free of {human_bytes(chunkd['bytes_total'])}"
+        f"{''.join(f'  {fact}' for fact in _disk_facts(chunkd))}{_draining(chunkd)}"
+    )
 
 
 def _repair(repair: dict[str, Any]) -> Iterator[str]:

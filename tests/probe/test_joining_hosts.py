@@ -146,6 +146,14 @@ def test_one_scrape_configuration_reads_all_hosts(hosts: Hosts) -> None:
     assert "the operator port of this host" not in messages
 
 
+def test_the_status_names_the_host_of_each_member_and_disk_and_says_what_it_leaves_out(hosts: Hosts) -> None:
+    cluster, _, here = hosts.run(2, "status").partition("APIs and stewards of other hosts are not shown")
+    places = {line.split()[0]: line.split()[-1] for line in cluster.splitlines() if "  on " in line}
+    for kind in ("meta", "chunk"):
+        assert sorted(places[f"{kind}-{number}"] for number in (1, 2, 3)) == [address_of(host) for host in (1, 2, 3)]
+    assert (here.count(" api-"), here.count(" steward-")) == (1, 1)
+
+
 def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> None:
     assert sorted(hosts.members(2).values()) == [address_of(host) for host in (1, 2, 3)]
     data = tmp_path / "data"
