@@ -70,9 +70,12 @@ def pair(authorization: str) -> str:
             return token
         case "basic":
             try:
-                return base64.b64decode(token, validate=True).decode()
+                text = base64.b64decode(token, validate=True).decode()
             except (binascii.Error, ValueError):
                 raise _refused() from None
+            if base64.b64encode(text.encode()).decode() != token:  # the decoder ignores the unused bits at the end
+                raise _refused()
+            return text
         case _:
             raise Refused(
                 "InvalidCredentials", "the Authorization header is neither 'Bearer ACCESS:SECRET' nor HTTP Basic"

@@ -8,6 +8,7 @@ import pytest
 import trio
 import trio.testing
 
+from api.access import bearer
 from api.access.authorizer import Authorizer
 from api.access.bearer import Authenticator
 from api.access.call import Call
@@ -107,6 +108,12 @@ async def test_a_key_is_known_in_both_forms(pair: str, principal: Principal) -> 
     for header in (f"Bearer {pair}", f"bearer   {pair} ", basic(pair), basic(pair).replace("Basic", "BASIC")):
         assert who(await door.authenticate(header)) == who(principal)
     assert await door.authenticate(None) == ANONYMOUS
+
+
+def test_basic_credentials_have_one_spelling() -> None:
+    assert bearer.pair("Basic YTpiYw==") == "a:bc"
+    with pytest.raises(Refused):
+        bearer.pair("Basic YTpiYx==")
 
 
 WRONG = [
