@@ -24,6 +24,7 @@ from chunkd.store.layout import SPACE_MAX
 from chunkd.store.reader import OpenChunk
 from chunkd.store.scrub import IDLE_S, Scrub
 from chunkd.store.seen_revisions import Name
+from chunkd.store.short_chunks import ShortChunks
 from chunkd.store.store import Store
 from chunkd.store.writer import ChunkWriter
 from cluster.config import Address, ChunkdConfig, Config, address
@@ -76,6 +77,7 @@ class ChunkServer:
         self._draining = False
         self._buffers: list[memoryview] = []
         self._scrub: Scrub | None = None
+        self._short = ShortChunks()
         self._sources: dict[str, ChunkClient] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
@@ -93,6 +95,8 @@ class ChunkServer:
             Method.PRESENT: self._present,
             Method.FILES: self._files,
             Method.SET_CAPACITY: self._set_capacity,
+            Method.NOTE_SHORT: self._note_short,
+            Method.NEXT_SHORT: self._next_short,
         }
         service = traced(
             Service(
@@ -313,6 +317,14 @@ class ChunkServer:
             )
         return _encode(messages.ReportResponse(verdict))
 
+    async def _note_short(self, request: Request) -> bytes:
+        body = _decode(request, messages.NoteShortRequest)
+        self._short.add(body.ids, dropped=body.dropped)
+        return b""
+
+    async def _next_short(self, request: Request) -> bytes:
+        return _encode(messages.ChunkPage(*self._short.next_page(_decode(request, messages.NextShortRequest).done)))
+
     async def _present(self, request: Request) -> bytes:
         body = _decode(request, messages.PresentRequest)
         self._store.seen.set_current_revision(_space(request), body.boot, body.revision)
@@ -350,6 +362,8 @@ class ChunkServer:
                 scrub_share=0.0 if self._scrub is None else self._scrub.share,
                 bad_bytes=self._store.quarantined_bytes,
                 errors=self._store.health.errors,
+                short=len(self._short),
+                short_dropped=self._short.dropped,
             )
         )
 

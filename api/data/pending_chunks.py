@@ -75,9 +75,9 @@ class PendingChunks:
             chunk.committed()
 
     def drop(self) -> None:
-        """Cancel what is on its way."""
+        """The upload has failed: cancel what is on its way."""
         for chunk in self._chunks.values():
-            chunk.drop()
+            chunk.abandon()
 
     async def renew_forever(self) -> None:
         """Renew when it is time. A failure is only logged: the commit decides what it means."""

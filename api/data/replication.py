@@ -1,13 +1,17 @@
 """Replicates one chunk: sends it to N disks, W of which must store it.
 
 The next disk in the order replaces one that fails. The chunk is stored once W disks have fsynced it in this request.
-Replicas that are still on their way then are stragglers. They hold the chunk's buffer, so they are dropped, and left to
-repair, when an upload waits for memory.
+Replicas that are still on their way then are stragglers. They hold the chunk's buffer, so they are dropped when an
+upload waits for memory. A committed chunk that ends with fewer than N replicas is reported to the steward, which makes
+the others.
 """
 
 import math
 from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
+from itertools import islice
 
 import trio
 
@@ -30,15 +34,62 @@ _QUEUE_MAX = 10_000
 _TRIES = 3
 
 
+class ShortReports:
+    """Reports chunks with too few replicas to any chunk daemon, where the steward reads them.
+
+    The queue is bounded. The next report says if it has overflowed, and the steward counts all chunks then.
+    """
+
+    def __init__(self, nodes: Nodes, config: Config) -> None:
+        self._nodes = nodes
+        self._timings = config.timings
+        self._queue: dict[bytes, None] = {}
+        self._dropped = 0
+        self._queued = trio.Event()
+
+    def add(self, chunk_id: bytes) -> None:
+        """Queue a chunk."""
+        if len(self._queue) < _QUEUE_MAX:
+            self._queue[chunk_id] = None
+        else:
+            self._dropped += 1
+        self._queued.set()
+
+    async def run(self) -> None:
+        """Report until cancelled: at once, and then once per `timings.late_acks_s`."""
+        while True:
+            await self._queued.wait()
+            ids, dropped = tuple(islice(self._queue, _BATCH_MAX)), self._dropped
+            if not await self._report(ids, dropped=dropped > 0):
+                await trio.sleep(self._timings.reconnect_s)
+                continue
+            self._dropped -= dropped
+            for chunk_id in ids:
+                del self._queue[chunk_id]
+            if not self._queue and not self._dropped:
+                self._queued = trio.Event()
+            await trio.sleep(self._timings.late_acks_s)
+
+    async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
+        """Whether a daemon has taken the report. Those that are reliably up are tried first."""
+        is_up = {state.disk_id for state in self._nodes.status() if state.liveness == "up"}
+        for node in sorted(self._nodes.responding(), key=lambda node: node.disk_id not in is_up):
+            with suppress(TrilithError):
+                await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
+                return True
+        return False
+
+
 class LateAcks:
     """Reports acknowledgements that came after their commit: one command per `timings.late_acks_s` and API process.
 
     They are useful, not necessary: the commit had W of them. So the queue is bounded, and what cannot be reported is
-    dropped and left to repair.
+    dropped: `on_dropped` is called with the chunk's id.
     """
 
-    def __init__(self, meta: Metadata, config: Config) -> None:
+    def __init__(self, meta: Metadata, config: Config, on_dropped: Callable[[bytes], object]) -> None:
         self._meta = meta
+        self._on_dropped = on_dropped
         self._timings = config.timings
         self._queue: deque[tuple[Scheme, StoredChunk]] = deque()
         self._queued = trio.Event()
@@ -47,6 +98,7 @@ class LateAcks:
         """Queue further acknowledgements of a chunk; drop them if the queue is full."""
         if len(self._queue) >= _QUEUE_MAX:
             _log.warning("late_acks_dropped", chunk=chunk.chunk_id.hex(), queued=len(self._queue))
+            self._on_dropped(chunk.chunk_id)
             return
         self._queue.append((scheme, chunk))
         self._queued.set()
@@ -79,6 +131,8 @@ class LateAcks:
             else:
                 return
         _log.warning("late_acks_dropped", chunks=len(batch.chunks))
+        for chunk in batch.chunks:
+            self._on_dropped(chunk.chunk_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +145,7 @@ class Resources:
     threads: trio.CapacityLimiter
     nursery: trio.Nursery
     late_acks: LateAcks
+    short: ShortReports
     stragglers: "dict[Replication, None]"
 
 
@@ -168,6 +223,18 @@ class Replication:
         self._committed = True
         for disk_id in self.acks.keys() - self._in_commit:
             self._shared.late_acks.add(self._scheme, self._stored(disk_id))
+        self._maybe_report_short()
+
+    def abandon(self) -> None:
+        """Cancel what is on its way, because the upload has failed. A commit whose outcome is unknown may have taken
+        effect, with the acknowledgements that it had."""
+        self.drop()
+        if 0 < len(self._in_commit) < self._scheme.n:
+            self._shared.short.add(self.chunk_id)
+
+    def _maybe_report_short(self) -> None:
+        if self._committed and not self._running and len(self.acks) < self._scheme.n:
+            self._shared.short.add(self.chunk_id)
 
     def _stored(self, *disk_ids: bytes) -> StoredChunk:
         acks = tuple(Ack(disk_id=disk_id, seen=self.acks[disk_id]) for disk_id in disk_ids)
@@ -222,6 +289,7 @@ class Replication:
             if not acked and node.on_this_host:
                 chunk.buffer.keep_contents()  # it may still read them
             self._proceed()
+            self._maybe_report_short()
         if acked and self._committed:
             self._shared.late_acks.add(self._scheme, self._stored(node.disk_id))
 

@@ -7,7 +7,7 @@ Rules:
 * An upload with fewer than W disks up is refused before a byte is read.
 * Digests are compared before anything can be visible.
 * Until the commit the chunks are renewed. After it the last replicas may still arrive, and are reported to the
-  metadata.
+  metadata; a chunk that ends with too few is reported to the steward.
 * A body that ends early, is too long, or breaks off leaves nothing but unreferenced chunks.
 """
 
@@ -21,7 +21,7 @@ from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import BodyReceiver, Packet, Received, check_size
-from api.data.replication import LateAcks, Replication, Resources
+from api.data.replication import LateAcks, Replication, Resources, ShortReports
 from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
@@ -90,7 +90,8 @@ class Writer:
         self._nodes = nodes
         self._buffers = buffers
         self._config = config
-        self._late_acks = LateAcks(meta, config)
+        self._short = ShortReports(nodes, config)
+        self._late_acks = LateAcks(meta, config, self._short.add)
         self._shared: Resources | None = None
         self._stragglers: dict[Replication, None] = {}
         self._uploads: dict[BodyReceiver, None] = {}
@@ -101,10 +102,18 @@ class Writer:
         async with trio.open_nursery() as nursery:
             threads = trio.CapacityLimiter(max(2, os.cpu_count() or 2))
             self._shared = Resources(
-                self._nodes, self._buffers, self._config, threads, nursery, self._late_acks, self._stragglers
+                self._nodes,
+                self._buffers,
+                self._config,
+                threads,
+                nursery,
+                self._late_acks,
+                self._short,
+                self._stragglers,
             )
             try:
                 nursery.start_soon(self._late_acks.run)
+                nursery.start_soon(self._short.run)
                 task_status.started()
                 while True:
                     await trio.sleep(_CHECK_S)

@@ -342,6 +342,18 @@ class ChunkClient:
         )
         return found.verdict
 
+    async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
+        """Report chunks with too few replicas, and whether further ones were `dropped`. The daemon need not have them.
+        Raises Refused (NoSuchMethod) if its program does not have this call yet."""
+        await self._send(Method.NOTE_SHORT, messages.NoteShortRequest(tuple(ids), dropped), deadline, "", 1)
+
+    async def next_short(self, done: Sequence[bytes] = (), *, deadline: float) -> tuple[tuple[bytes, ...], bool]:
+        """Let the daemon forget the reported chunks that are `done`; the oldest of the others, and whether more
+        follow."""
+        body = messages.NextShortRequest(tuple(done))
+        page = await self._call(Method.NEXT_SHORT, body, messages.ChunkPage, deadline, "", 1)
+        return page.ids, page.more
+
     async def status(self, *, deadline: float, trace_id: str = "") -> NodeStatus:
         """State of the daemon and its disk."""
         return await self._call(Method.STATUS, messages.StatusRequest(), NodeStatus, deadline, trace_id, 1)

@@ -51,6 +51,8 @@ class Method(IntEnum):
     PRESENT = 11
     FILES = 12
     SET_CAPACITY = 13
+    NOTE_SHORT = 14
+    NEXT_SHORT = 15
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -199,6 +201,20 @@ class CapacityRequest(msgspec.Struct, frozen=True, array_like=True):
     disk_id: bytes
 
 
+class NoteShortRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Keep the ids of chunks with too few replicas for the steward. `dropped`: the writer had more than it could
+    keep."""
+
+    ids: ChunkIds
+    dropped: bool
+
+
+class NextShortRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Forget the ids that are `done`, and return a `ChunkPage` with the oldest of the others."""
+
+    done: ChunkIds
+
+
 class StatusRequest(msgspec.Struct, frozen=True, array_like=True):
     """Read the status; no fields."""
 
@@ -215,7 +231,8 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     quarantine, `missing` some that a reader did not find. `nearly_full`: garbage on the disk must be deleted soon
     (`cluster.limits.Limits.is_nearly_full`). `scrubbed_ms`: the end of the last complete scrub (0: none), and
     `scrub_share` how much of the present one is done. `errors`: failed disk calls and corrupt replicas since the
-    start."""
+    start. `short`: the number of chunks that writers have reported here; `short_dropped` grows whenever such a report
+    is lost."""
 
     name: str
     disk_id: bytes
@@ -234,3 +251,5 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     scrub_share: float = 0.0
     bad_bytes: int = 0
     errors: int = 0
+    short: int = 0
+    short_dropped: int = 0

@@ -1,13 +1,19 @@
-"""The replicas of a daemon that stays down are made on other disks, and surplus ones are dropped when it returns."""
+"""The replicas of a daemon that stays down are made on other disks, and surplus ones are dropped when it returns. What
+was written during a short outage gets its replicas when that ends."""
 
 import os
 import signal
+import time
+from collections import Counter
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.processes import Roles
+from cluster.local.create import Shape
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -16,7 +22,7 @@ SIZES = (5_000, 300_000, 9_000_000, 20_000_000)
 DAEMONS = tuple(f"chunk-{number}" for number in (1, 2, 3, 4))
 
 
-def replicas(cluster: LocalCluster) -> dict[str, set[str]]:
+def replicas(cluster: LocalCluster | Roles) -> dict[str, set[str]]:
     """The names of the chunk files of each daemon."""
     return {name: {path.name for path in Path(cluster.folder, name).glob("space-1/??/*")} for name in DAEMONS}
 
@@ -53,3 +59,33 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
         cluster.wait_until(lambda: replicas(cluster) == before, timeout_s=120)
         for key, body in bodies.items():
             assert http("GET", f"/objects/{key}").body == body
+
+
+def test_chunks_written_during_a_short_outage_get_their_replicas_when_it_ends(folder: Path) -> None:
+    """With the default timings, by which no disk becomes absent and no periodic count is due."""
+
+    def wait_until(condition: Callable[[], object]) -> None:
+        deadline = time.monotonic() + 90
+        while not condition():
+            assert time.monotonic() < deadline, replicas(roles)
+            time.sleep(0.05)
+
+    with Roles(folder, Shape(chunkds=4)) as roles:
+        http, operator = Http(roles.access()), Http(roles.access(operator=True))
+
+        def status() -> dict[str, Any]:
+            return operator("GET", "/status").json()
+
+        wait_until(lambda: (status()["repair"] or {}).get("step") == "done")
+        for name in DAEMONS[:2]:
+            roles.stop(name)
+        for number in range(10):
+            assert http("PUT", f"/objects/k{number}", os.urandom(100_000)).status == 201
+        for name in DAEMONS[:2]:
+            roles.start(name)
+
+        def counts() -> list[int]:
+            return [*Counter(chunk for chunks in replicas(roles).values() for chunk in chunks).values()]
+
+        wait_until(lambda: len(counts()) == 10 and min(counts()) >= 3)
+        wait_until(lambda: status()["state"] == "ok")

@@ -5,9 +5,12 @@ Rules (`api.steward.replication.replica_plan` decides for a single chunk):
   expected to return, and counts as having its replicas until its disk is absent.
 * A chunk of which a daemon reports a corrupt or missing replica is repaired within seconds. If no replica is left,
   all chunks are counted, so that the status shows the loss.
+* A chunk that a writer has stored on too few disks is restored within seconds
+  (`api.steward.replication.short_reports`).
 * All chunks are checked when the disks have changed (one was added, replaced, removed or drained, is absent or has
-  returned, or has another weight) or a bucket was converted, and until nothing is left to do; otherwise once in
-  `HORIZONS` times `timings.horizon_s`, because a replica may vanish unnoticed.
+  returned, or has another weight), a bucket was converted, or reports may not name all short chunks
+  (`api.steward.replication.count_triggers`), and until nothing is left to do; otherwise once in `HORIZONS` times
+  `timings.horizon_s`, because a replica may vanish unnoticed.
 * Chunks with a single replica are restored first, then the other under-replicated ones; only then do replicas move.
 * The metadata has the progress, so another steward continues where the last one stopped. It has no cursor until all
   chunks with a single replica were tried: before that another steward begins with a count.
@@ -25,9 +28,11 @@ import msgspec
 import trio
 
 from api.data.nodes import Nodes
+from api.steward.replication.count_triggers import CountTriggers
 from api.steward.replication.repair import Repair
 from api.steward.replication.replica_plan import DiskSet, ReplicaPlan
 from api.steward.replication.replicas import Located, Replicas, Work, read_rows
+from api.steward.replication.short_reports import restore_short
 from api.steward.replication.throttle import throttled
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
@@ -138,6 +143,7 @@ class ReReplication:
         self._lost = 0  # chunks without a replica, by the last count
         self._can_drop = True
         self._check_soon = False
+        self._triggers = CountTriggers()
 
     def check_soon(self) -> None:
         """Check all chunks again, because the number of copies of some has changed, or some are lost."""
@@ -145,13 +151,29 @@ class ReReplication:
 
     async def run(self, epoch: int) -> None:
         """Repair until cancelled, as the steward of that epoch."""
+        self._triggers = CountTriggers()
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch_nodes)
             nursery.start_soon(self._repair_all, epoch)
+            nursery.start_soon(self._restore_short)
             errors = _ErrorLog()
             while True:
                 with errors:
                     await self.repair_reported()
                 await trio.sleep(POLL_S)
+
+    async def _watch_nodes(self) -> None:
+        while True:
+            self._triggers.note_nodes(self._nodes.status())
+            await trio.sleep(POLL_S)
+
+    async def _restore_short(self) -> None:
+        errors = _ErrorLog()
+        while True:
+            with errors:
+                if await restore_short(self._nodes, self._timings, self._restore_named, self._triggers.note_left_short):
+                    continue
+            await trio.sleep(POLL_S)
 
     async def _repair_all(self, epoch: int) -> None:
         """Work on all chunks when it is time. While that does not help, the pauses grow."""
@@ -164,13 +186,16 @@ class ReReplication:
                 disks, last = self._disks(space), space.repair or self._progress
                 identity = disks.identity
                 interval_s = min(longest_s, DRAINING_S) if disks.draining else longest_s
-                if (last.disks, last.step) == (identity, "done") and space.under_replicated is None:
+                is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
+                triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
+                if is_done:
                     due = self._meta.state_time_ms >= last.changed_ms + interval_s * 1000
                 else:
                     due = identity != tried or trio.current_time() >= tried_at + pause_s
-                if due or self._check_soon:
+                if due or triggered or self._check_soon:
                     self._check_soon = False
-                    pause_s = PAUSE_S if identity != tried else min(2 * pause_s, max(longest_s, PAUSE_S))
+                    is_new = triggered or identity != tried
+                    pause_s = PAUSE_S if is_new else min(2 * pause_s, max(longest_s, PAUSE_S))
                     tried, tried_at = identity, trio.current_time()
                     if await self.repair_all(epoch):
                         pause_s = PAUSE_S
@@ -190,16 +215,20 @@ class ReReplication:
         if not chunk_ids:
             return 0
         self._tried |= dict.fromkeys(chunk_ids, now)
-        disks = self._disks(await self._nodes.space.read(since=now))
         made = lost = 0
         for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
-            schemes = [Replicated(copies) for copies in range(1, COPIES_MAX + 1)]
-            chunks = [chunk for scheme in schemes for chunk in await self._rows(scheme, batch)]
-            work = await self._replicas.restore(chunks, disks)
+            work = await self._restore_named(batch)
             made, lost = made + work.made, lost + work.lost
         if lost > self._lost:
             self.check_soon()
         return made
+
+    async def _restore_named(self, chunk_ids: Sequence[bytes]) -> Work:
+        """Restore chunks under whichever schemes they have."""
+        disks = self._disks(await self._nodes.space.read(since=trio.current_time()))
+        schemes = [Replicated(copies) for copies in range(1, COPIES_MAX + 1)]
+        chunks = [chunk for scheme in schemes for chunk in await self._rows(scheme, chunk_ids)]
+        return await self._replicas.restore(chunks, disks)
 
     async def _rows(self, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
         return await read_rows(self._meta, scheme, chunk_ids, self._deadline())
@@ -315,7 +344,13 @@ class ReReplication:
                     found.draining[disk_id] = found.draining.get(disk_id, 0) + 1
             return Work()
 
-        await self._each_page(disks, check)
+        self._triggers.note_nodes(self._nodes.status())
+        self._triggers.note_begun()
+        began = trio.current_time()
+        try:
+            await self._each_page(disks, check)
+        finally:
+            self._triggers.note_scanned(trio.current_time(), trio.current_time() - began)
         if 0 < found.short <= REMEMBERED_MAX:
             if space.under_replicated is not None:  # else they may be new ones, whose last replicas are late
                 await self._report_count(space.revision, found)
@@ -331,6 +366,7 @@ class ReReplication:
             garbage_bytes=found.garbage_bytes,
             draining={disk_id: found.draining.get(disk_id, 0) for disk_id in sorted(disks.draining)},
         )
+        self._triggers.note_finished()
         return found
 
     async def _recheck(self, found: Count, disks: DiskSet) -> Count:

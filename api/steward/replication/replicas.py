@@ -49,11 +49,14 @@ class Located:
 
 @dataclass(slots=True)
 class Work:
-    """How many replicas were made and dropped, and how many chunks were left without any."""
+    """How many replicas were made and dropped, and how many chunks were left without any. `short` chunks were left
+    with too few; `failed` has the ids of those among them that a disk could have taken."""
 
     made: int = 0
     dropped: int = 0
     lost: int = 0
+    short: int = 0
+    failed: list[bytes] = field(default_factory=list)
 
 
 class Replicas:
@@ -111,6 +114,11 @@ class Replicas:
         lacking = [(one, plan) for one, plan in zip(located, plans, strict=True) if plan.lacking]
         work = await self._make(lacking)
         work.lost = sum(not one.there for one in located)
+        tried = [one for one, _ in lacking]
+        for one, plan in zip(tried, self.plan(tried, disks), strict=True):
+            work.short += plan.lacking > 0
+            if plan.lacking and plan.missing and one.confirmed:
+                work.failed.append(one.chunk.chunk_id)
         return work
 
     async def _rebuild(self, lost: Sequence[Located]) -> None:

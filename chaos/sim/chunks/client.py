@@ -97,6 +97,12 @@ class SimulatedClient(ChunkClient):
     async def report(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> Verdict:
         return await self._deliver(partial(self._daemon.report, chunk_id), deadline)
 
+    async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
+        await self._deliver(lambda: self._daemon.short.add(ids, dropped=dropped), deadline)
+
+    async def next_short(self, done: Sequence[bytes] = (), *, deadline: float) -> tuple[tuple[bytes, ...], bool]:
+        return await self._deliver(lambda: self._daemon.short.next_page(done), deadline)
+
     async def status(self, *, deadline: float, trace_id: str = "") -> NodeStatus:
         return await self._deliver(self._daemon.status, deadline)
 

@@ -11,6 +11,7 @@ import trio
 
 from chunkd.protocol.messages import ChunkId, CorruptReplica, DiskState, NodeStatus, Verdict
 from chunkd.store.seen_revisions import Seen
+from chunkd.store.short_chunks import ShortChunks
 from cluster.config import ChunkdConfig
 from cluster.errors import Corrupt, Refused, Unavailable
 
@@ -49,12 +50,13 @@ class Daemon:
         self.start()
 
     def start(self) -> None:
-        """Start the process: it has forgotten all acknowledgements, and what readers missed."""
+        """Start the process: it has forgotten all acknowledgements, and what readers and writers reported."""
         self.starts += 1
         self.running = True
         self.failed = False
         self.seen = Seen(self.starts.to_bytes(16))
         self._missing: set[bytes] = set()
+        self.short = ShortChunks()
 
     def stop(self) -> None:
         """End the process."""
@@ -169,6 +171,8 @@ class Daemon:
             bad_count=len(disk.quarantined),
             missing=tuple(CorruptReplica(1, chunk_id) for chunk_id in sorted(self._missing)),
             nearly_full=used >= NEARLY_FULL * disk.capacity,
+            short=len(self.short),
+            short_dropped=self.short.dropped,
         )
 
     def _check_disk(self, disk_id: bytes) -> None:

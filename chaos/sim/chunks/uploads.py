@@ -14,7 +14,7 @@ from api.data.buffers import SMALL_BYTES, BufferPool
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import Received
-from api.data.replication import LateAcks, NamedChunk, Replication, Resources
+from api.data.replication import LateAcks, NamedChunk, Replication, Resources, ShortReports
 from api.data.writer import Stored
 from api.http.digests import ContentDigests, ExpectedDigests
 from api.operations.commits import Commits
@@ -38,7 +38,8 @@ class Uploader:
         self._world = world
         self._nodes = nodes
         self._damage = damage
-        self._late_acks = LateAcks(meta, world.config)
+        self._short = ShortReports(nodes, world.config)
+        self._late_acks = LateAcks(meta, world.config, self._short.add)
         self._buffers = BufferPool(world.config.limits, wait_s=world.config.timings.memory_wait_s)
         self._stragglers: dict[Replication, None] = {}
         self._commits = Commits(meta, trio.current_time, world.config.timings.metadata_deadline_s)
@@ -48,10 +49,12 @@ class Uploader:
         """Run what outlasts an upload, until cancelled."""
         async with trio.open_nursery() as nursery:
             threads = trio.CapacityLimiter(1)  # for digests, so never used
+            config = self._world.config
             self._shared = Resources(
-                self._nodes, self._buffers, self._world.config, threads, nursery, self._late_acks, self._stragglers
+                self._nodes, self._buffers, config, threads, nursery, self._late_acks, self._short, self._stragglers
             )
             nursery.start_soon(self._late_acks.run)
+            nursery.start_soon(self._short.run)
             task_status.started()
 
     async def upload[R](

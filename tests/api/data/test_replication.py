@@ -1,4 +1,4 @@
-"""Late acknowledgements: reported in batches, retried, never more than the queue holds."""
+"""Late acknowledgements: reported in batches, retried, never more than the queue holds; dropped ones are named."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -22,6 +22,7 @@ class AckRecorder:
 
     def __init__(self, failures: int = 0) -> None:
         self.failures = failures
+        self.dropped: list[bytes] = []
         self.received: list[tuple[float, AddHolders]] = []
 
     async def commit(self, command: Command, *, deadline: float, trace_id: str = "") -> Result:
@@ -50,7 +51,7 @@ async def later(clock: trio.testing.MockClock, seconds: int) -> None:
 
 
 def start(nursery: trio.Nursery, meta: AckRecorder, numbers: Sequence[int] = ()) -> LateAcks:
-    late = LateAcks(meta, make_config(Path("/nowhere")))
+    late = LateAcks(meta, make_config(Path("/nowhere")), meta.dropped.append)
     nursery.start_soon(late.run)
     for number in numbers:
         late.add(Replicated(3), chunk(number))
@@ -94,6 +95,7 @@ async def test_a_failed_report_is_retried_and_after_some_tries_left_to_repair(
     late.add(Replicated(3), chunk(3))
     await later(mock_clock, 10)
     assert [int.from_bytes(c.chunk_id) for _, command in meta.received for c in command.chunks] == [1, 3]
+    assert meta.dropped == [chunk(2).chunk_id]
 
 
 async def test_a_full_queue_drops_acks(
@@ -104,3 +106,4 @@ async def test_a_full_queue_drops_acks(
     start(nursery, meta, range(9))
     await later(mock_clock, 5)
     assert sum(len(command.chunks) for _, command in meta.received) == 4
+    assert len(meta.dropped) == 5
