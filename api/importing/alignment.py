@@ -67,6 +67,13 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
     return Difference(missing, tuple(stale), tuple(foreign), tuple(found), is_last_foreign and bool(missing))
 
 
+def equal_pairs(source: Versions, target: Versions, difference: Difference) -> list[tuple[Version, Version]]:
+    """Each version of the source that has a copy, with that copy; no delete markers."""
+    others = {*difference.stale, *difference.foreign}
+    copies = [version for version in target if version not in others]
+    return [pair for pair in zip(source[: len(copies)], copies, strict=True) if not pair[0].marker]
+
+
 def _has_same_content(source: Version | None, target: Version) -> bool:
     return source is not None and (source.marker, source.size, source.etag) == (
         target.marker,

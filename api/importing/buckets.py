@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import chain
 
-from api.importing.alignment import Difference, compare, mark_of_copy, mark_of_source
+from api.importing.alignment import Difference, compare, equal_pairs, mark_of_copy, mark_of_source
 from api.importing.client import S3Client, path_of
-from api.importing.listing import NULL, Versions, keys, versions_of
+from api.importing.listing import NULL, Version, Versions, keys, versions_of
 from api.importing.record import Record
 from api.importing.report import Report
 from api.importing.settings import Settings, versioning
-from api.importing.transfer import Stores, Transfer
+from api.importing.transfer import Stores, Transfer, copy_tags
 from api.importing.workers import Workers
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, Unavailable
 
@@ -59,7 +59,7 @@ def side_by_side(
 
 class Import:
     """Imports buckets. `deletes`: former copies of what the source has deleted are deleted here too.
-    `opaque_etags`: as for `Transfer`."""
+    `tags`: the tags of former copies are compared too, which no listing shows. `opaque_etags`: as for `Transfer`."""
 
     def __init__(
         self,
@@ -70,6 +70,7 @@ class Import:
         report: Report,
         *,
         deletes: bool = False,
+        tags: bool = False,
         opaque_etags: bool = False,
         pause: Callable[[float], None] = time.sleep,
     ) -> None:
@@ -79,6 +80,7 @@ class Import:
         self._record = record
         self._report = report
         self._deletes = deletes
+        self._tags = tags
         self._opaque_etags = opaque_etags
         self._pause = pause
         self._settings = Settings(source, target, record)
@@ -95,15 +97,8 @@ class Import:
         if state is None:
             raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
         present = versioning(self._target, name)
-        if present is None:
-            self._record.forget(name)
-            try:
-                self._target.call("PUT", path_of(name)).body()
-            except Refused as error:
-                if error.code != "InvalidBucketName":  # MinIO allows names that S3 reserves
-                    raise
-                self._report.add_failed(name, f"{error.code}: {error.message}")
-                return
+        if present is None and not self._create(name):
+            return
         kept = self._settings.versioning_to_keep(name, state, present or "")
         switch = partial(self._settings.switch_versioning, name, is_copy=kept == state)
         if kept != (present or ""):
@@ -121,7 +116,10 @@ class Import:
             copies = self._record.scan(name)
             for key, ours, theirs in side_by_side(source, keys(self._target, name)):
                 known = copies(key) if theirs else {}
-                if self._differs(bucket, key, ours, theirs, known):
+                difference = compare(ours, theirs, known, versioned=bucket.versioned)
+                for version, copy in equal_pairs(ours, theirs, difference) if self._tags else ():
+                    self._workers.submit(partial(self._copy_tags, bucket, version, copy))
+                if self._differs(bucket, key, ours, difference):
                     if is_suspended:  # only now: Ctrl-C in a pass without changes must leave it suspended
                         switch("Enabled")
                         is_suspended = False
@@ -130,6 +128,18 @@ class Import:
         if must_suspend and not is_suspended:
             switch("Suspended")
         self._report.settings += self._settings.copy(name, partial(self._foreign_key, name))
+
+    def _create(self, bucket: str) -> bool:
+        """Create a bucket here; False if its name is refused."""
+        self._record.forget(bucket)
+        try:
+            self._target.call("PUT", path_of(bucket)).body()
+        except Refused as error:
+            if error.code != "InvalidBucketName":  # MinIO allows names that S3 reserves
+                raise
+            self._report.add_failed(bucket, f"{error.code}: {error.message}")
+            return False
+        return True
 
     def _foreign_key(self, bucket: str) -> str | None:
         """The first key here with a version that is neither a recorded copy nor at the source."""
@@ -141,9 +151,8 @@ class Import:
                 return key
         return None
 
-    def _differs(self, bucket: Bucket, key: str, source: Versions, target: Versions, copies: Mapping[str, str]) -> bool:
+    def _differs(self, bucket: Bucket, key: str, source: Versions, difference: Difference) -> bool:
         """Count what is equal; whether there is something to store or to delete."""
-        difference = compare(source, target, copies, versioned=bucket.versioned)
         if difference.found:
             self._record.add(bucket.name, key, difference.found)
         equal = source[: len(source) - len(difference.missing)]
@@ -188,9 +197,29 @@ class Import:
                 self._report.add_failed(name, f"{error.code}: {error.message}")
                 return
             except (Unavailable, OutcomeUnknown) as error:
-                if attempt == ATTEMPTS or (error.detail or {}).get("status") == "507":
+                self._back_off(attempt, error)
+
+    def _copy_tags(self, bucket: Bucket, source: Version, copy: Version, stores: Stores) -> None:
+        """Make the tags of a copy equal. Raises as `_copy_key`."""
+        for attempt in range(1, ATTEMPTS + 1):
+            try:
+                if copy_tags(stores, bucket.name, source, copy, versioned=bucket.versioned):
+                    self._report.add_retagged()
+                return
+            except (Refused, Corrupt) as error:
+                if error.code in _FATAL:
                     raise
-                self._pause(min(_PAUSE_S_MAX, 2.0**attempt))
+                if error.code not in ("NoSuchKey", "NoSuchVersion"):  # deleted since it was listed
+                    self._report.add_failed(f"{bucket.name}/{source.key}", f"{error.code}: its tags: {error.message}")
+                return
+            except (Unavailable, OutcomeUnknown) as error:
+                self._back_off(attempt, error)
+
+    def _back_off(self, attempt: int, error: Unavailable | OutcomeUnknown) -> None:
+        """Pause before the next attempt. Raises the error after the last one, and if a store is full."""
+        if attempt == ATTEMPTS or (error.detail or {}).get("status") == "507":
+            raise error
+        self._pause(min(_PAUSE_S_MAX, 2.0**attempt))
 
     def _store(
         self, bucket: Bucket, key: str, difference: Difference, stores: Stores, condition: Mapping[str, str]

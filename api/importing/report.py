@@ -51,6 +51,7 @@ class Report:
         self.copied_bytes = 0
         self.transferred_bytes = 0
         self.read_twice = 0
+        self.retagged = 0
         self.deleted = 0
         self.lost: Counter[str] = Counter()
 
@@ -85,6 +86,11 @@ class Report:
             self.copied_bytes += size
             self.read_twice += read_twice
             self.lost.update(lost)
+
+    def add_retagged(self) -> None:
+        """A former copy got the present tags of its source."""
+        with self._lock:
+            self.retagged += 1
 
     def add_deleted(self) -> None:
         """A former copy was deleted."""

@@ -40,6 +40,7 @@ _KEYS_BYTES_MAX = 4096
 @click.argument("buckets", nargs=-1, type=BUCKET)
 @click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
 @click.option("--follow", is_flag=True, help="Keep copying what is stored, changed and deleted there, until Ctrl-C.")
+@click.option("--tags", is_flag=True, help="Also compare the tags of what is copied already: two requests per object.")
 @click.option(
     "--opaque-etags",
     is_flag=True,
@@ -63,6 +64,7 @@ def s3(
     buckets: tuple[str, ...],
     plan: bool,
     follow: bool,
+    tags: bool,
     opaque_etags: bool,
     jobs: int,
     keys_file: str | None,
@@ -90,7 +92,9 @@ def s3(
             return
         workers, report = Workers(jobs, source, lambda: S3Client(access)), Report()
         with progress(report, source, names):
-            passes = Import(reader, writer, workers, record, report, deletes=follow, opaque_etags=opaque_etags)
+            passes = Import(
+                reader, writer, workers, record, report, deletes=follow, tags=tags, opaque_etags=opaque_etags
+            )
             if follow:
                 with contextlib.suppress(KeyboardInterrupt):
                     _follow(passes, lambda: buckets or tuple(_buckets(reader)), report)
@@ -216,6 +220,7 @@ def _print_report(report: Report, *, as_json: bool) -> None:
             "bytes": report.copied_bytes,
             "read_twice": report.read_twice,
             "equal": report.equal,
+            "retagged": report.retagged,
             "deleted": report.deleted,
             "deleted_at_source": report.outdated,
             "failed": report.failed.count,
@@ -226,8 +231,9 @@ def _print_report(report: Report, *, as_json: bool) -> None:
         print_json(document)
         return
     deleted = f", {report.deleted:,} deleted" if report.deleted else ""
+    retagged = f", {report.retagged:,} of them got other tags" if report.retagged else ""
     copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
-    click.echo(f"{copied}, {report.equal:,} equal already{deleted}")
+    click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
     if report.read_twice:
         click.echo(
             f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "

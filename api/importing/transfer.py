@@ -280,12 +280,32 @@ class Transfer:
             forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA)
         )
         if int(given.get("x-amz-tagging-count") or 0):
-            tags = self._stores.extra.document(self._path, self._which | {"tagging": ""}).find("TagSet")
-            pairs = {
-                tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)
-            }
+            pairs = _tags(self._stores.extra, self._path, self._which)
             headers["x-amz-tagging"] = urlencode(pairs, quote_via=quote)
         return headers, list(_lost(given))
+
+
+def copy_tags(stores: Stores, bucket: str, source: Version, copy: Version, *, versioned: bool) -> bool:
+    """Give a copy the tags of its source; whether they differed. Raises what the stores raise."""
+    path, here = path_of(bucket, source.key), {"versionId": copy.version_id}
+    wanted = _tags(stores.source, path, {"versionId": source.version_id} if versioned else {})
+    if wanted == _tags(stores.target, path, here):
+        return False
+    tags = [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in wanted.items()]
+    stores.target.send(
+        "PUT", path, xml.document("Tagging", [xml.group("TagSet", *tags)]), here | {"tagging": ""}
+    ).body()
+    return True
+
+
+def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
+    try:
+        tags = client.document(path, which | {"tagging": ""}).find("TagSet")
+    except Refused as error:
+        if error.code != "NoSuchTagSet":  # S3 has an empty set instead
+            raise
+        return {}
+    return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}
 
 
 _ENCRYPTION = "x-amz-server-side-encryption"

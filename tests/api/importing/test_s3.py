@@ -385,3 +385,34 @@ async def test_public_access_ends_here_when_it_ends_at_the_source_and_a_block_he
 
     async with two_clusters() as stores:
         await in_thread(test, *stores)
+
+
+async def test_changed_tags_are_copied_on_request_to_copies_only() -> None:
+    def tag(client: S3Client, path: str, **query: str) -> None:
+        document = b"<Tagging><TagSet><Tag><Key>new</Key><Value>a b</Value></Tag></TagSet></Tagging>"
+        client.send("PUT", path, document, query | {"tagging": ""}).body()
+
+    def test(source: Access, target: Access) -> None:
+        with S3Client(source) as ours, S3Client(target) as theirs:
+            for path in ("/box", "/history"):
+                ours.call("PUT", path).body()
+            set_versioning(ours, "history", "Enabled")
+            for key in ("changed", "removed", "same", "replaced here"):
+                put(ours, "box", key, b"1", x_amz_tagging="old=1")
+            for body in (b"1", b"2"):
+                put(ours, "history", "a", body)
+            ours.call("DELETE", "/history/a").body()
+            assert run(source, target, "box", "history").exit_code == 0
+            tag(ours, "/box/changed")
+            tag(ours, "/history/a", versionId=versions_of(ours, "history", "a")[0].version_id)
+            ours.call("DELETE", "/box/removed", query={"tagging": ""}).body()
+            put(theirs, "box", "replaced here", b"2", x_amz_tagging="mine=1")
+            found = json.loads(run(source, target, "box", "history", "--tags", "--json").stdout)
+            assert (found["copied"], found["retagged"], list(found["errors"])) == (0, 3, ["box/replaced here"])
+            assert list(content(theirs, "history")) == list(content(ours, "history"))
+            here, there = ({each[0]: each[-1] for each in content(client, "box")} for client in (theirs, ours))
+            assert b"mine" in here.pop("replaced here")
+            assert here.items() < there.items()
+
+    async with two_clusters() as stores:
+        await in_thread(test, *stores)
