@@ -160,6 +160,8 @@ def get(
     name = names.parse(source)
     if recursive and target == "-":
         raise click.UsageError("standard output (-) is no folder; leave out --recursive")
+    if not (recursive or name.key or target == "-"):
+        raise click.UsageError(f"{source!r} names no key; write BUCKET/KEY, or fetch the whole bucket with -r")
     _refuse_version_of_many(version, recursive=recursive)
     fetched: list[dict[str, Any]] = []
     skipped = Skipped()
@@ -177,9 +179,13 @@ def get(
             fetched.append({"key": key, "file": str(file), "size": size})
 
         if recursive:
-            fetch_each([entry.key for entry in keys_of_files(client, name)], name.key, Path(target), skipped, fetch)
+            keys = [entry.key for entry in keys_of_files(client, name)]
+            if not keys:
+                require_objects_below(client, name)
+            fetch_each(keys, name.key, Path(target), skipped, fetch)
         else:
-            fetch(*_single(names.with_key(source), target))
+            with _suggesting_recursive(client, name):
+                fetch(*_single(name, target))
     if as_json:
         print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
     skipped.finish()
@@ -223,6 +229,34 @@ def _require_folder(folder: Path, *, exists: bool = False) -> None:
 def keys_of_files(client: Client, name: names.Name) -> Iterator[listings.Entry]:
     """All objects that can be files. Some programs store an empty object for a folder, with a slash at its end."""
     return (entry for entry in listings.keys(client, name) if entry.size or not entry.key.endswith("/"))
+
+
+def require_objects_below(client: Client, prefix: names.Name) -> None:
+    """Raises Refused (NoSuchKey) if no key begins with the prefix. A whole bucket may be empty."""
+    if not prefix.key or listings.first_key(client, prefix) is not None:
+        return
+    message = f"there are no objects below {prefix}"
+    single = names.Name(prefix.bucket, prefix.key.removesuffix("/"))
+    with contextlib.suppress(Refused):  # a policy may allow to list only the folder
+        if single != prefix and listings.first_key(client, single) == single.key:
+            message += f"; {single} is one object, which `trilith get` and `trilith cp` take without -r"
+    raise Refused("NoSuchKey", message, detail={"status": "404"})
+
+
+@contextlib.contextmanager
+def _suggesting_recursive(client: Client, name: names.Name) -> Iterator[None]:
+    """If the name turns out to be a folder of keys and no object, the error says so."""
+    try:
+        yield
+    except Refused as error:
+        folder, below = names.Name(name.bucket, names.as_folder(name.key)), None
+        if error.code == "NoSuchKey" or (error.code == "UnsafeKey" and folder == name):
+            with contextlib.suppress(Refused):  # who may read need not be allowed to list
+                below = listings.first_key(client, folder)
+        if below is None:
+            raise
+        message = f"{name} is a folder of objects; `trilith get -r` fetches them"
+        raise Refused(error.code, message, detail=error.detail) from error
 
 
 def _single(name: names.Name, target: str) -> tuple[str, Path]:
@@ -295,6 +329,8 @@ def cp(
     with _report(lines, quiet=as_json), client_of(directory, endpoint) as client:
         if recursive:
             pairs += _copies_below(client, names.parse(source), names.parse(target))
+            if not pairs:
+                require_objects_below(client, names.parse(source))
         else:
             pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
         for origin, goal in pairs:

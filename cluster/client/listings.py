@@ -102,6 +102,12 @@ def keys(client: Client, name: Name) -> Iterator[Entry]:
         yield from page.objects
 
 
+def first_key(client: Client, name: Name) -> str | None:
+    """The first key that begins with the name's key, None if there is none."""
+    found = pages(client, bucket_path(name.bucket) + "/objects", Page, _query(name) | {"limit": "1"})
+    return next((entry.key for page in found for entry in page.objects), None)
+
+
 def versions(client: Client, name: Name, delimiter: str = "") -> Iterator[VersionPage]:
     """All pages of the versions of keys that begin with the name's key, the newest of a key first."""
     return pages(client, bucket_path(name.bucket) + "/versions", VersionPage, _query(name, delimiter))

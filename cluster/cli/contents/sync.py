@@ -23,7 +23,7 @@ from typing import Literal
 import click
 
 from cluster.cli.contents.equal_files import EqualFiles, equal_files
-from cluster.cli.objects import fetch_each, files_below, keys_of_files
+from cluster.cli.objects import fetch_each, files_below, keys_of_files, require_objects_below
 from cluster.cli.options import reaches_cluster
 from cluster.cli.output import Skipped, command, human_bytes, meter, print_json, say
 from cluster.cli.shell.names import complete_name_or_file
@@ -205,6 +205,8 @@ def _download(client: Client, source: Name, folder: Path, options: Options, resu
     if options.delete and not there:
         message = f"there are no objects below {source}; nothing was deleted"
         raise Refused("NoSuchKey", message, detail={"status": "404"})
+    if not there:
+        require_objects_below(client, Name(source.bucket, prefix))
     kept: list[Path] = []
 
     def fetch(key: str, file: Path) -> None:

@@ -175,6 +175,29 @@ async def test_files_that_cannot_be_keys_do_not_stop_the_others(tmp_path: Path, 
     }
 
 
+async def test_a_prefix_without_objects_is_an_error_and_an_empty_bucket_is_none(tmp_path: Path) -> None:
+    out = str(tmp_path / "out")
+    async with commands() as (trilith, cluster):
+        for words, target in ((("get", "-r"), out), (("sync",), out), (("cp", "-r"), "default/copy")):
+            await trilith(*words, "default", target)
+            done = await trilith(*words, "default/nothing", target, code=3)
+            assert "no objects below default/nothing" in done.stderr
+        for key in ("one.txt", "empty/"):
+            await cluster.put(f"/objects/{key}", b"")
+        assert "default/one.txt is one object" in (await trilith("sync", "default/one.txt", out, code=3)).stderr
+        await trilith("sync", "default/empty", out)
+        await trilith("get", "-r", "default/empty/", out)
+
+
+async def test_get_of_a_folder_of_keys_names_the_option_for_it(tmp_path: Path) -> None:
+    async with commands() as (trilith, cluster):
+        await cluster.put("/objects/folder/a", b"x")
+        for name, code in (("default/folder", 3), ("default/folder/", 1), ("default", 2)):
+            assert " -r" in (await trilith("get", name, str(tmp_path), code=code)).stderr
+        assert " -r" in (await trilith("get", "default/folder/", str(tmp_path / "file"), code=3)).stderr
+        assert " -r" not in (await trilith("get", "default/fold", str(tmp_path), code=3)).stderr
+
+
 async def test_a_file_that_changes_during_a_long_upload_is_stored_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
