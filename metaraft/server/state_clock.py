@@ -1,7 +1,8 @@
 """State time: the clock that commands carry and the state machine uses. Pure; all clock readings are parameters.
 
-* It advances with a monotonic clock and is adjusted to the wall clock by at most one second per second (so it runs at 0
-  to 2 times real speed). It never falls below the last state time in the log.
+* It advances with a monotonic clock, and approaches the wall clock by running at half to twice real speed. It never
+  falls below the last state time in the log.
+* It never stands still, however far ahead it is: leases, garbage collection and the repair of absent disks wait for it.
 * The leader stamps each batch. A follower continues from the leader's last message by its own monotonic clock, so that
   a new leader continues where the old one was, even if nothing was committed for hours.
 * Only a member without a leader since its start (the whole cluster was down) begins at its wall clock, if that is
@@ -46,7 +47,7 @@ class StateClock:
         elapsed_us = self._elapsed_us(now)
         at_us = self._at_us + elapsed_us
         behind_us = wall_ms * 1000 - at_us
-        self._set(at_us + min(elapsed_us, max(-elapsed_us, behind_us)), now)
+        self._set(at_us + min(elapsed_us, max(-(elapsed_us // 2), behind_us)), now)
         return self._at_us // 1000
 
     def estimate(self, now: float) -> int:

@@ -1,4 +1,4 @@
-"""State time runs at 0 to 2 times real speed, never back, and continues from the last leader's."""
+"""State time runs at half to twice real speed, never back, and continues from the last leader's."""
 
 from hypothesis import given
 from hypothesis import strategies as st
@@ -27,11 +27,12 @@ def test_it_follows_a_wall_clock_that_jumps_ahead_by_a_second_per_second() -> No
     assert clock.stamp(3.0, 4_602_000) == 1_006_000
 
 
-def test_it_stands_still_when_the_wall_clock_jumps_back() -> None:
+def test_it_runs_at_half_speed_until_a_wall_clock_that_jumped_back_has_reached_it() -> None:
     clock = StateClock()
     clock.lead(0, now=0.0, wall_ms=1_000_000)
-    assert clock.stamp(5.0, 400_000) == 1_000_000
-    assert clock.stamp(6.0, 401_000) == 1_000_000
+    assert clock.stamp(5.0, 400_000) == 1_002_500
+    assert clock.stamp(6.0, 401_000) == 1_003_000
+    assert clock.stamp(2000.0, 2_395_000) == 2_395_000
 
 
 def test_a_new_leader_continues_from_the_old_one_after_hours_without_a_commit() -> None:
@@ -65,7 +66,7 @@ def test_a_follower_without_any_message_of_a_leader_returns_zero() -> None:
     st.integers(0, 10**13),
     st.lists(st.tuples(st.floats(0, 3600), st.integers(0, 10**13)), min_size=1, max_size=30),
 )
-def test_whatever_the_wall_clock_does_it_runs_at_zero_to_two_times_real_speed(
+def test_whatever_the_wall_clock_does_it_runs_at_half_to_twice_real_speed(
     start_ms: int, readings: list[tuple[float, int]]
 ) -> None:
     clock = StateClock()
@@ -74,7 +75,7 @@ def test_whatever_the_wall_clock_does_it_runs_at_zero_to_two_times_real_speed(
     for elapsed, wall_ms in readings:
         now += elapsed
         stamp = clock.stamp(now, wall_ms)
-        assert before <= stamp <= before + 2 * elapsed * MS + 2
+        assert max(before, before + elapsed * MS / 2 - 2) <= stamp <= before + 2 * elapsed * MS + 2
         before = stamp
 
 
