@@ -2,10 +2,17 @@
 
 from pathlib import Path
 
+import pytest
+import trio
+
 from api.data.nodes import NodeState
-from api.operator.status import _chunkd
+from api.operator.status import _chunkd, _too_few_disks
+from chunkd.protocol import failure_detector
 from chunkd.protocol.messages import NodeStatus
+from cluster.errors import Unavailable
+from tests.api.chunk_daemons import random_bytes, running_daemons
 from tests.chunkd.daemon import make_config
+from tests.polling import wait_while
 
 OLD, NEW = b"o" * 16, b"n" * 16
 
@@ -21,3 +28,24 @@ def test_a_daemon_on_another_disk_is_not_ok_before_the_metadata_was_asked_for_it
         return _chunkd(NodeState(disk_id=disk_id, unused=unused, **known), None, config, 0).state
 
     assert [state(OLD), state(OLD, unused=True), state(NEW)] == ["starting", "new_disk", "ok"]
+
+
+async def test_a_daemon_with_a_failed_disk_is_up_and_keeps_its_reason(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(failure_detector, "DOWN_S", 0.5)
+    async with running_daemons(tmp_path) as w:
+        w.files[0].fail = w.files[1].fail = True
+        with pytest.raises(Unavailable):
+            await w.store(random_bytes(100_000))
+        with trio.fail_after(30):
+            await wait_while(
+                lambda: any(
+                    not (node.status and node.status.errors and node.liveness == "down")
+                    for node in w.nodes.status()[:2]
+                )
+            )
+        found = [_chunkd(node, None, w.config, 0) for node in w.nodes.status()]
+        assert (found[0].up, found[0].state, found[0].errors) == (True, "failed", 1)
+        assert "the disk is broken" in found[0].reason
+        assert _too_few_disks(found, None, 3) == (["1 chunk daemons have a working disk; a write needs 2"], [])
