@@ -13,6 +13,7 @@ from api.steward.orphans import OrphanSweep
 from api.steward.replication import re_replication
 from api.steward.replication import repair as repair_module
 from api.steward.replication.re_replication import ReReplication
+from api.steward.replication.repair import CopyJob
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
@@ -28,7 +29,7 @@ from metaraft.protocol.commands import (
     StoredChunk,
 )
 from metaraft.protocol.model import Disk, Replicated, UnderReplicated
-from metaraft.protocol.queries import ListChunks, Query
+from metaraft.protocol.queries import ListChunks, ListedChunk, Query
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, assert_whole, delete, replicas, rows, steward, stored
 from tests.polling import wait_while
@@ -185,7 +186,9 @@ async def test_a_corrupt_source_is_passed_over_and_repaired_next(
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
-        first, second, third = sorted(range(3), key=lambda number: o.disks.clients[number].disk_id)
+        numbers = {client.disk_id: number for number, client in enumerate(o.disks.clients[:2])}
+        job = CopyJob(ListedChunk(Replicated(3), chunk_id, DATA_BYTES, ()), frozenset(numbers), (), 1)
+        first, second, third = *(numbers[disk_id] for disk_id in job.ordered_sources()), 2
         kept = o.disks.chunk_file(first, chunk_id).read_bytes()
         o.disks.flip(first, chunk_id, 100)
         o.disks.chunk_file(third, chunk_id).unlink()
@@ -367,6 +370,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
         surplus: list[bool] = []
         repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=lambda: surplus.append(True))
         await o.disks.start(0)
+        await wait_while(lambda: o.disks.nodes.status()[0].status is None)
         await o.meta.commit(NoteDown(gone, None), deadline=deadline)
         assert await repair.repair_all(s.epoch)
         assert holders(o) == before
