@@ -3,6 +3,7 @@
 import json
 import os
 import resource
+import shutil
 import signal
 import socket
 import subprocess
@@ -15,8 +16,11 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from chaos.harness import clock_offset
 from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.processes import Roles
 from cluster.cli.monitoring.commands import ALERTS
+from cluster.limits import CHUNK_BYTES
 from cluster.process import read_pid
 from tests.clients.environments import program
 from tests.clients.prometheus import Prometheus, scraping
@@ -95,7 +99,7 @@ def test_all_rules_can_be_evaluated_and_a_stopped_daemon_raises_an_alert(
     assert pid is not None
     os.kill(pid, signal.SIGSTOP)
     try:
-        prometheus.wait_for('ALERTS{alertname="TrilithDiskDown", disk="chunk-2", state="down"}')
+        prometheus.wait_for('ALERTS{alertname="TrilithDiskDown", disk="chunk-2", state="down", alertstate="firing"}')
     finally:
         os.kill(pid, signal.SIGCONT)
     [group] = prometheus.get("rules")["groups"]
@@ -143,6 +147,21 @@ def test_a_low_limit_of_open_files_raises_an_alert(cluster: LocalCluster, promet
         wait_firing(prometheus, "OpenFiles", cause=lower)
     finally:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
+
+
+def test_a_disk_at_its_capacity_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
+    cluster.wait_until(cluster.all_up)
+    assert Http(cluster.access())("PUT", "/objects/large", os.urandom(3 * CHUNK_BYTES)).status == 201
+    cluster.set_limits(disk_reserve_bytes=0)  # so that the command accepts a small capacity
+    change = ("node", "set", "chunk-3", "--dir", str(cluster.folder), "--capacity")
+    cluster.command(*change, str(2 * CHUNK_BYTES))
+    try:
+        prometheus.wait_for('trilith_disk_free_bytes{disk="chunk-3"} == 0')
+        for name in ("TrilithDiskFull", "TrilithSpaceRunsOut"):
+            prometheus.wait_for(f'ALERTS{{alertname="{name}", disk="chunk-3", alertstate="firing"}}')
+    finally:
+        cluster.command(*change, "0")
+    cluster.wait_until(lambda: cluster.status()["state"] == "ok")
 
 
 def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
@@ -198,6 +217,37 @@ def test_a_stopped_api_and_too_many_connections_raise_alerts(cluster: LocalClust
             time.sleep(1)
 
     wait_firing(prometheus, "Overloaded", cause=connect)
+
+
+@pytest.fixture
+def three_members() -> Iterator[tuple[LocalCluster, Prometheus]]:
+    """A cluster with followers, and a server whose trends begin with the test."""
+    with short_folder() as folder, LocalCluster(folder / "c") as running, scraping(running, folder) as server:
+        yield running, server
+
+
+def test_a_filling_disk_and_a_late_clock_of_a_member_raise_alerts(
+    three_members: tuple[LocalCluster, Prometheus],
+) -> None:
+    cluster, prometheus = three_members
+    step_bytes = shutil.disk_usage(cluster.folder).free // 10_000  # each second: it would be full in three hours
+    with (cluster.folder / "filling").open("wb") as file:
+
+        def fill() -> None:
+            os.posix_fallocate(file.fileno(), os.fstat(file.fileno()).st_size, step_bytes)
+
+        wait_firing(prometheus, "MemberSpaceRunsOut", cause=fill)
+
+    follower = next(node.name for node in cluster.config.member if node.name != cluster.leader())
+    cluster.command("node", "stop", follower, "--dir", str(cluster.folder))
+    clock_offset.Offset(cluster.folder / "offset").set(-60)
+    roles = Roles(cluster.folder)
+    try:
+        roles.start(follower, wrap=clock_offset.command(cluster.folder / "offset"))
+        prometheus.wait_for('ALERTS{alertname="TrilithClocksDiffer", alertstate="firing"}')
+        prometheus.wait_for("abs(trilith_member_clock_skew_seconds) > 50")
+    finally:
+        roles.end()
 
 
 HEALTHY = {
@@ -275,6 +325,7 @@ def test_each_alert_fires_for_its_cause_only(tmp_path: Path) -> None:
     rules = [line.split()[-1] for line in ALERTS.read_text().splitlines() if "- alert:" in line]
     assert rules == list(CAUSES)
     tests = [rule_test({}, []), *(rule_test(changed, [name]) for name, changed in CAUSES.items())]
+    tests.append(rule_test({'trilith_member_clock_skew_seconds{member="meta-1"}': "-5"}, ["TrilithClocksDiffer"]))
     file = tmp_path / "tests.yaml"
     file.write_text(json.dumps({"rule_files": [str(ALERTS)], "evaluation_interval": "1m", "tests": tests}))
     done = subprocess.run([program("promtool"), "test", "rules", file], capture_output=True, text=True, check=False)

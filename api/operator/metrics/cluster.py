@@ -49,7 +49,7 @@ _RUNNING_MEMBERS: tuple[Row[MemberFacts], ...] = (
     ("trilith_member_rows", "Rows in the database.", lambda member: member.rows),
     (
         "trilith_member_clock_skew_seconds",
-        "At the leader: the largest difference between its wall clock and another member's.",
+        "At the leader: the largest difference between its wall clock and another member's; negative if that is late.",
         lambda member: member.skew_ms / 1000 if member.role == "leader" else None,
     ),
 )

@@ -44,7 +44,7 @@ groups:
           summary: The members elected {{ $value }} leaders within an hour. Look for slow disks, an unstable network or overloaded hosts.
           runbook_url: docs/runbook.md#a-node-is-slow
       - alert: TrilithClocksDiffer
-        expr: max without (instance, member) (trilith_member_clock_skew_seconds) > 2
+        expr: max without (instance, member) (abs(trilith_member_clock_skew_seconds)) > 2
         for: 5m
         labels: {severity: warning}
         annotations:
