@@ -1,15 +1,18 @@
-"""A cluster on three hosts is upgraded from the first release, one host after the other, while clients use it.
+"""A cluster on three hosts is upgraded from the first release, one host after the other, and its feature level is
+raised, while clients use it.
 
 The hosts are groups of processes with loopback TCP between them. Clients retry as S3 clients do behind a load balancer,
 with each attempt at the next API.
 """
 
 import http.client
+import json
 import os
 import subprocess
 import sys
 import tarfile
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,6 +23,7 @@ import pytest
 from chaos.harness.processes import Roles
 from cluster.config import FILE_NAME
 from cluster.ports import free_ports
+from metaraft.rows.schema import LEVEL
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -32,7 +36,7 @@ ATTEMPTS = 5
 """The default of rclone is 10, of the AWS SDKs 3 to 5."""
 
 BETWEEN = 50
-"""Requests that end between two hosts."""
+"""Requests that end between two steps."""
 
 
 def nodes_of(host: int) -> list[str]:
@@ -150,7 +154,25 @@ def roles(short_folder: Path, first_release: Path) -> Iterator[Roles]:
         made.end()
 
 
-def test_no_request_fails_while_one_host_after_the_other_is_upgraded(roles: Roles) -> None:
+def levels(roles: Roles) -> tuple[int, int]:
+    """The feature level, and the one that it can be raised to, as `trilith status` has them."""
+    status = json.loads(Http(roles.access(operator=True))("GET", "/status").body)
+    return status["level"], status["level_max"]
+
+
+def raise_level(roles: Roles) -> None:
+    """The last step of an upgrade: `trilith level --raise`, once the status says that it is possible."""
+    deadline = time.monotonic() + 60
+    while (found := levels(roles)) != (1, LEVEL):  # the leader needs a report of each member
+        assert time.monotonic() < deadline, found
+        time.sleep(0.1)
+    line = [sys.executable, "-P", "-m", "cluster.cli.main", "level", "--raise", "--dir", str(roles.folder)]
+    for level in range(2, LEVEL + 1):
+        done = subprocess.run(line, capture_output=True, text=True, check=False)
+        assert done.stdout.startswith(f"level {level}\n"), done.stdout + done.stderr
+
+
+def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles) -> None:
     load = Load(roles)
     with load.running():
         for host in HOSTS:
@@ -162,7 +184,10 @@ def test_no_request_fails_while_one_host_after_the_other_is_upgraded(roles: Role
                 roles.wait_ready(name)
             roles.wait_cluster_ready()
         load.wait(BETWEEN)
+        raise_level(roles)
+        load.wait(BETWEEN)
     assert load.failed == []
+    assert levels(roles)[0] == LEVEL
     http_to = Http(roles.access())
     for key, data in load.stored.items():
         assert http_to("GET", f"/objects/{key}").body == data
