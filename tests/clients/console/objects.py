@@ -1,4 +1,4 @@
-"""Steps with objects: upload, look, share, tag, restore, delete, and continue an upload."""
+"""Steps with objects: upload, drop, look, share, tag, restore, delete, and continue an upload."""
 
 import struct
 import zlib
@@ -63,6 +63,40 @@ def upload_and_look(visitor: Visitor, folder: Path) -> None:
     visitor.finish(HOSTILE, "Close")
 
 
+def drop_files(visitor: Visitor, folder: Path) -> None:
+    """A dropped file and a dropped folder are stored in the open folder, with their paths. Dragged text is ignored."""
+    page, many = visitor.page, 101  # Chromium lists a folder by a hundred entries
+    paths = [written(folder, "loose.txt", b"dropped alone"), folder / "album"]
+    for number in range(many):
+        written(folder, f"album/inner/{number:03}.txt", b"dropped in a folder")
+    visitor.go("buckets/default/inbox/")
+    session, hint = page.context.new_cdp_session(page), page.get_by_text("Drop to upload to inbox")
+
+    def drag(*kinds: str, **content: object) -> None:
+        """As the window system does: a DataTransfer that a script makes cannot have folders."""
+        data = {"items": [], "dragOperationsMask": 1} | content
+        for kind in kinds:
+            session.send("Input.dispatchDragEvent", {"type": kind, "x": 700, "y": 400, "data": data})
+
+    visitor.see("Nothing here yet")
+    files = [str(path) for path in paths]
+    drag("dragEnter", "dragOver", files=files)
+    hint.wait_for()
+    drag("dragOver", "drop", files=files)
+    hint.wait_for(state="detached")
+    visitor.see(f"{many + 1} files uploaded")
+    page.locator("tr[data-row]").nth(1).wait_for()
+    assert [name.rstrip("/") for name in names(page)] == ["album", "loose.txt"]
+    visitor.press("loose.txt", "link")
+    page.frame_locator("iframe.preview").get_by_text("dropped alone").wait_for()
+    visitor.go("buckets/default/inbox/album/inner/")
+    visitor.see(f"{many} entries")
+    drag("dragEnter", "dragOver", items=[{"mimeType": "text/plain", "data": "words"}])
+    visitor.settle()
+    assert page.get_by_text("Drop to upload").count() == 0
+    visitor.close()
+
+
 def change_objects(visitor: Visitor, folder: Path) -> None:
     """A second upload replaces nothing by itself. Former versions and deleted objects come back."""
     page = visitor.page
@@ -74,6 +108,11 @@ def change_objects(visitor: Visitor, folder: Path) -> None:
     visitor.press("note.txt", "link")
     preview = page.frame_locator("iframe.preview")
     preview.get_by_text("second draft").wait_for()
+    page.get_by_role("button", name="Restore the version").wait_for()
+    for action in ("Download the version", "Delete the version"):
+        buttons = page.get_by_role("button", name=action)
+        first, second = buttons.evaluate_all("(all) => all.map((one) => one.getBoundingClientRect().x)")
+        assert first == second, f"{action} is in two columns"
     page.get_by_role("button", name="Restore the version").click()
     preview.get_by_text("first draft").wait_for()
 

@@ -9,14 +9,14 @@ request to another host.
 """
 
 import os
-import re
 import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
-from browser import DESKTOP, Visitor, chromium, written
-from objects import change_objects, resume_upload, upload_and_look
+from browser import Visitor, chromium, written
+from objects import change_objects, drop_files, resume_upload, upload_and_look
+from overview import read_scrubs, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
 
 ROOT = os.environ.get("AWS_ACCESS_KEY_ID", ""), os.environ.get("AWS_SECRET_ACCESS_KEY", "")
@@ -55,6 +55,13 @@ def sign_in_and_create_buckets(visitor: Visitor) -> None:
     page.keyboard.press("Enter")
     visitor.see("The bucket pictures is ready.")
     visitor.see("Nothing here yet")
+
+
+def signed_in(browser: Browser, url: str, **style: bool) -> Visitor:
+    """Another visitor with the root key."""
+    visitor = Visitor(browser, url, **style)
+    visitor.sign_in(*ROOT)
+    return visitor
 
 
 def use_keyboard(visitor: Visitor) -> None:
@@ -120,21 +127,6 @@ def write_policy(visitor: Visitor) -> None:
     visitor.page.get_by_role("button", name="Take the policy from ann").wait_for()
 
 
-def watch_cluster(visitor: Visitor) -> None:
-    """The state, charts with samples, all disks and members, and events."""
-    visitor.go("overview")
-    visitor.see("Everything works")
-    for name in ("chunk-1", "chunk-3", "meta-1"):
-        visitor.page.get_by_role("rowheader", name=name).wait_for()
-    assert visitor.page.locator(".chart canvas").count() == 4
-    visitor.page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
-    visitor.page.locator(".events li").first.wait_for()
-    if file := os.environ.get("TRILITH_OVERVIEW"):
-        visitor.page.set_viewport_size(DESKTOP | {"height": 1450})
-        visitor.page.screenshot(path=file)
-        visitor.page.set_viewport_size(DESKTOP)
-
-
 def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: str) -> None:
     """She sees her bucket, but neither the `hidden` one nor the cluster, and may not change anything."""
     ann = Visitor(browser, url, phone=True, dark=True)
@@ -186,8 +178,7 @@ def scroll_large_folder(visitor: Visitor, bucket: str, count: int) -> None:
 def look_everywhere(browser: Browser, url: str) -> None:
     """Names, roles and contrast are right and nothing is wider than the screen: in light, in dark, and on a phone."""
     for style in ({}, {"dark": True}, {"phone": True}):
-        visitor = Visitor(browser, url, **style)
-        visitor.sign_in(*ROOT)
+        visitor = signed_in(browser, url, **style)
         for place in SEEN:
             visitor.go(place)
             visitor.check_width()
@@ -202,6 +193,7 @@ def main(url: str, large: str, count: str) -> None:
         steps: list[tuple[str, Callable[[], object]]] = [
             ("sign in", lambda: sign_in_and_create_buckets(root)),
             ("upload", lambda: upload_and_look(root, Path(folder))),
+            ("drag and drop", lambda: drop_files(signed_in(browser, url), Path(folder))),
             ("keyboard", lambda: use_keyboard(root)),
             ("versions, tags, deletion", lambda: change_objects(root, Path(folder))),
             ("resumed upload", lambda: resume_upload(root, written(Path(folder), "film.bin", os.urandom(80 << 20)))),
@@ -209,6 +201,8 @@ def main(url: str, large: str, count: str) -> None:
             ("users", lambda: be_ordinary_user(browser, url, add_user(root), large)),
             ("policies", lambda: write_policy(root)),
             ("overview", lambda: watch_cluster(root)),
+            ("time axis", lambda: read_time_axis(root)),
+            ("scrubs", lambda: read_scrubs(root)),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]

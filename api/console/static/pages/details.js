@@ -97,8 +97,8 @@ function Versions({ bucket, objectKey, onChange }) {
               <span>${fullTime(entry.created)}
                 <small>${entry.delete_marker ? "Deleted" : size(entry.size)}${entry.latest && !entry.delete_marker ? ", current" : ""}</small></span>
               ${!entry.delete_marker && html`
-                <button class="quiet" aria-label=${`Download the version of ${fullTime(entry.created)}`} title="Download" onClick=${() => download(bucket, objectKey, entry.version_id).catch(failed)}><${Icon} name="download" /></button>
                 ${!entry.latest && html`<button class="quiet" aria-label=${`Restore the version of ${fullTime(entry.created)}`} title="Restore" onClick=${() => restore(entry)}><${Icon} name="restore" /></button>`}
+                <button class="quiet" aria-label=${`Download the version of ${fullTime(entry.created)}`} title="Download" onClick=${() => download(bucket, objectKey, entry.version_id).catch(failed)}><${Icon} name="download" /></button>
               `}
               <button class="quiet" aria-label=${`Delete the version of ${fullTime(entry.created)} for good`} title="Delete for good" onClick=${() => setChosen(entry)}><${Icon} name="trash" /></button>
             </li>

@@ -86,8 +86,9 @@ function Attention({ status }) {
 }
 
 function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
-  const last = ended ? ago(ended) : "not yet";
-  return percent > 0 && percent < 100 ? `${last}, next at ${Math.floor(percent)} %` : last;
+  if (!(percent > 0 && percent < 100)) return ended ? ago(ended) : "not yet";
+  const progress = `check is ${Math.floor(percent)} % done`;
+  return ended ? `${ago(ended)}; the next ${progress}` : `the first ${progress}`;
 }
 
 const stateKind = (disk) => (disk.state === "ok" ? "good" : disk.up ? "warn" : "bad");

@@ -4,6 +4,7 @@ import { html, useEffect, useRef, useState } from "../vendor/preact.js";
 
 const HEIGHT = 150;
 const BINARY = Array.from({ length: 60 }, (_, power) => 2 ** power); // distances of lines for sizes
+const STEPS_S = [5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 21600, 43200]; // distances of times
 
 const dark = matchMedia("(prefers-color-scheme: dark)");
 
@@ -29,7 +30,11 @@ function colours(element) {
   return found;
 }
 
-const clock = (time) => new Date(time * 1000).toLocaleTimeString([], { hour: "2-digit", minute: "2-digit" });
+// The labels of the time axis: with seconds, unless all are whole minutes.
+function clocks(times) {
+  const parts = { hour: "2-digit", minute: "2-digit", ...(times.some((time) => time % 60) && { second: "2-digit" }) };
+  return times.map((time) => new Date(time * 1000).toLocaleTimeString([], parts));
+}
 
 const fill = (colour) => colour.replace(/^rgb\((.*)\)$/, "rgba($1, 0.12)");
 
@@ -54,7 +59,7 @@ export function Chart({ title, names, data, format, isSize }) {
       cursor: { points: { size: 6 }, drag: { x: false, y: false } },
       scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.15, 0.001)] } },
       axes: [
-        { ...axis, grid: { show: false }, size: 24, space: 80, values: (_, times) => times.map(clock).map((text, index, all) => (text === all[index - 1] ? "" : text)) },
+        { ...axis, grid: { show: false }, size: 24, space: 90, incrs: STEPS_S, values: (_, times) => clocks(times) },
         { ...axis, size: 74, space: 40, ...(isSize && { incrs: BINARY }), values: (_, values) => values.map(format) },
       ],
       series: [{}, ...names.map((label, index) => ({ label, stroke: strokes[index], width: 2, spanGaps: true, points: { show: false }, fill: index ? undefined : fill(strokes[0]) }))],

@@ -1,0 +1,80 @@
+"""Steps on the overview: what it shows of the cluster, and of given samples and scrubs."""
+
+import os
+import re
+import time
+from itertools import pairwise
+
+from browser import DESKTOP, Visitor
+
+NOTE_LABELS = """() => {
+  const { clearRect, fillText } = CanvasRenderingContext2D.prototype;
+  Object.assign(CanvasRenderingContext2D.prototype, {
+    clearRect(...all) { this.canvas.labels = []; clearRect.apply(this, all); },
+    fillText(text, x, y) { this.canvas.labels?.push([text, x]); fillText.call(this, text, x, y); },
+  });
+}"""
+"""Makes each canvas keep the texts that are drawn on it, with their distances from the left."""
+
+TIMES = """() => {
+  const found = document.querySelector(".chart canvas")?.labels?.filter(([text]) => text.includes(":"));
+  return found?.length > 1 && found;
+}"""
+
+FIELDS = ("requests", "errors", "received_bytes", "sent_bytes", "median_ms", "p99_ms", "used_bytes", "total_bytes")
+
+
+def watch_cluster(visitor: Visitor) -> None:
+    """The state, charts with samples, all disks and members, and events."""
+    visitor.go("overview")
+    visitor.see("Everything works")
+    for name in ("chunk-1", "chunk-3", "meta-1"):
+        visitor.page.get_by_role("rowheader", name=name).wait_for()
+    assert visitor.page.locator(".chart canvas").count() == 4
+    visitor.page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
+    visitor.page.locator(".events li").first.wait_for()
+    if file := os.environ.get("TRILITH_OVERVIEW"):
+        photograph(visitor, file)
+
+
+def photograph(visitor: Visitor, file: str) -> None:
+    """Save a picture of the overview that ends between the disks and the next card."""
+    page = visitor.page
+    card = page.locator("section.card", has=page.get_by_role("heading", name="Disks", exact=True))
+    bottom = card.evaluate("(card) => card.getBoundingClientRect().bottom")
+    page.set_viewport_size(DESKTOP | {"height": int(bottom) + 15})
+    page.screenshot(path=file)
+    page.set_viewport_size(DESKTOP)
+
+
+def read_time_axis(visitor: Visitor) -> None:
+    """The labels are evenly spaced, on the screen and in time, for samples of a minute up to half an hour."""
+    page, begin_s = visitor.page, 1_800_000_020
+    page.evaluate(NOTE_LABELS)
+    for span_s in (60, 100, 150, 1795):
+        samples = [dict.fromkeys(FIELDS, 1) | {"at_s": begin_s + at_s} for at_s in range(0, span_s + 1, 5)]
+        traffic = {"process": "api-1", "step_s": 3600, "samples": samples}
+        visitor.go("buckets")
+        page.route("**/operator/traffic?*", lambda route, _, traffic=traffic: route.fulfill(json=traffic))
+        visitor.go("overview")
+        labels = page.wait_for_function(TIMES).json_value()
+        page.unroute("**/operator/traffic?*")
+        seconds = [sum(int(part) * 60 ** (2 - at) for at, part in enumerate(text.split(":"))) for text, _ in labels]
+        [step_s] = {(after - before) % 86_400 for before, after in pairwise(seconds)}
+        gaps = [after - before for (_, before), (_, after) in pairwise(labels)]
+        assert step_s > 0, labels
+        assert max(gaps) - min(gaps) <= 2, labels
+
+
+def read_scrubs(visitor: Visitor) -> None:
+    """A disk's row says when its last scrub ended, and how far the present one is."""
+    page, ended_ms = visitor.page, 1000 * (int(time.time()) - 3 * 86_400)
+    with page.expect_response("**/operator/status") as response:
+        page.reload()
+    status = response.value.json()
+    for disk, (last_ms, percent) in zip(status["chunkds"], ((0, 46.5), (ended_ms, 12), (ended_ms, 0)), strict=True):
+        disk |= {"scrubbed_ms": last_ms, "scrub_percent": percent}
+    page.route("**/operator/status", lambda route: route.fulfill(json=status))
+    for text in ("the first check is 46 % done", "3 days ago; the next check is 12 % done", "3 days ago"):
+        page.get_by_role("cell", name=text, exact=True).wait_for()
+    page.unroute("**/operator/status")
