@@ -6,6 +6,7 @@ from typing import Any
 import click
 
 from cluster.cli.options import (
+    BUCKET,
     TEXT,
     Aliases,
     client_of,
@@ -27,7 +28,7 @@ def policy() -> None:
 
 
 @policy.command("set")
-@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("file", shell_complete=complete_file)
 @click.option(
     "--confirm-remove-self-bucket-access", "confirmed", is_flag=True, help="Even if you cannot change it again then."
@@ -46,7 +47,7 @@ def set_policy(
 
 
 @policy.command()
-@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -57,7 +58,7 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
 
 
 @policy.command()
-@click.argument("bucket", type=TEXT, shell_complete=complete_bucket)
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command
 def rm(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -69,7 +70,7 @@ def rm(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) 
 
 @policy.command()
 @click.argument("file")
-@click.option("--bucket", type=TEXT, help="Check it as the policy of this bucket; default: of a user.")
+@click.option("--bucket", type=BUCKET, help="Check it as the policy of this bucket; default: of a user.")
 @reaches_operator
 @command
 def check(file: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:

@@ -38,7 +38,7 @@ def test_a_policy_is_shown_and_removed() -> None:
         with scripted(answering(200, DOCUMENT.encode())) as script:
             assert json.loads(policy(script, "show", "photos", *options).stdout) == json.loads(DOCUMENT)
     with scripted(answering(204)) as script:
-        assert policy(script, "remove", "photos").exit_code == 0
+        assert policy(script, "remove", "s3://photos").exit_code == 0
     assert script.seen[0].head.startswith(b"DELETE /buckets/photos/policy ")
 
 
