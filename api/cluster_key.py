@@ -17,6 +17,7 @@ import msgspec
 import trio
 
 from api.check.session import operate
+from api.data.space import disks_in_use
 from api.iam.sts.credentials import USER_SESSION_S_MAX
 from cluster.cli.options import Aliases
 from cluster.cli.output import command, say
@@ -24,13 +25,14 @@ from cluster.client.access import directory_of
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys
-from cluster.local.hosts import local_nodes_only
+from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.key_files import wait_until_loaded
 from cluster.local.sections import locked_for_change
+from cluster.ports import parse_listen
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
 from metaraft.protocol.access.commands import ReplaceSealedSecrets
 from metaraft.protocol.client import AccessMetadata, MetaClient, Metadata
-from metaraft.protocol.queries import GetAccessKey, ListUsers
+from metaraft.protocol.queries import GetAccessKey, GetSpace, ListUsers
 
 FORMER_MAX = 8
 """Former keys in the file (chosen)."""
@@ -92,10 +94,9 @@ def rotate(directory: str | None) -> None:
                 click.echo(f"{file} has had a new key already; {count} more secret keys were encrypted with it")
                 return
         if keys.next is None:
-            here = local_nodes_only(config).api
-            if others := [node.name for node in config.api if node not in here]:
+            if others := _with_metadata(config, lambda meta: _elsewhere(meta, config)):
                 message = (
-                    f"{', '.join(others)} on other hosts must have the new key first: see `trilith cluster-key add`"
+                    f"other hosts ({', '.join(others)}) must have the new key first: see `trilith cluster-key add`"
                 )
                 raise Refused("OtherHosts", message)
             keys = _add(config, keys)
@@ -169,6 +170,17 @@ async def _require_level(meta: AccessMetadata, config: Config) -> None:
     if not meta.access_revision:  # level 1 has none
         message = "the cluster key can be replaced from feature level 2 on; `trilith level --raise` raises it"
         raise Refused("LevelTooLow", message)
+
+
+async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
+    """The configured APIs of other hosts, or else the other hosts with disks: one that has joined has an API that is in
+    its own configuration alone."""
+    here = local_nodes_only(config).api
+    if apis := [node.name for node in config.api if node not in here]:
+        return apis
+    space = (await meta.read(GetSpace(), deadline=trio.current_time() + config.timings.metadata_deadline_s)).space
+    places = {disk.address.removeprefix("tcp:") for disk in disks_in_use(space) if disk.address.startswith("tcp:")}
+    return sorted(host for host in {parse_listen(each)[0] for each in places} if not is_this_host(host))
 
 
 def _add(config: Config, keys: ClusterKeys) -> ClusterKeys:

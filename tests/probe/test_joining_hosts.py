@@ -154,6 +154,12 @@ def test_the_status_names_the_host_of_each_member_and_disk_and_says_what_it_leav
     assert (here.count(" api-"), here.count(" steward-")) == (1, 1)
 
 
+def test_the_cluster_key_is_not_replaced_before_the_other_hosts_have_the_new_one(hosts: Hosts) -> None:
+    for host, others in ((1, (2, 3)), (2, (1, 3))):
+        refused = trilith(host, "cluster-key", "rotate", "--dir", str(hosts.folders[host]), check=False)
+        assert f"OtherHosts: other hosts ({', '.join(map(address_of, others))})" in refused.stderr
+
+
 def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> None:
     assert sorted(hosts.members(2).values()) == [address_of(host) for host in (1, 2, 3)]
     data = tmp_path / "data"
