@@ -161,6 +161,8 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.COPY_FROM: lambda name: [name, "n2", 1],
     Method.REPORT: lambda name: [name],
     Method.FILES: lambda name: [[name], bytes(16)],
+    Method.NOTE_SHORT: lambda name: [[name], False],
+    Method.NEXT_SHORT: lambda name: [[name]],
 }
 """The request of each method that takes the names of chunks."""
 

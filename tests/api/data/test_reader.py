@@ -118,6 +118,7 @@ async def test_corrupt_and_truncated_replicas_are_skipped_and_reported(tmp_path:
         truncated.write_bytes(truncated.read_bytes()[: size // 2])
         with capture_logs() as logs:
             for _ in range(12):
+                w.nodes.back_off(w.clients[2])  # else the intact one may be the one that readers prefer
                 assert await w.fetch(found) == data
             with trio.fail_after(10):
                 await wait_while(lambda: len({e["node"] for e in logs if e["event"] == "report_checked"}) < 2)
