@@ -82,6 +82,8 @@ _METHODS: dict[str, dict[int, Any]] = {
         _CHUNKD.PRESENT: chunk_messages.PresentRequest,
         _CHUNKD.FILES: chunk_messages.FilesRequest,
         _CHUNKD.SET_CAPACITY: chunk_messages.CapacityRequest,
+        _CHUNKD.NOTE_SHORT: chunk_messages.NoteShortRequest,
+        _CHUNKD.NEXT_SHORT: chunk_messages.NextShortRequest,
     },
 }
 _TRANSFERS: dict[str, tuple[int, ...]] = {"metaraft": (_MEMBER.BACKUP,), "chunkd": (_CHUNKD.PUT, _CHUNKD.GET)}
