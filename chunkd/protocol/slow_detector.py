@@ -14,7 +14,7 @@ FLOOR_S = 0.25
 
 SLOW_PUTS = 3
 PASSED_OVER_S = 30.0
-"""Then the daemon gets puts again, and one more slow put starts this time anew (chosen)."""
+"""Then the daemon gets puts again, and one more slow put restarts this time (chosen)."""
 
 
 class SlowDetector:
