@@ -40,6 +40,8 @@ def watch_cluster(visitor: Visitor) -> None:
 def photograph(visitor: Visitor, file: str) -> None:
     """Save a picture of the overview that ends between the disks and the next card."""
     page = visitor.page
+    page.reload()  # closes messages and the list of uploads
+    page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
     card = page.locator("section.card", has=page.get_by_role("heading", name="Disks", exact=True))
     bottom = card.evaluate("(card) => card.getBoundingClientRect().bottom")
     page.set_viewport_size(DESKTOP | {"height": int(bottom) + 15})

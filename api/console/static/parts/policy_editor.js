@@ -52,6 +52,8 @@ export function PolicyEditor({ name, bucket, value, onInput, mayCheck }) {
 
 const ACTIONS = ["GetObject", "PutObject", "DeleteObject", "ListBucket", "DeleteObjectVersion", "PutBucketPolicy", "DeleteBucket"];
 
+const capitalized = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+
 // Ask what would decide about a request. With `bucket` and `document`, as if that was the bucket's policy.
 export function Trial({ users, bucket, document }) {
   const [result, setResult] = useState(null);
@@ -83,7 +85,7 @@ export function Trial({ users, bucket, document }) {
       <button type="submit" class="secondary">Ask</button>
       ${result && html`
         <p class="verdict ${result.allowed ? "good" : "bad"}" role="status">
-          <${Icon} name=${result.allowed ? "check" : "close"} /> ${result.error ?? result.reason.charAt(0).toUpperCase() + result.reason.slice(1)}
+          <${Icon} name=${result.allowed ? "check" : "close"} /> ${result.error ?? [result.reason, result.note].filter(Boolean).map(capitalized).join(". ")}
         </p>
       `}
     </form>
