@@ -8,15 +8,13 @@ import time
 from pathlib import Path
 
 import click
-import msgspec
 
-from chaos import fault_commands, fuzz_commands, sim_commands, storage_commands
-from chaos.bench import access_checks, comparison, overload, throughput
+from chaos import bench_commands, fault_commands, fuzz_commands, sim_commands, storage_commands
+from chaos.bench import access_checks, overload
 from chaos.bench import listings as listings_run
 from chaos.sim import campaign, simulate
 from chaos.sim.cluster.transcript import Transcript
-from chaos.storage_commands import disks_option, results_option, run_benchmark
-from cluster.cli.output import command as reports_errors
+from chaos.storage_commands import run_benchmark
 from cluster.log import quiet
 
 SEEDS = 200
@@ -30,7 +28,7 @@ def main() -> None:
     """Run benchmarks, inject faults, and simulate the cluster.
 
     \b
-    benchmarks        bench, overload, listings, access-checks, copy
+    benchmarks        bench, scaling, stalls, overload, listings, access-checks, copy
     simulation        sim: metadata; chunks: data and steward; mutants and unguarded test the simulators
     fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;
                       ledger sums their runs
@@ -39,28 +37,6 @@ def main() -> None:
 
     Commands that need a cluster create their own, and stop it at the end.
     """
-
-
-@main.command()
-@click.option("--seconds", default=8.0, show_default=True, help="Length of each scenario.")
-@click.option(
-    "--against",
-    metavar="URL",
-    help="Compare with another S3 store, whose keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
-)
-@disks_option
-@results_option
-@reports_errors
-def bench(seconds: float, against: str | None, folder: Path | None, json_file: Path | None) -> None:
-    """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
-    report: object
-    if against is None:
-        report = run_benchmark(folder, functools.partial(throughput.run, seconds=seconds, say=click.echo))
-    else:
-        compare = functools.partial(comparison.run, url=against, seconds=seconds, say=click.echo)
-        report = run_benchmark(folder, compare)
-    if json_file is not None:
-        json_file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
 
 
 @main.command("overload")
@@ -172,6 +148,7 @@ def _seeds(seeds: str | None, seed: int | None, minutes: float | None) -> tuple[
 
 
 for command in (
+    *bench_commands.COMMANDS,
     *fault_commands.COMMANDS,
     *fuzz_commands.COMMANDS,
     *sim_commands.COMMANDS,

@@ -1,1 +1,1 @@
-"""Benchmarks: throughput, listings, access checks, large databases, and the machine's own limits."""
+"""Benchmarks: throughput, scaling, stalls, listings, access checks, large databases, and the machine's own limits."""

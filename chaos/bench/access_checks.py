@@ -3,7 +3,6 @@
 Both callers take turns on one cluster, so that their ratio stays valid when the machine's speed changes.
 """
 
-import os
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -12,6 +11,7 @@ import trio
 
 from api.check.session import connected
 from api.operations.users import POLICY_NAME
+from chaos.bench.servers import Servers
 from chaos.bench.throughput import Operation, Target, content, getter, send, timed
 from chaos.harness.local_cluster import LocalCluster
 from cluster.client.access import Access
@@ -50,12 +50,12 @@ async def run(folder: Path, *, rounds: int, seconds: float) -> list[Cost]:
         await send(target.connection(), "PUT", target.path(_KEY), content(KIB))
         target.close()
         costs = [Cost("root", cluster.access()), Cost(f"user with {STATEMENTS} statements", await _add_user(cluster))]
-        pids = [pid for node in cluster.config.nodes if (pid := cluster.pid(node.name)) is not None]
+        servers = Servers.of(cluster)
         for cost in costs:
-            await _round(replace(cost), pids, seconds)  # warms up, and is not counted
+            await _round(replace(cost), servers, seconds)  # warms up, and is not counted
         for number in range(rounds):
             for cost in reversed(costs) if number % 2 else costs:
-                await _round(cost, pids, seconds)
+                await _round(cost, servers, seconds)
     return costs
 
 
@@ -76,7 +76,7 @@ async def _add_user(cluster: LocalCluster) -> Access:
     return replace(cluster.access(), access_key=key["access_key"], secret_key=key["secret_key"])
 
 
-async def _round(cost: Cost, pids: list[int], seconds: float) -> None:
+async def _round(cost: Cost, servers: Servers, seconds: float) -> None:
     """Add a round to `cost`. It counts the requests itself: `timed` leaves out the first ones, the CPU time cannot."""
     target = Target(cost.access, s3=True)
 
@@ -89,14 +89,8 @@ async def _round(cost: Cost, pids: list[int], seconds: float) -> None:
 
         return counted
 
-    began, cpu_s = trio.current_time(), _cpu_s(pids)
+    began, cpu_s = trio.current_time(), servers.cpu_s()
     await timed(cost.caller, CLIENTS, KIB, seconds, make)
     cost.took_s += trio.current_time() - began
-    cost.cpu_s += _cpu_s(pids) - cpu_s
+    cost.cpu_s += servers.cpu_s() - cpu_s
     target.close()
-
-
-def _cpu_s(pids: list[int]) -> float:
-    """User and system time of the processes so far (proc_pid_stat(5): utime, stime)."""
-    stats = (Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split() for pid in pids)
-    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")

@@ -19,7 +19,19 @@ from urllib.parse import urlsplit
 
 import trio
 
-from chaos.bench.throughput import Figure, MakeClient, Operation, Target, content, getter, putter, send, timed
+from chaos.bench.throughput import (
+    Figure,
+    MakeClient,
+    Operation,
+    Target,
+    UsedUp,
+    content,
+    for_each,
+    getter,
+    putter,
+    send,
+    timed,
+)
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
 from cluster.client.access import Access, with_environment_keys
@@ -86,27 +98,37 @@ def _repeated(operation: Callable[[Store, Connection, int], Awaitable[None]]) ->
     return lambda store, size: lambda _client: partial(operation, store, store.connection(), size)
 
 
+async def _delete(store: Store, connection: Connection, size: int) -> None:
+    """Delete an object that an earlier workload has stored. Raises UsedUp."""
+    if not store.stored[size]:
+        raise UsedUp
+    await send(connection, "DELETE", store.path(store.stored[size].pop()))
+
+
 async def _replace(store: Store, connection: Connection, size: int) -> None:
-    """Store an object and delete it: a store cannot have enough objects for the fastest deletes alone."""
+    """Store an object and delete it."""
     key = store.new_key("deleted")
     await send(connection, "PUT", store.path(key), content(size))
     await send(connection, "DELETE", store.path(key))
 
 
 async def _upload(store: Store, connection: Connection, size: int) -> None:
-    """A multipart upload."""
     key = store.new_key("parts")
-    path = store.path(key)
+    await upload_in_parts(connection, store.path(key), size, PART_BYTES)
+    store.stored[size].append(key)
+
+
+async def upload_in_parts(connection: Connection, path: str, size: int, part_bytes: int) -> None:
+    """A multipart upload by S3, one part after the other. Raises RuntimeError."""
     found = _UPLOAD.search((await send(connection, "POST", f"{path}?uploads=")).body)
     assert found is not None, "the store did not begin an upload"
     upload_id, listed = found[1].decode(), ""
-    for number in range(1, size // PART_BYTES + 1):
+    for number, at in enumerate(range(0, size, part_bytes), 1):
         target = f"{path}?partNumber={number}&uploadId={upload_id}"
-        response = await send(connection, "PUT", target, content(PART_BYTES))
+        response = await send(connection, "PUT", target, content(min(part_bytes, size - at)))
         listed += f"<Part><PartNumber>{number}</PartNumber><ETag>{response.headers['etag']}</ETag></Part>"
     body = f"<CompleteMultipartUpload>{listed}</CompleteMultipartUpload>".encode()
     await send(connection, "POST", f"{path}?uploadId={upload_id}", body)
-    store.stored[size].append(key)
 
 
 async def _list(store: Store, connection: Connection, _size: int) -> None:
@@ -129,6 +151,7 @@ WORKLOADS: tuple[tuple[str, int, int, Workload], ...] = (
     *(("PUT 4 KiB", clients, 4 * KIB, _put) for clients in (1, 16, 64)),
     *(("GET 4 KiB", clients, 4 * KIB, _get) for clients in (1, 16, 64)),
     ("HEAD", 16, 4 * KIB, _head),
+    ("DELETE", 16, 4 * KIB, _repeated(_delete)),
     ("PUT and DELETE 4 KiB", 16, 4 * KIB, _repeated(_replace)),
     ("mixed 64 KiB", 16, 64 * KIB, _mixed),
     *(("PUT 8 MiB", clients, 8 * MIB, _put) for clients in (1, 8)),
@@ -137,7 +160,12 @@ WORKLOADS: tuple[tuple[str, int, int, Workload], ...] = (
     ("GET 64 MiB", 4, 64 * MIB, _get),
     (f"list {LISTED:,} keys", 4, 0, _repeated(_list)),
 )
-"""Name, number of clients and size of the objects. A workload may read what an earlier one has stored."""
+"""Name, number of clients and size of the objects. A workload may read or delete what an earlier one has stored."""
+
+
+async def store_listed(store: Store) -> None:
+    """Store the keys that a workload lists. Raises RuntimeError."""
+    await _each(store, [f"listed/{number:05d}" for number in range(LISTED)], "PUT")
 
 
 @asynccontextmanager
@@ -145,7 +173,7 @@ async def prepared(store: Store) -> AsyncIterator[None]:
     """The store with a new bucket, which is removed after the context. Raises RuntimeError."""
     await send(store.connection(), "PUT", f"/{store.bucket}")
     try:
-        await _each(store, [f"listed/{number:05d}" for number in range(LISTED)], "PUT")
+        await store_listed(store)
         yield
     finally:
         with trio.CancelScope(shield=True):
@@ -168,15 +196,7 @@ async def _remove(store: Store) -> None:
 
 
 async def _each(store: Store, keys: list[str], method: str) -> None:
-    left = iter(keys)
-
-    async def work(connection: Connection) -> None:
-        for key in left:
-            await send(connection, method, store.path(key))
-
-    async with trio.open_nursery() as nursery:
-        for _ in range(16):
-            nursery.start_soon(work, store.connection())
+    await for_each(store, keys, lambda connection, key: send(connection, method, store.path(key)))
 
 
 def other_store(url: str) -> Store:

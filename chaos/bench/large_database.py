@@ -93,7 +93,7 @@ async def run(folder: Path, *, size: int, tail: int, seconds: float, say: Callab
             await _start(roles, client, report, "two, with the tail applied", names[:2], say)
             await _start(roles, client, report, "one, with the tail to be applied", names[2:], say)
             await _start(roles, client, report, "all again", names, say)
-            leader = await _leader(client)
+            leader = await leader_slot(client)
             followers = [member.name for member in config.member if member.slot != leader]
             await _start(roles, client, report, "one", followers[:1], say)
             await _time_snapshots(config, client, report, seconds, say)
@@ -211,7 +211,8 @@ def _all_applied(found: list[MemberStatus]) -> bool:
     return all(status.role != "unreachable" and status.applied >= commit > 0 for status in found)
 
 
-async def _leader(client: MetaClient) -> int:
+async def leader_slot(client: MetaClient) -> int:
+    """The slot of the member that leads now."""
     await client.commit(Touch(), deadline=trio.current_time() + 30)
     assert client.leader is not None
     return client.leader
@@ -230,7 +231,7 @@ async def _time_snapshots(
         say(msgspec.json.encode(figure).decode())
 
     done(await time_commits("commit 200 B", client, seconds))
-    reader = _SnapshotReader(config, await _leader(client))
+    reader = SnapshotReader(config, await leader_slot(client))
     async with trio.open_nursery() as nursery:
         await nursery.start(reader.channel.run)
         await reader.channel.wait_connected()
@@ -239,13 +240,13 @@ async def _time_snapshots(
             done(await time_commits("... creating a snapshot", client, seconds))
         report.copy_made_s = round(reader.creation_s, 1)
         began = trio.current_time()
-        nursery.start_soon(reader.read)
+        nursery.start_soon(reader.read_repeatedly)
         done(await time_commits("... sending a snapshot", client, seconds))
         report.copy_sent_mib_s = round(reader.sent / 2**20 / (trio.current_time() - began), 1)
         nursery.cancel_scope.cancel()
 
 
-class _SnapshotReader:
+class SnapshotReader:
     """Requests a snapshot from the leader, as a member that lags does, and counts the received bytes."""
 
     def __init__(self, config: Config, leader: int) -> None:
@@ -278,15 +279,17 @@ class _SnapshotReader:
         self.creation_s = trio.current_time() - began
 
     async def read(self) -> None:
-        """Read the snapshot repeatedly."""
+        """Read the whole snapshot."""
         snapshot = self._snapshot
         assert snapshot is not None
+        for offset in range(0, snapshot.size, PIECE_BYTES):
+            length = min(PIECE_BYTES, snapshot.size - offset)
+            self.sent += len(await self._request(Method.SNAPSHOT_READ, SnapshotPiece(snapshot.blake3, offset, length)))
+
+    async def read_repeatedly(self) -> None:
+        """Read the snapshot until cancelled."""
         while True:
-            for offset in range(0, snapshot.size, PIECE_BYTES):
-                length = min(PIECE_BYTES, snapshot.size - offset)
-                self.sent += len(
-                    await self._request(Method.SNAPSHOT_READ, SnapshotPiece(snapshot.blake3, offset, length))
-                )
+            await self.read()
 
     async def _request(self, method: Method, body: SnapshotRequest | SnapshotPiece) -> bytes:
         return await self.channel.call(method, encode(body), deadline=trio.current_time() + 30)

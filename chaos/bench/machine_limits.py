@@ -2,6 +2,7 @@
 
 import hashlib
 import os
+import socket
 import statistics
 import tempfile
 import time
@@ -13,7 +14,7 @@ from pathlib import Path
 import msgspec
 from blake3 import blake3
 
-from cluster.limits import MIB
+from cluster.limits import KIB, MIB
 
 
 class Machine(msgspec.Struct, kw_only=True):
@@ -27,6 +28,8 @@ class Machine(msgspec.Struct, kw_only=True):
     sha256_mb_s: float
     blake3_mb_s: float
     three_synced_writers_mb_s: float
+    loopback_mb_s: float
+    loopback_round_trips_per_s: float
 
 
 def measure(folder: Path) -> Machine:
@@ -45,7 +48,38 @@ def measure(folder: Path) -> Machine:
         sha256_mb_s=_rate(lambda: hashlib.sha256(data), len(data)),
         blake3_mb_s=_rate(lambda: blake3(data), len(data)),
         three_synced_writers_mb_s=round(writers, 1),
+        loopback_mb_s=round(loopback_exchanges_per_s(8 * MIB, count=128) * 8 * MIB / 1e6, 1),
+        loopback_round_trips_per_s=round(loopback_exchanges_per_s(4 * KIB, count=10_000), 1),
     )
+
+
+def loopback_exchanges_per_s(size: int, *, count: int) -> float:
+    """Requests of one byte with responses of `size` bytes per second, one at a time, between two threads over TCP."""
+    response, buffer = os.urandom(size), memoryview(bytearray(min(size, MIB)))
+
+    def serve(server: socket.socket) -> None:
+        with server:
+            while server.recv(1):
+                server.sendall(response)
+
+    with (
+        ThreadPoolExecutor(1) as pool,
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        socket.create_connection(listener.getsockname()) as client,
+    ):
+        server, _ = listener.accept()
+        for end in (client, server):
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        pool.submit(serve, server)
+        began = time.perf_counter()
+        for _ in range(count):
+            client.sendall(b"?")
+            left = size
+            while left:
+                if not (received := client.recv_into(buffer)):
+                    raise ConnectionError("the loopback connection has ended")
+                left -= received
+        return count / (time.perf_counter() - began)
 
 
 def _rate(work: Callable[[], object], size: int) -> float:

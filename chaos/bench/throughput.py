@@ -1,4 +1,4 @@
-"""Throughput and latency of a local cluster, compared with the machine's own limits.
+"""What all benchmarks of throughput and latency share: the timed loop, its clients, and their content.
 
 Each scenario warms up and then runs for a fixed time. All clients are in this process, and measure the latencies.
 """
@@ -6,18 +6,17 @@ Each scenario warms up and then runs for a fixed time. All clients are in this p
 import itertools
 import os
 import random
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
-from pathlib import Path
-from urllib.parse import quote
+from typing import Self
 
 import msgspec
 import trio
 
-from chaos.bench.machine_limits import Machine, measure
+from chaos.bench.servers import Servers
 from chaos.harness.http_client import Connection, Response
-from chaos.harness.local_cluster import LocalCluster
 from cluster.client.access import Access
 from cluster.client.names import Name
 from cluster.client.paths import object_path
@@ -29,15 +28,19 @@ from metaraft.protocol.commands import Touch
 from metaraft.protocol.queries import GetSpace
 
 SMALL_BYTES = 4096
-LARGE_BYTES = 64 * MIB
 
 type Operation = Callable[[], Awaitable[None]]
 type MakeClient = Callable[[int], Operation]
 """Prepares the client with this number and returns its operation."""
 
 
+class UsedUp(Exception):
+    """An operation has nothing left to work on. Its client ends."""
+
+
 class Figure(msgspec.Struct, kw_only=True):
-    """The result of a scenario: operations per second, MB/s of content (10^6 bytes) and latencies in milliseconds."""
+    """The result of a scenario: operations per second, MB/s of content (10^6 bytes) and latencies in milliseconds.
+    `cpu_ms`: CPU time of all servers per operation; None if it was not measured."""
 
     name: str
     clients: int
@@ -47,50 +50,68 @@ class Figure(msgspec.Struct, kw_only=True):
     p50_ms: float = 0
     p99_ms: float = 0
     ratio: str = ""
+    cpu_ms: float | None = None
+
+    @classmethod
+    def of(
+        cls, name: str, clients: int, size: int, latencies: Sequence[float], took_s: float, cpu_s: float | None = None
+    ) -> Self:
+        """The figure of at least one operation, from their latencies in seconds."""
+        count, ordered = len(latencies), sorted(latencies)
+        return cls(
+            name=name,
+            clients=clients,
+            operations=count,
+            per_s=round(count / took_s, 1),
+            mb_s=round(count * size / took_s / 1e6, 1),
+            p50_ms=round(ordered[count // 2] * 1e3, 2),
+            p99_ms=round(ordered[count * 99 // 100] * 1e3, 2),
+            cpu_ms=None if cpu_s is None else round(cpu_s / count * 1e3, 3),
+        )
 
 
-class Report(msgspec.Struct, kw_only=True):
-    """All results of a run."""
+async def timed(
+    name: str, clients: int, size: int, seconds: float, make: MakeClient, servers: Servers | None = None
+) -> Figure:
+    """Run the operations of `clients` clients in a loop, each with one request at a time, until one has ended.
 
-    machine: Machine
-    figures: list[Figure]
-
-
-async def timed(name: str, clients: int, size: int, seconds: float, make: MakeClient) -> Figure:
-    """Run the operations of `clients` clients in a loop, each with one request at a time, until one has ended."""
+    It ends early when all clients have raised UsedUp; if they do so during the warm-up, that is measured instead.
+    """
     latencies: list[float] = []
-    counting = False
     operations = [make(client) for client in range(clients)]
+    running = clients
+
+    def clocks() -> tuple[float, float]:
+        return trio.current_time(), 0.0 if servers is None else servers.cpu_s()
 
     async def client_loop(operation: Operation) -> None:
-        while True:
-            began = trio.current_time()
-            await operation()
-            if counting:
+        nonlocal running
+        with suppress(UsedUp):
+            while True:
+                began = trio.current_time()
+                await operation()
                 latencies.append(trio.current_time() - began)
+        running -= 1
+        if not running:
+            nursery.cancel_scope.cancel()
 
+    first = warm = clocks()
+    warm_up = 0  # operations
     async with trio.open_nursery() as nursery:
         for operation in operations:
             nursery.start_soon(client_loop, operation)
         await trio.sleep(seconds / 4)
-        counting = True
-        began = trio.current_time()
+        warm, warm_up = clocks(), len(latencies)
         await trio.sleep(seconds)
-        while not latencies:  # noqa: ASYNC110 - an operation may take longer than that
+        while len(latencies) == warm_up:  # noqa: ASYNC110 - an operation may take longer than that
             await trio.sleep(0.01)
-        took = trio.current_time() - began
         nursery.cancel_scope.cancel()
-    latencies.sort()
-    count = len(latencies)
-    return Figure(
-        name=name,
-        clients=clients,
-        operations=count,
-        per_s=round(count / took, 1),
-        mb_s=round(count * size / took / 1e6, 1),
-        p50_ms=round(latencies[count // 2] * 1e3, 2),
-        p99_ms=round(latencies[min(count - 1, count * 99 // 100)] * 1e3, 2),
-    )
+    if not latencies:
+        raise RuntimeError(f"{name} has nothing to work on")
+    if len(latencies) == warm_up:
+        warm, warm_up = first, 0
+    took_s, cpu_s = (now - then for now, then in zip(clocks(), warm, strict=True))
+    return Figure.of(name, clients, size, latencies[warm_up:], took_s, None if servers is None else cpu_s)
 
 
 @dataclass
@@ -100,12 +121,13 @@ class Target:
     access: Access
     bucket: str = "default"
     s3: bool = False
+    timeout_s: float = 60.0
     _connections: list[Connection] = field(default_factory=list)
     _numbers: Iterator[int] = field(default_factory=itertools.count)
 
     def connection(self) -> Connection:
         """A new connection, until `close`."""
-        self._connections.append(Connection(self.access, s3=self.s3))
+        self._connections.append(Connection(self.access, s3=self.s3, timeout_s=self.timeout_s))
         return self._connections[-1]
 
     def close(self) -> None:
@@ -127,21 +149,53 @@ def _pool(size: int) -> bytes:
     return random.randbytes(size)
 
 
-def content(size: int) -> bytes | list[bytes]:
-    """Content that no other object has, so that nothing is deduplicated: each MiB begins with random bytes."""
-    pool = _pool(min(size, MIB))
-    if size <= MIB:
-        return os.urandom(16) + pool[16:]
-    return [os.urandom(16) + pool[16 : min(MIB, size - at)] for at in range(0, size, MIB)]
+@dataclass(frozen=True)
+class Streamed:
+    """Content of any size in one reused buffer. Each MiB begins with random bytes, so that nothing is deduplicated."""
+
+    size: int
+
+    def __len__(self) -> int:
+        return self.size
+
+    def __iter__(self) -> Iterator[memoryview]:
+        buffer = bytearray(_pool(min(self.size, MIB)))
+        for at in range(0, self.size, MIB):
+            buffer[:16] = os.urandom(16)
+            yield memoryview(buffer)[: self.size - at]
 
 
-async def send(connection: Connection, method: str, path: str, body: bytes | list[bytes] = b"") -> Response:
+def content(size: int) -> bytes | Streamed:
+    """Content that no other object has. Up to 1 MiB it is in one piece, which an S3 signature covers."""
+    return os.urandom(16) + _pool(size)[16:] if size <= MIB else Streamed(size)
+
+
+async def send(connection: Connection, method: str, path: str, body: bytes | Streamed = b"") -> Response:
     """A request that must succeed. Raises RuntimeError."""
-    size = len(body) if isinstance(body, bytes) else sum(map(len, body))
-    response = await connection.request(method, path, body=body, size=size)
+    response = await connection.request(method, path, body=body, size=len(body))
     if response.status >= 300:
         raise RuntimeError(f"{method} {path} returned {response.status}: {response.body[:500]!r}")
     return response
+
+
+async def fetch(connection: Connection, method: str, path: str, size: int) -> None:
+    """GET or HEAD an object of this size. The content is counted and dropped. Raises RuntimeError."""
+    response = await connection.request(method, path, count_only=True)
+    if response.status != 200 or response.size != (size if method == "GET" else 0):
+        raise RuntimeError(f"{method} {path} returned {response.status} and {response.size} bytes")
+
+
+async def for_each[T](target: Target, items: Iterable[T], act: Callable[[Connection, T], Awaitable[object]]) -> None:
+    """Call `act` for each item, on 16 connections."""
+    left = iter(items)
+
+    async def work(connection: Connection) -> None:
+        for item in left:
+            await act(connection, item)
+
+    async with trio.open_nursery() as nursery:
+        for _ in range(16):
+            nursery.start_soon(work, target.connection())
 
 
 def putter(target: Target, name: str, size: int, stored: list[str]) -> MakeClient:
@@ -161,53 +215,31 @@ def putter(target: Target, name: str, size: int, stored: list[str]) -> MakeClien
 
 
 def getter(target: Target, stored: list[str], size: int, method: str = "GET") -> MakeClient:
-    """GET or HEAD keys that a PUT scenario stored, in random order. The content is counted and dropped."""
+    """GET or HEAD keys that a PUT scenario stored, in random order."""
 
     def make(client: int) -> Operation:
         connection = target.connection()
         rng = random.Random(client)
 
         async def get() -> None:
-            response = await connection.request(method, target.path(rng.choice(stored)), sink=lambda _: None)
-            if response.status != 200 or response.size != (size if method == "GET" else 0):
-                raise RuntimeError(f"{method} returned {response.status} and {response.size} bytes")
+            await fetch(connection, method, target.path(rng.choice(stored)), size)
 
         return get
 
     return make
 
 
-def lister(target: Target, name: str) -> MakeClient:
-    """Request pages of 1,000 keys (ListObjectsV2), one after the other, and start again at the end."""
-
-    def make(client: int) -> Operation:
-        connection = target.connection()
-        prefix = quote(f"bench/{name}/", safe="")
-        after = ""
-
-        async def list_page() -> None:
-            nonlocal after
-            page = f"/{target.bucket}?list-type=2&max-keys=1000&prefix={prefix}&start-after={quote(after, safe='')}"
-            response = await send(connection, "GET", page)
-            keys = response.body.rpartition(b"</Key>")[0].rpartition(b"<Key>")[2].decode()
-            after = keys if b"<IsTruncated>true" in response.body else ""
-
-        return list_page
-
-    return make
-
-
-async def time_commits(name: str, client: MetaClient, seconds: float) -> Figure:
+async def time_commits(name: str, client: MetaClient, seconds: float, servers: Servers | None = None) -> Figure:
     """Commit commands of 200 bytes, 64 at a time."""
     command = Touch(padding=bytes(160))
 
     async def commit() -> None:
         await client.commit(command, deadline=trio.current_time() + 30)
 
-    return await timed(name, 64, 200, seconds, lambda _: commit)
+    return await timed(name, 64, 200, seconds, lambda _: commit, servers)
 
 
-async def metadata(config: Config, seconds: float) -> list[Figure]:
+async def metadata(config: Config, seconds: float, servers: Servers) -> list[Figure]:
     """Commits and linearizable reads, sent directly to the members."""
     client = MetaClient(config, load_identity(config, config.api[0].name))
 
@@ -217,64 +249,8 @@ async def metadata(config: Config, seconds: float) -> list[Figure]:
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
         figures = [
-            await time_commits("commit 200 B", client, seconds),
-            await timed("linear. read", 64, 0, seconds, lambda _: read),
+            await time_commits("commit 200 B", client, seconds, servers),
+            await timed("linear. read", 64, 0, seconds, lambda _: read, servers),
         ]
         nursery.cancel_scope.cancel()
     return figures
-
-
-async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> Report:
-    """Measure the machine, then a new cluster in `folder`."""
-    machine = await trio.to_thread.run_sync(measure, folder)
-    say(_machine_text(machine))
-    figures: list[Figure] = []
-
-    def done(figure: Figure, ratio: str) -> None:
-        figure.ratio = ratio
-        figures.append(figure)
-        say(_figure_text(figure))
-
-    cluster = LocalCluster.for_machine(folder / "cluster")
-    async with cluster.running():
-        rest, s3 = Target(cluster.access()), Target(cluster.access(), s3=True)
-        put = await timed("PUT 4 KiB", 1, SMALL_BYTES, seconds, putter(rest, "one", SMALL_BYTES, []))
-        done(put, f"p50 is {put.p50_ms / machine.fdatasync_4k_p50_ms:.1f} fdatasyncs")
-        small: list[str] = []
-        put = await timed("PUT 4 KiB", 16, SMALL_BYTES, seconds, putter(rest, "small", SMALL_BYTES, small))
-        done(put, f"{put.per_s * machine.fdatasync_4k_p50_ms / 1e3:.2f} PUTs per fdatasync time")
-        get = await timed("GET 4 KiB", 16, SMALL_BYTES, seconds, getter(rest, small, SMALL_BYTES))
-        done(get, f"{get.per_s / put.per_s:.1f} times PUT")
-        signed: list[str] = []
-        s3_put = await timed("S3 PUT 4 KiB", 16, SMALL_BYTES, seconds, putter(s3, "s3", SMALL_BYTES, signed))
-        done(s3_put, f"{s3_put.per_s / put.per_s:.0%} of the native one")
-        s3_get = await timed("S3 GET 4 KiB", 16, SMALL_BYTES, seconds, getter(s3, signed, SMALL_BYTES))
-        done(s3_get, f"{s3_get.per_s / get.per_s:.0%} of the native one")
-        pages = await timed("S3 LIST 1,000", 4, 0, seconds, lister(s3, "s3"))
-        done(pages, "pages of up to 1,000 keys")
-        large: list[str] = []
-        put = await timed("PUT 64 MiB", 4, LARGE_BYTES, 3 * seconds, putter(rest, "large", LARGE_BYTES, large))
-        done(put, f"{put.mb_s / machine.three_synced_writers_mb_s:.0%} of three synced writers")
-        get = await timed("GET 64 MiB", 4, LARGE_BYTES, 2 * seconds, getter(rest, large, LARGE_BYTES))
-        done(get, f"{get.mb_s / machine.memory_copy_mb_s:.0%} of a memory copy")
-        rest.close()
-        s3.close()
-        for figure in await metadata(cluster.config, seconds):
-            done(figure, "64 in flight")
-    return Report(machine=machine, figures=figures)
-
-
-def _machine_text(machine: Machine) -> str:
-    return (
-        f"machine: {machine.cores} cores; fdatasync of 4 KiB p50 {machine.fdatasync_4k_p50_ms} ms,"
-        f" p99 {machine.fdatasync_4k_p99_ms} ms; memory copy {machine.memory_copy_mb_s} MB/s,"
-        f" MD5 {machine.md5_mb_s}, SHA-256 {machine.sha256_mb_s}, BLAKE3 {machine.blake3_mb_s};"
-        f" three synced writers {machine.three_synced_writers_mb_s} MB/s of content"
-    )
-
-
-def _figure_text(figure: Figure) -> str:
-    return (
-        f"{figure.name:<14} {figure.clients:>3} clients  {figure.per_s:>9.1f}/s  {figure.mb_s:>7.1f} MB/s"
-        f"  p50 {figure.p50_ms:>8.2f} ms  p99 {figure.p99_ms:>8.2f} ms  {figure.ratio}"
-    )

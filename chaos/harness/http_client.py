@@ -15,6 +15,11 @@ from cluster.client.access import Access
 
 _READ_BYTES = 256 * 1024
 
+_DROPPED = memoryview(bytearray(1024 * 1024))
+"""Receives the bodies that are only counted, of all connections: nothing reads it."""
+
+_ENDED_EARLY = "the connection ended before the response was complete"
+
 
 class ConnectionFailed(Exception):
     """The connection failed or timed out before the complete response was received."""
@@ -26,7 +31,7 @@ class NotSent(ConnectionFailed):
 
 @dataclass
 class Response:
-    """Status, headers with lower-case names, and the body unless it went to a sink."""
+    """Status, headers with lower-case names, and the body unless it went to a sink or was only counted."""
 
     status: int = 0
     headers: dict[str, str] = field(default_factory=dict)
@@ -65,6 +70,13 @@ class _ResponseParser:
         self.close = not self.parser.should_keep_alive()
         self.done = True
 
+    @property
+    def body_bytes_left(self) -> int:
+        """What is missing of a body of known length; 0 before the end of the head."""
+        if self.done or self.response.status < 200 or "content-length" not in self.response.headers:
+            return 0
+        return int(self.response.headers["content-length"]) - self.response.size
+
 
 class Connection:
     """One connection for sequential requests, reopened after an error.
@@ -88,12 +100,15 @@ class Connection:
         method: str,
         path: str,
         *,
-        body: bytes | Iterable[bytes] = b"",
+        body: bytes | Iterable[bytes | memoryview] = b"",
         size: int | None = None,
         headers: str = "",
         sink: Callable[[bytes], None] | None = None,
+        count_only: bool = False,
     ) -> Response:
-        """Send a request. `path` is already encoded; `headers` are complete lines. Raises ConnectionFailed, NotSent."""
+        """Send a request. `path` is already encoded; `headers` are complete lines. Each piece of `body` is sent before
+        the next is taken. `count_only`: the response has only the size of its body. Raises ConnectionFailed, NotSent.
+        """
         length = len(body) if isinstance(body, bytes) else size
         if self._signer is not None:
             headers += self._signer.headers(method, path, body if isinstance(body, bytes) else None)
@@ -107,7 +122,8 @@ class Connection:
                     await stream.send_all(head)
                     for piece in body:
                         await stream.send_all(piece)
-                return await self._receive(stream, _ResponseParser(sink, has_body=method != "HEAD"))
+                parsed = _ResponseParser((lambda _: None) if count_only else sink, has_body=method != "HEAD")
+                return await self._receive(stream, parsed, count_only=count_only)
         except (OSError, trio.BrokenResourceError, trio.TooSlowError, httptools.HttpParserError) as error:
             self.close_nowait()
             raise ConnectionFailed(f"{method} {path}: {error!r}") from error
@@ -123,12 +139,14 @@ class Connection:
                 raise NotSent(f"no connection to {self._host}:{self._port}: {error!r}") from error
         return self._stream
 
-    async def _receive(self, stream: trio.SocketStream, parsed: _ResponseParser) -> Response:
+    async def _receive(self, stream: trio.SocketStream, parsed: _ResponseParser, *, count_only: bool) -> Response:
         while not parsed.done:
             data = await stream.receive_some(_READ_BYTES)
             if not data:
-                raise ConnectionFailed("the connection ended before the response was complete")
+                raise ConnectionFailed(_ENDED_EARLY)
             parsed.parser.feed_data(data)
+            if count_only and parsed.body_bytes_left:
+                await _count_body(stream, parsed)
         if parsed.close:
             self.close_nowait()
         return parsed.response
@@ -138,3 +156,13 @@ class Connection:
         if self._stream is not None:
             self._stream.socket.close()
             self._stream = None
+
+
+async def _count_body(stream: trio.SocketStream, parsed: _ResponseParser) -> None:
+    """Receive the rest of a body without the parser, which would copy each piece into a new object."""
+    while left := parsed.body_bytes_left:
+        count = await stream.socket.recv_into(_DROPPED[:left])
+        if not count:
+            raise ConnectionFailed(_ENDED_EARLY)
+        parsed.response.size += count
+    parsed.on_message_complete()

@@ -1,0 +1,100 @@
+"""Throughput, latency and CPU time of a new local cluster, compared with the machine's own limits.
+
+The S3 workloads are those of `chaos.bench.comparison`; some follow on the REST API, and on the members alone.
+"""
+
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import trio
+
+from chaos.bench import comparison
+from chaos.bench.machine_limits import Machine, measure
+from chaos.bench.servers import Servers
+from chaos.bench.throughput import SMALL_BYTES, Figure, Target, getter, metadata, putter, timed
+from chaos.harness.local_cluster import LocalCluster
+from cluster.limits import MIB
+
+LARGE_BYTES = 64 * MIB
+"""Size of the large objects on the REST API."""
+
+_READS = frozenset({"GET", "HEAD", "list", "read"})
+"""The name of a scenario that only reads has one of these words."""
+
+
+class Report(msgspec.Struct, kw_only=True):
+    """All results of a run."""
+
+    machine: Machine
+    figures: list[Figure]
+
+
+async def run(folder: Path, *, seconds: float, say: Callable[[str], None]) -> Report:
+    """Measure the machine, then a new cluster in `folder`. Raises RuntimeError for a request that fails."""
+    report = Report(machine=await trio.to_thread.run_sync(measure, folder), figures=[])
+    say(_machine_text(report.machine))
+
+    def done(figure: Figure, size: int) -> None:
+        figure.ratio = ratio(figure, size, report.machine)
+        report.figures.append(figure)
+        say(_figure_text(figure))
+
+    cluster = LocalCluster.for_machine(folder / "cluster")
+    async with cluster.running():
+        servers = Servers.of(cluster)
+        say("S3 API")
+        store = comparison.Store(cluster.access(), s3=True)
+        await comparison.store_listed(store)
+        for name, clients, size, workload in comparison.WORKLOADS:
+            done(await timed(f"S3 {name}", clients, size, seconds, workload(store, size), servers), size)
+            store.close()
+        say("REST API")
+        rest = Target(cluster.access())
+        small: list[str] = []
+        large: list[str] = []
+        for name, clients, size, length, make in (
+            ("PUT 4 KiB", 1, SMALL_BYTES, 1, putter(rest, "one", SMALL_BYTES, [])),
+            ("PUT 4 KiB", 16, SMALL_BYTES, 1, putter(rest, "small", SMALL_BYTES, small)),
+            ("GET 4 KiB", 16, SMALL_BYTES, 1, getter(rest, small, SMALL_BYTES)),
+            ("PUT 64 MiB", 4, LARGE_BYTES, 3, putter(rest, "large", LARGE_BYTES, large)),
+            ("GET 64 MiB", 4, LARGE_BYTES, 2, getter(rest, large, LARGE_BYTES)),
+        ):
+            done(await timed(name, clients, size, length * seconds, make, servers), size)
+            rest.close()
+        say("metadata")
+        for figure in await metadata(cluster.config, seconds, servers):
+            done(figure, 0)
+    return report
+
+
+def ratio(figure: Figure, size: int, machine: Machine) -> str:
+    """A scenario with objects of this size, compared with the limit that applies to it."""
+    if _READS.intersection(figure.name.split()):
+        if size >= MIB:
+            return f"{figure.mb_s / machine.loopback_mb_s:.0%} of a loopback transfer"
+        return f"{figure.per_s / machine.loopback_round_trips_per_s:.2%} of loopback round trips"
+    if size >= MIB:
+        return f"{figure.mb_s / machine.three_synced_writers_mb_s:.0%} of three synced writers"
+    if not machine.fdatasync_4k_p50_ms:
+        return "fdatasync takes no time here"
+    if figure.clients == 1:
+        return f"p50 is {figure.p50_ms / machine.fdatasync_4k_p50_ms:.1f} fdatasyncs"
+    return f"{figure.per_s * machine.fdatasync_4k_p50_ms / 1e3:.2f} per fdatasync time"
+
+
+def _machine_text(machine: Machine) -> str:
+    return (
+        f"machine: {machine.cores} cores; fdatasync of 4 KiB p50 {machine.fdatasync_4k_p50_ms} ms,"
+        f" p99 {machine.fdatasync_4k_p99_ms} ms; memory copy {machine.memory_copy_mb_s} MB/s,"
+        f" MD5 {machine.md5_mb_s}, SHA-256 {machine.sha256_mb_s}, BLAKE3 {machine.blake3_mb_s};"
+        f" three synced writers {machine.three_synced_writers_mb_s} MB/s of content;"
+        f" loopback TCP {machine.loopback_mb_s} MB/s, {machine.loopback_round_trips_per_s:.0f} round trips/s of 4 KiB"
+    )
+
+
+def _figure_text(figure: Figure) -> str:
+    return (
+        f"{figure.name:<23} {figure.clients:>3} clients  {figure.per_s:>9.1f}/s  {figure.mb_s:>7.1f} MB/s"
+        f"  p50 {figure.p50_ms:>8.2f} ms  p99 {figure.p99_ms:>8.2f} ms  CPU {figure.cpu_ms:>7.2f} ms  {figure.ratio}"
+    )

@@ -1,0 +1,227 @@
+"""How throughput, CPU time and memory change with the number of keys, chunk daemons and API processes, and with the
+size of objects. All requests use S3, and each step has newly started processes.
+"""
+
+import math
+import random
+import secrets
+import shutil
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing, contextmanager
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from urllib.parse import quote
+
+import msgspec
+import trio
+
+from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, loaded_key
+from chaos.bench.comparison import upload_in_parts
+from chaos.bench.servers import Servers
+from chaos.bench.throughput import (
+    SMALL_BYTES,
+    Figure,
+    MakeClient,
+    Operation,
+    Streamed,
+    Target,
+    content,
+    fetch,
+    getter,
+    putter,
+    send,
+    timed,
+)
+from chaos.harness.http_client import Connection
+from chaos.harness.processes import Roles
+from cluster.cli.output import human_bytes
+from cluster.client.paths import bucket_path
+from cluster.limits import GIB, LIST_LIMIT_MAX, MIB, Limits
+from cluster.local.create import Shape
+
+PART_BYTES_MAX = GIB
+
+TIMEOUT_S = 7200.0
+"""Of one request: enough to read 50 GiB at 8 MB/s."""
+
+
+class Row(msgspec.Struct, kw_only=True):
+    """One workload at one step, with objects of `size` bytes. `private_mib`: the highest private memory of all servers
+    together. A step that was skipped has no figure, and the reason in `note`."""
+
+    step: int
+    size: int
+    figure: Figure | None = None
+    private_mib: float = 0
+    note: str = ""
+
+
+@dataclass(frozen=True)
+class Scaling:
+    """Measures in `folder`, each workload for `seconds`, and passes each row to `done`. Methods raise RuntimeError for
+    a request that fails."""
+
+    folder: Path
+    seconds: float
+    done: Callable[[Row], None]
+
+    async def keys(self, steps: Sequence[int]) -> None:
+        """One bucket with so many keys. Reads come first, because PUTs add keys.
+
+        A member scrubs its rows after each start, with a twentieth of a core: in large steps that is measured too.
+        """
+        with self._new_cluster(Shape()) as roles:
+            load = await BulkLoad.begin(roles)
+            for keys in sorted(set(steps)):
+                began, before = trio.current_time(), load.keys
+                await trio.to_thread.run_sync(load.grow, keys)
+                rate = (keys - before) / (trio.current_time() - began)
+                note = f"loaded {rate:,.0f} keys/s; {load.file_bytes / keys:,.0f} bytes per key"
+                await trio.to_thread.run_sync(load.install)
+                async with _serving(roles) as target:
+                    for name, size, request in _KEY_WORKLOADS:
+                        await self._timed(roles, keys, name, 16, size, _at_random(target, keys, request), note)
+                        note = ""
+
+    async def daemons(self, steps: Sequence[int], size: int) -> None:
+        """Large objects on so many chunk daemons."""
+        for count in steps:
+            await self._put_and_get(count, Shape(chunkds=count), 8, size)
+
+    async def apis(self, steps: Sequence[int]) -> None:
+        """Small objects through so many API processes, which share a port."""
+        for count in steps:
+            await self._put_and_get(count, Shape(apis=count), 64, SMALL_BYTES)
+
+    async def sizes(self, steps: Sequence[int], multipart_above: int) -> None:
+        """One client writes objects of each size, at least one, and reads them back."""
+        for size in steps:
+            total, _, free = shutil.disk_usage(self.folder)
+            copies = next((copies for copies in (3, 1) if fits(copies * size, total, free)), None)
+            if copies is None:
+                note = f"skipped: one copy would leave the disk nearly full; {human_bytes(free)} are free"
+                self.done(Row(step=size, size=size, note=note))
+                continue
+            with self._new_cluster(Shape()) as roles:
+                async with _serving(roles) as target:
+                    await self._write_and_read(roles, target, size, copies, multipart_above)
+
+    @contextmanager
+    def _new_cluster(self, shape: Shape) -> Iterator[Roles]:
+        """A cluster that is not started yet, and is deleted after the context."""
+        with TemporaryDirectory(dir=self.folder, prefix="") as name:
+            yield Roles(Path(name), shape)
+
+    async def _put_and_get(self, step: int, shape: Shape, clients: int, size: int) -> None:
+        stored: list[str] = []
+        with self._new_cluster(shape) as roles:
+            async with _serving(roles) as target:
+                for method, make in (
+                    ("PUT", putter(target, "new", size, stored)),
+                    ("GET", getter(target, stored, size)),
+                ):
+                    await self._timed(roles, step, f"{method} {human_bytes(size)}", clients, size, make)
+
+    async def _timed(
+        self, roles: Roles, step: int, name: str, clients: int, size: int, make: MakeClient, note: str = ""
+    ) -> None:
+        servers = Servers.of(roles)
+        await self._row(servers, step, size, note, partial(timed, name, clients, size, self.seconds, make, servers))
+
+    async def _row(
+        self, servers: Servers, step: int, size: int, note: str, measure: Callable[[], Awaitable[Figure]]
+    ) -> None:
+        async with servers.memory_peak() as peak:
+            figure = await measure()
+        self.done(Row(step=step, size=size, figure=figure, private_mib=round(peak.private_bytes / MIB, 1), note=note))
+
+    async def _write_and_read(self, roles: Roles, target: Target, size: int, copies: int, multipart_above: int) -> None:
+        rest = Target(roles.access())
+        await send(rest.connection(), "PUT", bucket_path("sizes"), msgspec.json.encode({"copies": copies}))
+        rest.close()
+        target.bucket = "sizes"
+        connection, servers = target.connection(), Servers.of(roles)
+        await send(connection, "PUT", target.path("warm-up"), Streamed(min(size, MIB)))
+        await fetch(connection, "GET", target.path("warm-up"), min(size, MIB))
+        stored: list[str] = []
+
+        async def write() -> None:
+            stored.append(target.path(target.new_key("new")))
+            if size > multipart_above:
+                await upload_in_parts(connection, stored[-1], size, min(multipart_above, PART_BYTES_MAX))
+            else:
+                await send(connection, "PUT", stored[-1], Streamed(size))
+
+        async def read() -> None:
+            await fetch(connection, "GET", random.choice(stored), size)
+
+        def has_room() -> bool:
+            total, _, free = shutil.disk_usage(self.folder)
+            return fits(copies * size, total, free)
+
+        note = "" if copies == 3 else "one copy: three do not fit on the disk"
+        name = "multipart" if size > multipart_above else "PUT"
+        await self._row(servers, size, size, note, partial(self._repeat, name, size, write, servers, has_room))
+        await self._row(servers, size, size, note, partial(self._repeat, "GET", size, read, servers, lambda: True))
+
+    async def _repeat(
+        self, name: str, size: int, operation: Operation, servers: Servers, may_repeat: Callable[[], bool]
+    ) -> Figure:
+        """Unlike `timed` it neither discards nor cancels an operation: one may take minutes, and most of the disk."""
+        latencies: list[float] = []
+        began, cpu_s = trio.current_time(), servers.cpu_s()
+        while not latencies or (trio.current_time() < began + self.seconds and may_repeat()):
+            sent = trio.current_time()
+            await operation()
+            latencies.append(trio.current_time() - sent)
+        return Figure.of(name, 1, size, latencies, trio.current_time() - began, servers.cpu_s() - cpu_s)
+
+
+def fits(size: int, total_bytes: int, free_bytes: int) -> bool:
+    """Whether so many bytes of replicas leave a disk short of nearly full, with 1 % for checksums and metadata."""
+    return not Limits().is_nearly_full(total_bytes, free_bytes - math.ceil(size * 1.01))
+
+
+@asynccontextmanager
+async def _serving(roles: Roles) -> AsyncIterator[Target]:
+    async with roles.running():
+        with closing(Target(roles.access(), s3=True, timeout_s=TIMEOUT_S)) as target:
+            yield target
+
+
+# ---- requests at a random place among the loaded keys
+
+type _Request = Callable[[Target, Connection, int], Awaitable[None]]
+"""Its last argument is the number of loaded keys."""
+
+
+def _at_random(target: Target, keys: int, request: _Request) -> MakeClient:
+    return lambda _client: partial(request, target, target.connection(), keys)
+
+
+async def _read(method: str, target: Target, connection: Connection, keys: int) -> None:
+    await fetch(connection, method, target.path(loaded_key(random.randrange(keys))), OBJECT_BYTES)
+
+
+async def _list_page(target: Target, connection: Connection, keys: int) -> None:
+    expected = min(keys, LIST_LIMIT_MAX)
+    first = random.randint(0, keys - expected)
+    after = quote(loaded_key(first - 1), safe="") if first else ""
+    page = await send(connection, "GET", f"/{target.bucket}?list-type=2&start-after={after}")
+    if f"<KeyCount>{expected}</KeyCount>".encode() not in page.body:
+        raise RuntimeError(f"the page after {after!r} does not have {expected} keys")
+
+
+async def _put_between(target: Target, connection: Connection, keys: int) -> None:
+    key = f"{loaded_key(random.randrange(keys))}-{secrets.token_hex(8)}"
+    await send(connection, "PUT", target.path(key), content(SMALL_BYTES))
+
+
+_KEY_WORKLOADS: tuple[tuple[str, int, _Request], ...] = (
+    (f"GET {OBJECT_BYTES} B", OBJECT_BYTES, partial(_read, "GET")),
+    ("HEAD", 0, partial(_read, "HEAD")),
+    (f"list {LIST_LIMIT_MAX:,} keys", 0, _list_page),
+    ("PUT 4 KiB", SMALL_BYTES, _put_between),
+)

@@ -1,0 +1,281 @@
+"""Latency of small S3 requests while background work runs: garbage collection, a snapshot, or the repair of a disk.
+
+Each scenario has a new cluster. It prepares its work with the steward paused, so that none of it is done early. The
+clients then start, and alternate PUT and GET: a stall of either stops them all. Only the period from the start of the
+work to its end is evaluated.
+"""
+
+import shutil
+import signal
+import subprocess
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
+from dataclasses import dataclass
+from functools import partial
+from itertools import pairwise
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import NamedTuple
+
+import msgspec
+import trio
+
+from api.check.session import connected
+from api.data.nodes import Nodes
+from chaos.bench.bulk_load import BulkLoad
+from chaos.bench.large_database import SnapshotReader, leader_slot
+from chaos.bench.throughput import SMALL_BYTES, Figure, Target, content, for_each, getter, putter, send
+from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.processes import Roles
+from cluster.config import CHUNK_DAEMON, FILE_NAME
+from cluster.limits import CHUNK_BYTES, MIB
+from cluster.local.create import STEWARD_NAME, Shape
+from cluster.local.supervisor import role_command
+from metaraft.protocol.queries import GetSpace
+
+CLIENTS = 16
+
+HORIZON_S = 1.0
+"""`timings.horizon_s` during garbage collection. The collector waits about as long before it deletes chunks."""
+
+POLL_S = 0.1
+
+WORK_S_MAX = 900.0
+"""Work that takes longer has failed (chosen)."""
+
+
+@dataclass(frozen=True)
+class Sizes:
+    """`seconds`: length of the scenario without work; the clients of all warm up for a quarter of it."""
+
+    seconds: float
+    garbage_objects: int
+    database_bytes: int
+    repair_bytes: int
+
+
+class Request(NamedTuple):
+    """A request that succeeded, with its times on trio's clock."""
+
+    method: str
+    began: float
+    ended: float
+
+
+class Work(NamedTuple):
+    """Background work that is complete: its times on trio's clock, and how much it did."""
+
+    began: float
+    ended: float
+    amount: int
+    unit: str
+
+
+class Stall(msgspec.Struct, kw_only=True):
+    """The requests during one kind of work. `gap_ms`: the longest time in which none ended."""
+
+    figure: Figure
+    put_p99_ms: float
+    get_p99_ms: float
+    slowest_ms: float
+    gap_ms: float
+    work_s: float
+    amount: int
+    unit: str
+
+
+type DoWork = Callable[[], Awaitable[Work]]
+type Scenario = Callable[[Roles, Sizes], AbstractAsyncContextManager[DoWork]]
+"""Starts the cluster and prepares the work, of which nothing is done before the call."""
+
+
+async def run(folder: Path, names: Sequence[str], sizes: Sizes, done: Callable[[Stall], None]) -> None:
+    """Measure these `SCENARIOS` in `folder`. Raises RuntimeError if a request or the work fails."""
+    for name in names:
+        with TemporaryDirectory(dir=folder, prefix="") as own:
+            roles = Roles(Path(own), Shape())
+            async with SCENARIOS[name](roles, sizes) as do_work:
+                with closing(Target(roles.access(), s3=True)) as target:
+                    done(evaluate(name, *await _under_load(target, do_work, sizes.seconds / 4)))
+
+
+def evaluate(name: str, requests: Sequence[Request], work: Work) -> Stall:
+    """Latencies are those of all requests that overlap the work. Raises RuntimeError unless the clients ran from its
+    start to its end."""
+    during = [one for one in requests if one.ended > work.began and one.began < work.ended]
+    if not during or min(one.began for one in requests) > work.began or max(one.ended for one in requests) < work.ended:
+        raise RuntimeError(f"{name}: the requests do not cover the background work")
+    took_s = work.ended - work.began
+    ends = sorted(one.ended for one in during if one.ended <= work.ended)
+
+    def figure_of(*methods: str) -> Figure:
+        latencies = [one.ended - one.began for one in during if one.method in methods]
+        return Figure.of(name, CLIENTS, SMALL_BYTES, latencies or [0.0], took_s)
+
+    return Stall(
+        figure=figure_of("PUT", "GET"),
+        put_p99_ms=figure_of("PUT").p99_ms,
+        get_p99_ms=figure_of("GET").p99_ms,
+        slowest_ms=round(max(one.ended - one.began for one in during) * 1e3, 2),
+        gap_ms=round(max(later - earlier for earlier, later in pairwise([work.began, *ends, work.ended])) * 1e3, 2),
+        work_s=round(took_s, 2),
+        amount=work.amount,
+        unit=work.unit,
+    )
+
+
+async def _under_load(target: Target, do_work: DoWork, warm_up_s: float) -> tuple[list[Request], Work]:
+    requests: list[Request] = []
+    stored: list[str] = []
+    work: Work | None = None
+
+    async def client(number: int) -> None:
+        put, get = putter(target, "small", SMALL_BYTES, stored)(number), getter(target, stored, SMALL_BYTES)(number)
+        while work is None:  # not cancelled: the last request may be the slowest
+            for method, operation in (("PUT", put), ("GET", get)):
+                began = trio.current_time()
+                await operation()
+                requests.append(Request(method, began, trio.current_time()))
+
+    async with trio.open_nursery() as nursery:
+        for number in range(CLIENTS):
+            nursery.start_soon(client, number)
+        await trio.sleep(warm_up_s)
+        with trio.move_on_after(WORK_S_MAX):
+            work = await do_work()
+        if work is None:
+            raise RuntimeError(f"the background work has not ended after {WORK_S_MAX:.0f} s")
+    assert work is not None
+    return requests, work
+
+
+# ---- scenarios
+
+
+@asynccontextmanager
+async def _idle(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
+    async def wait() -> Work:
+        began = trio.current_time()
+        await trio.sleep(sizes.seconds)
+        return Work(began, trio.current_time(), 0, "")
+
+    async with roles.running():
+        yield wait
+
+
+@asynccontextmanager
+async def _garbage(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
+    """From the removal of the references of deleted objects until no daemon has a chunk."""
+    timings = msgspec.structs.replace(roles.config.timings, horizon_s=HORIZON_S)
+    roles.configure(msgspec.structs.replace(roles.config, timings=timings))
+    async with roles.running(), connected(roles.config) as (_, nodes):
+        roles.kill(STEWARD_NAME, signal.SIGSTOP)
+        with closing(Target(roles.access(), s3=True)) as target:
+            paths = await _store(target, nodes, sizes.garbage_objects, 2 * roles.config.limits.inline_bytes)
+            await for_each(target, paths, lambda connection, path: send(connection, "DELETE", path))
+
+        async def collect() -> Work:
+            replicas = await _replicas(nodes)
+            _require_untouched(replicas, len(paths) * roles.config.copies)
+            began = trio.current_time()
+            roles.kill(STEWARD_NAME, signal.SIGCONT)
+            await _wait_for_replicas(nodes, 0)
+            return Work(began, trio.current_time(), replicas, "replicas deleted")
+
+        yield collect
+
+
+@asynccontextmanager
+async def _snapshot(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
+    """The leader creates a snapshot and sends it once, as to a member that lags."""
+    load = await BulkLoad.begin(roles)
+    while (missing := sizes.database_bytes - load.file_bytes) > 0:
+        await trio.to_thread.run_sync(load.grow, load.keys + max(1000, missing // 500))  # a key takes under 500 bytes
+    await trio.to_thread.run_sync(load.install)
+    async with roles.running(), connected(roles.config) as (meta, _), trio.open_nursery() as nursery:
+        reader = SnapshotReader(roles.config, await leader_slot(meta))
+        await nursery.start(reader.channel.run)
+        await reader.channel.wait_connected()
+
+        async def create_and_send() -> Work:
+            began = trio.current_time()
+            await reader.create()
+            await reader.read()
+            return Work(began, trio.current_time(), round(reader.sent / MIB), "MiB created and sent")
+
+        yield create_and_send
+        nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def _repair(roles: Roles, sizes: Sizes) -> AsyncIterator[DoWork]:
+    """From the first copy to a replaced disk until it has all chunks. The steward's pauses before that are left out."""
+    chunks = -(-sizes.repair_bytes // CHUNK_BYTES)
+    async with roles.running():
+        roles.kill(STEWARD_NAME, signal.SIGSTOP)
+        async with connected(roles.config) as (_, nodes):
+            with closing(Target(roles.access(), s3=True)) as target:
+                await _store(target, nodes, chunks, CHUNK_BYTES)
+        await _replace_disk(roles)
+        async with connected(roles.config) as (meta, nodes):
+            complete = chunks * roles.config.copies
+
+            async def has_begun() -> bool:
+                progress = (await meta.read(GetSpace(), deadline=trio.current_time() + 30)).space.repair
+                is_restoring = progress is not None and progress.step == "restoring"
+                return is_restoring or await _replicas(nodes) > complete - chunks
+
+            async def restore() -> Work:
+                _require_untouched(await _replicas(nodes), complete - chunks)
+                began = trio.current_time()
+                roles.kill(STEWARD_NAME, signal.SIGCONT)
+                while not await has_begun():
+                    began = trio.current_time()
+                    await trio.sleep(POLL_S)
+                await _wait_for_replicas(nodes, complete)
+                return Work(began, trio.current_time(), chunks * CHUNK_BYTES // MIB, "MiB copied")
+
+            yield restore
+
+
+SCENARIOS: dict[str, Scenario] = {"idle": _idle, "garbage": _garbage, "snapshot": _snapshot, "repair": _repair}
+
+
+async def _store(target: Target, nodes: Nodes, count: int, size: int) -> list[str]:
+    """Store objects of one chunk each, and wait until all daemons have them. Returns their paths."""
+    paths = [target.path(target.new_key("chunked")) for _ in range(count)]
+    await for_each(target, paths, lambda connection, path: send(connection, "PUT", path, content(size)))
+    with trio.move_on_after(60):
+        await _wait_for_replicas(nodes, count * len(nodes.status()))
+        return paths
+    raise RuntimeError(f"{count} chunks have only {await _replicas(nodes)} replicas")
+
+
+async def _replace_disk(roles: Roles) -> None:
+    """Give the first daemon an empty disk, as docs/disks.md describes."""
+    node = roles.config.chunkd[0]
+    directory = roles.config.path(node.directory)
+    await trio.to_thread.run_sync(roles.stop, node.name)
+    await trio.to_thread.run_sync(shutil.rmtree, directory)
+    directory.mkdir()
+    prepare = role_command(CHUNK_DAEMON, roles.folder / FILE_NAME, node.name, "--prepare")
+    await trio.run_process(prepare, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    roles.start(node.name, wait=False)
+    await trio.to_thread.run_sync(roles.wait_ready, node.name)
+    replace = partial(LocalCluster(roles.folder).command, "node", "replace", node.name, "--dir", str(roles.folder))
+    await trio.to_thread.run_sync(replace)
+
+
+async def _replicas(nodes: Nodes) -> int:
+    """The chunk files that all daemons have now."""
+    return sum([(await node.status(deadline=trio.current_time() + 30)).chunks for node in nodes.up()])
+
+
+async def _wait_for_replicas(nodes: Nodes, count: int) -> None:
+    while await _replicas(nodes) != count:  # noqa: ASYNC110 - other processes change it
+        await trio.sleep(POLL_S)
+
+
+def _require_untouched(replicas: int, expected: int) -> None:
+    if replicas != expected:
+        raise RuntimeError(f"the work began before the measurement: there are {replicas} replicas, not {expected}")

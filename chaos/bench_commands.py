@@ -1,0 +1,193 @@
+"""Commands that measure a new cluster under S3 load: against limits or another store, at scale, and for stalls."""
+
+import functools
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+import click
+import msgspec
+
+from chaos.bench import against_limits, comparison, stalls
+from chaos.bench.scaling import Row, Scaling
+from chaos.storage_commands import disks_option, results_option, run_benchmark
+from cluster.cli.options import Size
+from cluster.cli.output import command as reports_errors
+from cluster.cli.output import human_bytes
+from cluster.limits import MIB, Limits
+from cluster.log import quiet
+
+DIMENSIONS = {"keys": "keys", "daemons": "chunk daemons", "apis": "API processes", "sizes": "object size"}
+"""Each with the heading of its steps."""
+
+_COUNT = click.IntRange(min=1)
+_SECONDS = click.FloatRange(min=0, min_open=True)
+
+
+class _Steps(click.ParamType[tuple[int, ...]]):
+    """Positive values with commas between them."""
+
+    name = "list"
+
+    def __init__(self, item: click.ParamType[int]) -> None:
+        self._item = item
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> tuple[int, ...]:
+        return tuple(_COUNT.convert(self._item.convert(text, param, ctx), param, ctx) for text in value.split(","))
+
+
+def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int], default: str) -> Callable[[F], F]:
+    return click.option(f"--{name}", type=_Steps(item), default=default, show_default=True, help=f"Steps of `{name}`.")
+
+
+@click.command()
+@click.option("--seconds", default=8.0, show_default=True, help="Length of each scenario.")
+@click.option(
+    "--against",
+    metavar="URL",
+    help="Compare with another S3 store, whose keys are in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.",
+)
+@disks_option
+@results_option
+@reports_errors
+def bench(seconds: float, against: str | None, folder: Path | None, json_file: Path | None) -> None:
+    """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
+    report: object
+    if against is None:
+        report = run_benchmark(folder, functools.partial(against_limits.run, seconds=seconds, say=click.echo))
+    else:
+        compare = functools.partial(comparison.run, url=against, seconds=seconds, say=click.echo)
+        report = run_benchmark(folder, compare)
+    _save(report, json_file)
+
+
+@click.command()
+@click.argument("dimensions", nargs=-1, type=click.Choice(list(DIMENSIONS)))
+@click.option("--seconds", type=_SECONDS, default=8.0, show_default=True, help="Length of each workload.")
+@_steps_option("keys", click.INT, "1000,10000,100000,1000000,10000000")
+@_steps_option("daemons", click.INT, "3,6,12")
+@_steps_option("apis", click.INT, "1,2,4")
+@_steps_option("sizes", Size(), "1K,64K,1M,64M,1G,5G,50G")
+@click.option("--object-mib", type=_COUNT, default=8, show_default=True, help="Size of the objects of `daemons`.")
+@click.option(
+    "--multipart-above-mib",
+    type=click.IntRange(Limits().part_bytes_min // MIB, Limits().put_bytes_max // MIB),
+    default=Limits().put_bytes_max // MIB,
+    show_default=True,
+    help="Larger objects of `sizes` are written in parts.",
+)
+@disks_option
+@results_option
+@reports_errors
+def scaling(
+    dimensions: tuple[str, ...],
+    seconds: float,
+    keys: tuple[int, ...],
+    daemons: tuple[int, ...],
+    apis: tuple[int, ...],
+    sizes: tuple[int, ...],
+    object_mib: int,
+    multipart_above_mib: int,
+    folder: Path | None,
+    json_file: Path | None,
+) -> None:
+    """Measure how throughput, CPU time and memory change with the scale.
+
+    Prints a Markdown table for each dimension (default: all). CPU time and private memory are those of all servers
+    together. A size is stored with one copy if three do not fit on the disk, and skipped if that does not fit either.
+    """
+    report: dict[str, list[Row]] = {}
+
+    def done(dimension: str, row: Row) -> None:
+        report.setdefault(dimension, []).append(row)
+        _print_row(human_bytes(row.step) if dimension == "sizes" else f"{row.step:,}", *_scaling_cells(row))
+        _save(report, json_file)
+
+    async def measure(dimension: str, parent: Path) -> None:
+        run = Scaling(parent, seconds, functools.partial(done, dimension))
+        match dimension:
+            case "keys":
+                await run.keys(keys)
+            case "daemons":
+                await run.daemons(daemons, object_mib * MIB)
+            case "apis":
+                await run.apis(apis)
+            case _:
+                await run.sizes(sizes, multipart_above_mib * MIB)
+
+    quiet()
+    for dimension in dimensions or DIMENSIONS:
+        _print_head(DIMENSIONS[dimension], *_SCALING_COLUMNS)
+        run_benchmark(folder, functools.partial(measure, dimension))
+        click.echo()
+
+
+_SCALING_COLUMNS = ("workload", "clients", "throughput", "p50 ms", "p99 ms", "server CPU", "peak memory MiB", "note")
+
+
+def _scaling_cells(row: Row) -> Sequence[object]:
+    figure = row.figure
+    if figure is None or figure.cpu_ms is None:
+        return (*["-"] * (len(_SCALING_COLUMNS) - 1), row.note)
+    if row.size >= MIB:
+        rate, cpu = f"{figure.mb_s:,.1f} MB/s", f"{figure.cpu_ms * MIB / row.size:.2f} ms/MiB"
+    else:
+        rate, cpu = f"{figure.per_s:,.0f}/s", f"{figure.cpu_ms:.2f} ms/request"
+    latencies = f"{figure.p50_ms:,.1f}", f"{figure.p99_ms:,.1f}"
+    return figure.name, figure.clients, rate, *latencies, cpu, f"{row.private_mib:,.0f}", row.note
+
+
+@click.command("stalls")
+@click.argument("scenarios", nargs=-1, type=click.Choice(list(stalls.SCENARIOS)))
+@click.option("--seconds", type=_SECONDS, default=10.0, show_default=True, help="Length of `idle`.")
+@click.option("--objects", type=_COUNT, default=5000, show_default=True, help="Deleted objects of `garbage`.")
+@click.option("--database-mib", type=_COUNT, default=300, show_default=True, help="Database of `snapshot`.")
+@click.option("--repair-mib", type=_COUNT, default=1024, show_default=True, help="What `repair` copies.")
+@disks_option
+@results_option
+@reports_errors
+def measure_stalls(
+    scenarios: tuple[str, ...],
+    seconds: float,
+    objects: int,
+    database_mib: int,
+    repair_mib: int,
+    folder: Path | None,
+    json_file: Path | None,
+) -> None:
+    """Measure the latency of small requests during background work.
+
+    16 clients alternate PUT and GET of 4 KiB in each scenario (default: all), from the start of its work to the end.
+    The longest gap is the longest time in which no request ended. Fails unless all the work is done in that period.
+    """
+    report: list[stalls.Stall] = []
+
+    def done(stall: stalls.Stall) -> None:
+        report.append(stall)
+        figure = stall.figure
+        numbers = (figure.p50_ms, figure.p99_ms, figure.p99_ms / figure.p50_ms, stall.put_p99_ms, stall.get_p99_ms)
+        cells = (f"{number:,.1f}" for number in (*numbers, stall.slowest_ms, stall.gap_ms, stall.work_s))
+        _print_row(figure.name, f"{figure.per_s:,.0f}", *cells, f"{stall.amount:,} {stall.unit}" if stall.unit else "-")
+        _save(report, json_file)
+
+    quiet()
+    latencies = ("p50 ms", "p99 ms", "p99/p50", "PUT p99 ms", "GET p99 ms", "slowest ms", "longest gap ms")
+    _print_head("scenario", "requests/s", *latencies, "seconds", "work")
+    sizes = stalls.Sizes(seconds, objects, database_mib * MIB, repair_mib * MIB)
+    run_benchmark(folder, lambda parent: stalls.run(parent, scenarios or list(stalls.SCENARIOS), sizes, done))
+
+
+def _print_head(*columns: str) -> None:
+    _print_row(*columns)
+    click.echo("|---" * len(columns) + "|")
+
+
+def _print_row(*cells: object) -> None:
+    click.echo(f"| {' | '.join(map(str, cells))} |")
+
+
+def _save(report: object, file: Path | None) -> None:
+    if file is not None:
+        file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
+
+
+COMMANDS: tuple[click.Command, ...] = (bench, scaling, measure_stalls)
