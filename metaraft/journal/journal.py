@@ -24,7 +24,7 @@ from typing import NoReturn, Self
 
 from cluster.disk import Disk, write_all
 from cluster.errors import Refused
-from cluster.limits import GIB, Limits
+from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.preallocation import Preallocation
 from metaraft.journal.records import DATA_BYTES_MAX, HEADER_BYTES, RECORD_BYTES, Codec, RecordKind
@@ -51,6 +51,7 @@ type Data = bytes
 """`bytes`, which the property `Journal.bytes` hides."""
 
 _LOCK_NAME = "lock"
+_PADDED_BYTES = 256 * KIB  # as long to write as some syncs of a small batch take
 _PENDING_BYTES_MAX = 2 * GIB  # a record's distance from the start of its batch has 32 bits
 
 
@@ -151,6 +152,9 @@ class Journal:
         self._cache.set_durable(self._durable_index)
         self._marked = True  # nothing was written since the last mark
         self._reader = SegmentReader(disk, self._index, self._segments)
+        self.pads = False
+        """Whether zeros are written ahead of the records. A sync of blocks that were written before changes no metadata
+        of the file system, and takes half as long (measured on ext4). Not for one that is copy-on-write."""
 
     # Reading
 
@@ -444,6 +448,9 @@ class Journal:
             size = end - segment.allocated + self._piece_bytes
             disk.allocate(fd, segment.allocated, size)
             segment.allocated += size
+        if self.pads and end > segment.padded and batch.successor is None:
+            segment.padded = min(end + _PADDED_BYTES, segment.allocated)
+            data += bytes(segment.padded - end)
         write_all(disk, fd, data, batch.position)
         disk.fdatasync(fd)
         if batch.successor is None:

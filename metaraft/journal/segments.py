@@ -59,7 +59,7 @@ class Owner(NamedTuple):
 @dataclass(slots=True)
 class Segment:
     """A segment file. Its records end at `end`, where the seal follows. `fd` is the descriptor of the active segment,
-    else None."""
+    else None. Zeros were written up to `padded`."""
 
     path: Path
     header: Header
@@ -67,6 +67,7 @@ class Segment:
     end: int
     allocated: int
     fd: int | None = None
+    padded: int = 0
 
 
 @dataclass(slots=True)

@@ -57,6 +57,7 @@ from metaraft.snapshot.serve import SnapshotServer
 from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.database import Store
 from metaraft.storage.divergence import DivergenceDetector, StateDiverged
+from metaraft.storage.filesystem import unsafe_when_full
 from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
 from metaraft.storage.quarantine import quarantine, quarantine_if_corrupt
 from metaraft.storage.scrub import scrub_forever
@@ -111,6 +112,7 @@ class Member:
             journal_directory(config, node), cluster_id=config.cluster_id, slot=node.slot, limits=config.limits
         )
         try:
+            self.journal.pads = not unsafe_when_full(journal_directory(config, node))
             finish(self._directory, self.journal, Disk())
             self.store = Store.open(
                 store_directory(config, node),

@@ -289,8 +289,10 @@ class ReadyLoop:
         if before.membership is not status.membership:
             self._on_membership(status.membership)
         self.applier.hurry(self._logic.hurry_to)
-        if ready.reads_confirmed and ready.sync:
-            self._wake_reads.ring()  # need not wait for this sync
+        if ready.reads_confirmed:
+            self.applier.note_read(ready.reads_confirmed[-1].index)
+            if ready.sync:
+                self._wake_reads.ring()  # need not wait for this sync
 
     async def _tend_journal(self) -> None:
         if self._marked_at <= trio.current_time():

@@ -2,6 +2,8 @@
 
 * Entries are applied in order, in slices of bounded size. Each slice is one transaction, and only one runs at a time:
   on the event loop if it is short, in a thread if it is long or may be heavy, or if the disk is slow.
+* While clients only write objects, the leader's transaction stays open for the entries that follow, for `LINGER_S` at
+  most. A read ends it at once.
 * A result is reported once its slice is executed, before the database's own sync: the entry is durable in the journals
   of a majority and has the same result wherever and whenever it is executed. Reads wait for the end of the transaction.
 * The Ready loop never waits for a slow disk. It passes on only the commit index: entries are read from the journal, and
@@ -12,6 +14,7 @@
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
+from enum import Enum, auto
 from typing import Protocol
 
 import lmdb
@@ -22,7 +25,7 @@ from cluster.disk import FULL
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.log import get_logger
 from metaraft.journal.journal import Journal
-from metaraft.protocol.commands import HEAVY
+from metaraft.protocol.commands import HEAVY, AddHolders, DeleteObject, PutObject, PutPart
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
@@ -34,7 +37,8 @@ SLICE_BYTES_MAX = 1024 * 1024
 SLICE_ENTRIES_MAX = 4096
 """The same limit in entries: a small one costs 16 us and has 60 bytes, and an empty one has a place in the log."""
 
-INLINE_BYTES_MAX = 32 * 1024
+INLINE_BYTES_MAX = 512 * 1024
+INLINE_COMMANDS_MAX = 96
 """Entries executed on the event loop at once: some milliseconds of work at most (chosen)."""
 
 LINGER_S = 0.03
@@ -42,6 +46,11 @@ LINGER_S = 0.03
 
 ROOM_PAUSE_S = 1.0
 """Retry interval on a full disk (the member preallocates as often)."""
+
+_SHARES_MAX = 4
+"""A transaction of several slices may take so many times as long as that of one, and its disk still counts as quick."""
+
+_OBJECT_WRITES = (PutObject, PutPart, DeleteObject, AddHolders)
 
 _log = get_logger("applier")
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
@@ -76,23 +85,35 @@ class Database(Protocol):
         """Index of the last entry applied."""
 
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """Begin a transaction with these entries; returns the results of each. `commit` must follow, in the same
-        thread. Raises OSError: if the disk was full (`cluster.disk.FULL`) nothing was changed: retry."""
+        """Begin or continue a transaction with these entries; returns the results of each. `commit` must follow, in
+        the same thread. Raises OSError: if the disk was full (`cluster.disk.FULL`) the whole transaction is undone."""
 
     def commit(self) -> None:
         """End the transaction (blocking). Raises OSError, as `execute`."""
 
 
-def _is_light(entries: Sequence[Entry]) -> bool:
-    """Whether these are little work. What cannot be decoded is left to the state machine, which raises UnknownMeaning.
-    (Decoding costs less than a tenth of applying: 7 of 89 us for a small object, measured.)"""
-    if sum(len(entry.data) for entry in entries) > INLINE_BYTES_MAX:
-        return False
+class _Work(Enum):
+    HEAVY = auto()
+    LIGHT = auto()
+    OBJECT_WRITES = auto()
+    """Light, and only queries see the effect: unlike a new level or member, it need not be committed at once."""
+
+
+def _work_of(entries: Sequence[Entry], size: int) -> _Work:
+    """What cannot be decoded is left to the state machine, which raises UnknownMeaning. (Decoding costs less than a
+    tenth of applying: 7 of 89 us for a small object, measured.)"""
+    if size > INLINE_BYTES_MAX:
+        return _Work.HEAVY
     try:
-        envelopes = (raw for entry in entries if is_batch(entry.data) for raw in _decode_batch(entry.data).envelopes)
-        return not any(isinstance(_decode_envelope(raw).command, HEAVY) for raw in envelopes)
+        batches = [_decode_batch(entry.data).envelopes for entry in entries if is_batch(entry.data)]
+        if sum(map(len, batches)) > INLINE_COMMANDS_MAX:
+            return _Work.HEAVY
+        kinds = {type(_decode_envelope(raw).command) for envelopes in batches for raw in envelopes}
     except UNDECODABLE:
-        return True
+        return _Work.LIGHT
+    if len(batches) == len(entries) and kinds.issubset(_OBJECT_WRITES):
+        return _Work.OBJECT_WRITES
+    return _Work.LIGHT if kinds.isdisjoint(HEAVY) else _Work.HEAVY
 
 
 class Applier:
@@ -118,6 +139,8 @@ class Applier:
         self._committed = trio.Event()
         self._hurried = trio.Event()
         self._hurry_to = 0
+        self._read_to = 0
+        self._is_read = False  # since the last transaction ended
         self._entries_max = SLICE_ENTRIES_MAX
         self._disk_full = False
         self.commit = database.applied
@@ -136,10 +159,17 @@ class Applier:
             self._hurry_to = index
             self._hurried.set()
 
+    def note_read(self, index: int) -> None:
+        """A read needs the entries up to `index`; further reads are likely."""
+        self._is_read = True
+        if index > self.applied:
+            self._read_to = max(self._read_to, index)
+            self._committed.set()
+
     async def run(self) -> None:
         """Apply what is committed, until cancelled. Raises DiskFailed."""
         while True:
-            if self.applied == self.commit:
+            while self.applied == self.commit:
                 self._committed = trio.Event()
                 await self._committed.wait()
             gathered = self.commit - self.applied >= self._entries_max
@@ -170,23 +200,54 @@ class Applier:
             await self._hurried.wait()
 
     async def _apply_slice(self) -> None:
-        first = self.applied + 1
-        entries = self._journal.entries(first, min(self.commit + 1, first + self._entries_max), SLICE_BYTES_MAX)
-        assert entries, "a committed entry is in the journal"
-        assert entries[0].index == first, "entries are applied in order"
-        if self._latency.quick and _is_light(entries):
-            self._executed(entries, self._database.execute(entries))
-            await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
-            self._latency.timed(self._database.commit)
-        else:
+        entries, size = self._entries_after(self.applied)
+        last, slices = entries[-1].index, 1
+        work = _work_of(entries, size) if self._latency.quick else _Work.HEAVY
+        if work is _Work.HEAVY:
             on_loop = trio.lowlevel.current_trio_token().run_sync_soon
             await trio.to_thread.run_sync(self._apply_in_thread, entries, on_loop, limiter=self._thread)
-        self.applied = entries[-1].index
+        else:
+            self._executed(entries, self._database.execute(entries))
+            if work is _Work.OBJECT_WRITES and self._only_writers_wait():
+                last, slices = await self._execute_following(last, size)
+            await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
+            self._latency.timed(self._database.commit, min(slices, _SHARES_MAX))
+        self.applied = last
+        self._is_read = False
         self._entries_max = min(2 * self._entries_max, SLICE_ENTRIES_MAX)
         if self._disk_full:
             self._disk_full = False
             _log.info("apply_resumed", applied=self.applied)
         self._on_applied()
+
+    def _entries_after(self, index: int) -> tuple[list[Entry], int]:
+        """The next slice, and its size."""
+        first = index + 1
+        entries = self._journal.entries(first, min(self.commit + 1, first + self._entries_max), SLICE_BYTES_MAX)
+        assert entries, "a committed entry is in the journal"
+        assert entries[0].index == first, "entries are applied in order"
+        return entries, sum([len(entry.data) for entry in entries])
+
+    def _only_writers_wait(self) -> bool:
+        """Not while slices are made smaller for a full disk."""
+        is_read = self._is_read or self._read_to > self.applied
+        return self._hurry_to > self.applied and not is_read and self._entries_max == SLICE_ENTRIES_MAX
+
+    async def _execute_following(self, last: int, size: int) -> tuple[int, int]:
+        """Add further writes to the open transaction. Returns its last index and its number of slices."""
+        slices = 1
+        with trio.CancelScope(deadline=trio.current_time() + self._linger_s, shield=True):
+            while self._read_to <= self.applied and size < SLICE_BYTES_MAX:
+                if self.commit == last:
+                    self._committed = trio.Event()
+                    await self._committed.wait()
+                    continue
+                entries, added = self._entries_after(last)
+                if _work_of(entries, added) is not _Work.OBJECT_WRITES:
+                    break
+                self._executed(entries, self._database.execute(entries))
+                last, size, slices = entries[-1].index, size + added, slices + 1
+        return last, slices
 
     def _apply_in_thread(self, entries: Sequence[Entry], on_loop: Callable[..., None]) -> None:
         results = self._database.execute(entries)

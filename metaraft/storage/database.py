@@ -78,6 +78,7 @@ class _Open(NamedTuple):
     txn: "lmdb.Transaction[bytes]"
     rows: LmdbRows
     applied: int
+    term: int
     points: list[HashPoint]
 
 
@@ -225,22 +226,20 @@ class Store:
         return results
 
     def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """Begin a transaction with these committed entries; returns for each the encoded results of its envelopes.
+        """Begin or continue a transaction with these committed entries; returns for each the encoded results of its
+        envelopes.
 
         Blocking. Readers see nothing of it before `commit`, which must follow in the same thread. Entries at or below
         `applied` are skipped (no results); the others must follow it without a gap. Raises UnknownMeaning, Corrupt
         (RowRot, StoreRot), OSError: the process must end then, unless the disk was full.
         """
-        if self._failed:
+        begun, self._open = self._open, None
+        if self._failed and begun is None:
             raise OSError("the database failed before, and applies nothing more")
         results: list[list[bytes]] = []
-        points: list[HashPoint] = []
-        applied, term = self.applied, 0
         with self._applying():
-            txn = self._env.begin(write=True)
+            txn, rows, applied, term, points = begun or self._begin()
             try:
-                rows = LmdbRows(txn, self._set_hash)
-                self._rows.bind(rows)
                 for entry in entries:
                     if entry.index <= applied:
                         results.append([])
@@ -254,20 +253,30 @@ class Store:
                         self._second = second
                         self._machine.flush()
                         points.append(HashPoint(applied, hash_bytes(rows.set_hash)))
-                if applied != self.applied:
-                    self._machine.flush()
-                    _note_applied(rows, applied, term)
             except BaseException:
                 txn.abort()
                 raise
-        self._open = _Open(txn, rows, applied, points)
+        self._open = _Open(txn, rows, applied, term, points)
         return results
+
+    def _begin(self) -> _Open:
+        txn = self._env.begin(write=True)
+        rows = LmdbRows(txn, self._set_hash)
+        self._rows.bind(rows)
+        return _Open(txn, rows, self.applied, 0, [])
 
     def commit(self) -> None:
         """Commit what `execute` began. Blocking. Raises Corrupt (StoreRot), OSError: as `execute`."""
         assert self._open is not None, "something was executed"
         done, self._open = self._open, None
         with self._applying():
+            try:
+                if done.applied != self.applied:
+                    self._machine.flush()
+                    _note_applied(done.rows, done.applied, done.term)
+            except BaseException:
+                done.txn.abort()
+                raise
             self.scrub.commit(done.txn.commit, done.rows.changes, done.applied, done.rows.set_hash)
         self._set_hash = done.rows.set_hash
         self.points = (*self.points, *done.points)[-POINTS_REPORTED:]
@@ -279,6 +288,8 @@ class Store:
         self.state_time_ms = self._machine.state_time_ms
         self.level = self._machine.level
         self.revision = self._machine.revision()
+        with errors(self._directory):
+            self._used_bytes = int((self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"])
 
     @property
     def membership(self) -> Membership:
@@ -313,18 +324,14 @@ class Store:
         """The space allocated after the last page; the free space of the disk where none can be allocated."""
         if self._room_end == _NO_END:
             return Preallocation(free_bytes(self._directory), self._room_bytes)
-        return Preallocation(self._room_end - self._used_bytes(), self._room_bytes)
-
-    def _used_bytes(self) -> int:
-        with errors(self._directory):
-            return int((self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"])
+        return Preallocation(self._room_end - self._used_bytes, self._room_bytes)
 
     def preallocate(self) -> None:
         """Preallocate space after the last page (see `preallocated`), so that applying does not fail when others fill
         the disk. Blocking. Raises OSError, but not for a full disk, nor for a file system that cannot preallocate."""
         if not self.preallocated.wanted or not can_preallocate(free_bytes(self._directory), self._room_bytes):
             return
-        used = self._used_bytes()
+        used = self._used_bytes
         file = os.open(self._directory / DATA_FILE, os.O_RDWR | os.O_CLOEXEC)
         try:
             can = allocate(file, used, self._room_bytes)
@@ -346,7 +353,7 @@ class Store:
             level=self.level,
             set_hash=hash_bytes(self._set_hash).hex(),
             rows=rows,
-            used_bytes=self._used_bytes(),
+            used_bytes=self._used_bytes,
         )
 
     def verify_rows(self) -> ScrubResult:

@@ -21,8 +21,8 @@ class LatencyEstimate:
         """Whether the event loop may wait for the next one."""
         return self._mean_s < INLINE_S_MAX
 
-    def timed(self, sync: Callable[[], None]) -> None:
-        """Call `sync` (blocking) and measure it."""
+    def timed(self, sync: Callable[[], None], shares: int = 1) -> None:
+        """Call `sync` (blocking) and measure it. `shares`: it takes the place of so many."""
         began = time.perf_counter()
         sync()
-        self._mean_s += (time.perf_counter() - began - self._mean_s) / 8
+        self._mean_s += ((time.perf_counter() - began) / shares - self._mean_s) / 8
