@@ -84,6 +84,8 @@ _METHODS: dict[str, dict[int, Any]] = {
         _CHUNKD.SET_CAPACITY: chunk_messages.CapacityRequest,
         _CHUNKD.NOTE_SHORT: chunk_messages.NoteShortRequest,
         _CHUNKD.NEXT_SHORT: chunk_messages.NextShortRequest,
+        _CHUNKD.PUT_SMALL: chunk_messages.SmallPutRequest,
+        _CHUNKD.GET_SMALL: chunk_messages.GetRequest,
     },
 }
 _TRANSFERS: dict[str, tuple[int, ...]] = {"metaraft": (_MEMBER.BACKUP,), "chunkd": (_CHUNKD.PUT, _CHUNKD.GET)}

@@ -59,6 +59,8 @@ class Values:
             case inspect.BytesType():
                 size = kind.min_length
                 return random.choice(_IDS)[:size] if size else random.choice((*_IDS, b"", b"\1" * 16, b"{}"))
+            case inspect.MemoryViewType():
+                return memoryview(random.choice((*_IDS, b"")))
             case inspect.LiteralType():
                 return random.choice(kind.values)
             case inspect.VarTupleType() | inspect.ListType():

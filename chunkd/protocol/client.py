@@ -17,11 +17,11 @@ import trio
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
-from chunkd.protocol.pieces import PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
+from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, not_done, piece_buffer
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
-from cluster.errors import UNDECODABLE, Corrupt, Unavailable
+from cluster.errors import UNDECODABLE, Corrupt, OutcomeUnknown, Refused, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.limits import BLOCK_BYTES, KIB, MIB
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB, MIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 
 __all__ = ["ChunkClient", "ChunkStat", "Fetched", "HashLists", "NodeStatus", "Pieces", "Verdict"]
@@ -103,6 +103,7 @@ class ChunkClient:
         self.address = dial = address(node.dial or node.listen, config.base)
         self.on_this_host = isinstance(dial, UnixAddress)
         self.connections = 0
+        self._too_old = 0  # the connection on which the daemon did not know the calls for small chunks
         self._channel = Channel(dial, node.name, "chunkd", me, config.limits, config.timings, self._changed)
         self._pool = TransferPool(dial, node.name, "chunkd", me, config.limits, config.timings)
 
@@ -155,6 +156,11 @@ class ChunkClient:
         match, and Unavailable.
         """
         view = memoryview(data).cast("B")
+        if self._fits_call(len(view)):
+            small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view)
+            if await self._call_small(Method.PUT_SMALL, small, deadline, trace_id, space) is not None:
+                self._hash_lists.add(chunk_id, len(view), hashes)
+                return
         body = messages.PutRequest(chunk_id, len(view), hashes, seen, self.disk_id, file is not None, cached)
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
@@ -167,6 +173,29 @@ class ChunkClient:
             self._hash_lists.add(chunk_id, len(view), hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
+
+    def _fits_call(self, size: int) -> bool:
+        fits = size <= messages.CALL_BYTES_MAX <= self._config.limits.frame_bytes_max // 2
+        return fits and self._channel.connected and self._too_old != self.connections
+
+    async def _call_small(
+        self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int
+    ) -> bytes | None:
+        """A call with the limits of a transfer. None: the daemon's program does not have it yet."""
+        await self._pool.take_slot()
+        connection = self.connections
+        deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
+        try:
+            return await self._channel.call(method, _encode(body), deadline=deadline, trace_id=trace_id, space=space)
+        except OutcomeUnknown as error:
+            raise not_done(error) from error
+        except Refused as error:
+            if error.code != "NoSuchMethod":
+                raise
+            self._too_old = connection
+            return None
+        finally:
+            self._pool.free_slot()
 
     async def _send_if_needed(self, stream: TransferStream, view: memoryview, file: int | None) -> None:
         wanted = await self._response(stream, messages.PutResponse)
@@ -197,6 +226,20 @@ class ChunkClient:
         Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed), Unavailable.
         The context may be left at any point.
         """
+        start, stop = cover(offset, length, CHUNK_BYTES)
+        if self._fits_call(stop - start):
+            known = self._hash_lists.get(chunk_id)
+            request = messages.GetRequest(chunk_id, offset, length, known is None)
+            if (body := await self._call_small(Method.GET_SMALL, request, deadline, trace_id, space)) is not None:
+                found = self._decode(body, messages.SmallGetResponse)
+                whole, hashes = self._checked(chunk_id, known, found, offset, offset + length)
+                stop = min(stop, whole)
+                if len(found.data) != stop - start:
+                    raise Unavailable("BadAnswer", f"{self.name} sent {len(found.data)} bytes, not {stop - start}")
+                into = memoryview(bytearray(stop - start)) if buffer is None else _whole_blocks(buffer)
+                wanted = offset, offset + length
+                yield Pieces(GivenBytes(found.data, start), self.name, chunk_id, hashes, into, wanted, stop)
+                return
         async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer) as fetched:
             yield fetched.pieces
 
@@ -241,11 +284,8 @@ class ChunkClient:
             try:
                 if found.as_file:
                     await transfer.aclose()  # others can use the connection
-                whole, hashes = known or self._verified(chunk_id, found)
-                until = whole if length is None else offset + length
-                if not 0 <= offset < until <= whole or found.length != whole:
-                    text = f"{self.name} has chunk {chunk_id.hex()} with {found.length} bytes, not {whole}"
-                    raise Corrupt("BadHeader", text)
+                until = found.length if length is None else offset + length
+                whole, hashes = self._checked(chunk_id, known, found, offset, until)
                 start, end = cover(offset, until - offset, whole)
                 with self._buffer(end - start) if own is None else nullcontext(_whole_blocks(own)) as buffer:
                     pieces = Pieces(source, self.name, chunk_id, hashes, buffer, (offset, until), end)
@@ -256,13 +296,25 @@ class ChunkClient:
             finally:
                 source.end(unread)
 
-    def _verified(self, chunk_id: bytes, found: messages.GetResponse) -> tuple[int, bytes]:
-        """Length and hash list of a chunk, which are cached. Raises Corrupt (BadHeader)."""
-        reason = invalid(chunk_id, found.length, found.hashes)
-        if reason is not None:
-            raise Corrupt("BadHeader", f"{self.name}: {reason}")
-        self._hash_lists.add(chunk_id, found.length, found.hashes)
-        return found.length, found.hashes
+    def _checked(
+        self,
+        chunk_id: bytes,
+        known: tuple[int, bytes] | None,
+        found: messages.GetResponse | messages.SmallGetResponse,
+        offset: int,
+        until: int,
+    ) -> tuple[int, bytes]:
+        """Verified length and hash list of a chunk that has this range; they are cached. Raises Corrupt (BadHeader)."""
+        if known is None:
+            reason = invalid(chunk_id, found.length, found.hashes)
+            if reason is not None:
+                raise Corrupt("BadHeader", f"{self.name}: {reason}")
+            known = found.length, found.hashes
+            self._hash_lists.add(chunk_id, *known)
+        if not 0 <= offset < until <= known[0] or found.length != known[0]:
+            text = f"{self.name} has chunk {chunk_id.hex()} with {found.length} bytes, not {known[0]}"
+            raise Corrupt("BadHeader", text)
+        return known
 
     async def have(self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1) -> Bools:
         """Which chunks exist durably; their bytes are not read."""

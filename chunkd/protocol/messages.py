@@ -9,6 +9,9 @@ PUT and GET are transfers, on a connection of their own:
 * GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range; or, if the response
   says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`).
 
+PUT_SMALL and GET_SMALL do the same for up to `CALL_BYTES_MAX`, as calls with the bytes in their bodies: a transfer
+costs more than so few bytes.
+
 The other methods are calls with small bodies. The frame carries the space. The receiver validates every field.
 `disk_id` names the disk that the caller means: a daemon on another disk refuses (WrongDisk). Callers of an earlier
 version send None.
@@ -23,6 +26,9 @@ from cluster.limits import KIB
 
 EAGER_BYTES_MAX = 256 * KIB
 """Chunks up to this size are sent with the request: a round trip costs more than the bytes."""
+
+CALL_BYTES_MAX = 128 * KIB
+"""Bytes of a chunk in one call (chosen: other calls wait behind them)."""
 
 IDS_MAX = 10_000
 """Chunk ids in one call: 320 KiB."""
@@ -53,6 +59,8 @@ class Method(IntEnum):
     SET_CAPACITY = 13
     NOTE_SHORT = 14
     NEXT_SHORT = 15
+    PUT_SMALL = 16
+    GET_SMALL = 17
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -93,6 +101,24 @@ class GetResponse(msgspec.Struct, frozen=True, array_like=True):
     length: Count
     hashes: bytes
     as_file: bool = False
+
+
+class SmallPutRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Store a chunk; the empty response comes once it is durable."""
+
+    chunk_id: ChunkId
+    hashes: bytes
+    seen: Revision
+    disk_id: bytes
+    data: memoryview
+
+
+class SmallGetResponse(msgspec.Struct, frozen=True, array_like=True):
+    """To a `GetRequest`: as `GetResponse`, with the whole blocks that cover the range."""
+
+    length: Count
+    hashes: bytes
+    data: memoryview
 
 
 class HaveRequest(msgspec.Struct, frozen=True, array_like=True):

@@ -48,6 +48,22 @@ class SentBytes:
             self._stream.close()  # a new connection is cheaper than reading the rest
 
 
+class GivenBytes:
+    """They came with the daemon's response, and begin at `start`."""
+
+    def __init__(self, data: memoryview, start: int) -> None:
+        self._data = data
+        self._start = start
+
+    async def read_into(self, view: memoryview, offset: int) -> None:
+        """See Source."""
+        at = offset - self._start
+        view[:] = self._data[at : at + len(view)]
+
+    def end(self, unread: int) -> None:
+        """See Source."""
+
+
 class PassedFile:
     """The daemon's open file. `request_rest` lets the daemon send what the page cache does not have."""
 
@@ -151,4 +167,9 @@ def idempotent() -> Generator[None]:
     try:
         yield
     except OutcomeUnknown as error:
-        raise Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail) from error
+        raise not_done(error) from error
+
+
+def not_done(error: OutcomeUnknown) -> Unavailable:
+    """The error of an idempotent call."""
+    return Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail)

@@ -10,7 +10,7 @@ broken or left incomplete the connection is closed, after any other it goes back
 """
 
 from collections.abc import AsyncGenerator, Buffer, Generator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from math import inf
 
 import trio
@@ -125,6 +125,18 @@ class TransferStream:
         """The descriptor of a file from the peer; the caller closes it."""
         with self._progress():
             return await self._connection.receive_file()
+
+    def fileno(self) -> int:
+        """The socket; while nothing is sent, it becomes readable when the peer has ended."""
+        return self._connection.socket.fileno()
+
+    async def wait_closed(self) -> None:
+        """Wait, without limit, until the peer closes the connection or sends anything; then close it."""
+        try:
+            with suppress(trio.BrokenResourceError):
+                await self._connection.receive_next(memoryview(bytearray(1)))
+        finally:
+            self.close()
 
     async def send_response(self, body: bytes, raw: Buffer = b"") -> None:
         """Server: respond, with `raw` bytes as in `send_request`; more may follow."""
@@ -306,7 +318,7 @@ class TransferPool:
         Raises Unavailable (NotConnected, Overloaded) or the peer's refusal. The connection goes back to the pool if the
         context is left without an error, or with the error that the peer sent; else it is closed.
         """
-        await self._enter()
+        await self.take_slot()
         stream: TransferStream | None = None
         good = False
         try:
@@ -326,7 +338,7 @@ class TransferPool:
                     self._idle.append(stream)
                 else:
                     stream.close()
-            self._free_slots.release()
+            self.free_slot()
 
     def close(self) -> None:
         """Close the idle connections, and those in use when they come back."""
@@ -334,7 +346,12 @@ class TransferPool:
         while self._idle:
             self._idle.pop().close()
 
-    async def _enter(self) -> None:
+    def free_slot(self) -> None:
+        """Undo `take_slot`."""
+        self._free_slots.release()
+
+    async def take_slot(self) -> None:
+        """Count one more transfer, also one that needs no connection of its own. Raises Unavailable (Overloaded)."""
         if self._free_slots.value:  # only a wait needs a scope
             self._free_slots.acquire_nowait()
             return

@@ -111,7 +111,7 @@ async def put_shared(client: ChunkClient, data: bytes, file: int | None = None) 
     return chunk_id
 
 
-@pytest.mark.parametrize("size", [1, EAGER_BYTES_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
+@pytest.mark.parametrize("size", [EAGER_BYTES_MAX, EAGER_BYTES_MAX + 1, PIECE_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])
 async def test_a_chunk_in_shared_memory_is_stored_without_being_sent(
     tmp_path: Path, sent: list[int], size: int
 ) -> None:

@@ -1,7 +1,7 @@
 """Client and daemon over a real socket, in one trio run."""
 
 import errno
-from collections.abc import Buffer, Callable
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
@@ -11,10 +11,11 @@ import trio
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
 from chunkd.protocol.client import ChunkClient, HashLists
+from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits
-from cluster.rpc.server import TransferStream
+from cluster.rpc.server import Request
 from tests.chunkd.chunk_files import corrupt, flip
 from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
@@ -97,22 +98,17 @@ async def test_a_range_transfers_its_blocks_and_the_hash_list_only_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sent: list[int] = []
-    send_raw, send_response = TransferStream.send_raw, TransferStream.send_response
+    get_small = Transfers.get_small
 
-    async def count_raw(stream: TransferStream, data: Buffer) -> None:
-        sent.append(memoryview(data).nbytes)
-        await send_raw(stream, data)
+    async def count(transfers: Transfers, request: Request) -> bytes:
+        sent.append(len(body := await get_small(transfers, request)))
+        return body
 
-    async def count_response(stream: TransferStream, body: bytes) -> None:
-        sent.append(len(body))
-        await send_response(stream, body)
-
+    monkeypatch.setattr(Transfers, "get_small", count)
     data = random_bytes(CHUNK_BYTES)
     async with daemon(make_config(tmp_path)) as (client, _):
         chunk_id = await put(client, data)
         client._hash_lists = HashLists()
-        monkeypatch.setattr(TransferStream, "send_raw", count_raw)
-        monkeypatch.setattr(TransferStream, "send_response", count_response)
         for hash_list_bytes in (4096, 0):
             sent.clear()
             assert await get(client, chunk_id, 5_000_000, 1024) == data[5_000_000:5_001_024]

@@ -154,6 +154,8 @@ NAMES += [name.encode() for name in NAMES if isinstance(name, str) and len(name)
 BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.PUT: lambda name: [name, 1, b"", 1],
     Method.GET: lambda name: [name, 0, None, True],
+    Method.PUT_SMALL: lambda name: [name, b"", 1, bytes(16), b"x"],
+    Method.GET_SMALL: lambda name: [name, 0, None, True],
     Method.HAVE: lambda name: [[name]],
     Method.STAT: lambda name: [name],
     Method.RENEW: lambda name: [[name], 1],

@@ -1,0 +1,41 @@
+"""The threads in which a chunk daemon calls its store. Reads and writes have their own, so that writers that wait for
+an fsync never block readers."""
+
+from collections.abc import Awaitable, Callable
+
+import trio
+
+from cluster.errors import Unavailable
+
+READ_THREADS = 8
+"""Chosen: enough to keep a disk's queue busy."""
+
+WRITE_THREADS = 24
+"""Chosen: most of them wait in fsync, which the file system groups."""
+
+
+class Threads:
+    """A call that has begun is awaited even if cancelled, so that its result (an open file) is never lost. An OSError
+    is raised as Unavailable (DiskError)."""
+
+    def __init__(self) -> None:
+        self._reads = trio.CapacityLimiter(READ_THREADS)
+        self._writes = trio.CapacityLimiter(WRITE_THREADS)
+
+    @property
+    def can_write(self) -> bool:
+        """Whether a write would begin at once."""
+        return self._writes.available_tokens > 0
+
+    def read[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
+        return _in_thread(self._reads, call, *arguments)
+
+    def write[*A, T](self, call: Callable[[*A], T], *arguments: *A) -> Awaitable[T]:
+        return _in_thread(self._writes, call, *arguments)
+
+
+async def _in_thread[*A, T](limiter: trio.CapacityLimiter, call: Callable[[*A], T], *arguments: *A) -> T:
+    try:
+        return await trio.to_thread.run_sync(call, *arguments, limiter=limiter, thread_name="store")
+    except OSError as error:
+        raise Unavailable("DiskError", f"disk error: {error.strerror or error}") from error

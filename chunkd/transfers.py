@@ -1,0 +1,250 @@
+"""The bytes of chunks on their way to and from a daemon's store.
+
+At most `limits.transfers_max` transfers run at once; the next is refused. A put is split into pieces: one is hashed and
+written in a thread while the next is received, unless the client shares its memory. A cancelled request leaves no file
+behind.
+"""
+
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+import msgspec
+import trio
+
+from chunkd.protocol import messages
+from chunkd.protocol.chunk_format import PIECE_BYTES, cover
+from chunkd.protocol.pieces import piece_buffer
+from chunkd.requests import check_disk, chunk_name, decode
+from chunkd.store.reader import OpenChunk
+from chunkd.store.seen_revisions import Name
+from chunkd.store.store import Store
+from chunkd.store.writer import ChunkWriter
+from chunkd.threads import Threads
+from cluster.config import ChunkdConfig, Config
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.rpc.server import Request, TransferStream
+from cluster.rpc.shared_memory import map_passed_file
+
+DRAIN_SHARE = 0.3
+"""Share of the time after which the supervisor kills the process."""
+
+_encode = msgspec.msgpack.Encoder().encode
+
+
+class Transfers:
+    """Puts and gets of one store. `count`: how many are running."""
+
+    def __init__(self, store: Store, node: ChunkdConfig, config: Config, threads: Threads) -> None:
+        self.count = 0
+        self._store = store
+        self._node = node
+        self._config = config
+        self._limits = config.limits
+        self._threads = threads
+        self._transfer_ended = trio.Event()
+        self._draining = False
+        self._buffers: list[memoryview] = []
+
+    async def drain(self) -> None:
+        """Refuse new transfers and wait a limited time for running ones."""
+        self._draining = True
+        with trio.move_on_after(self._config.timings.shutdown_s * DRAIN_SHARE):
+            while self.count:
+                await self._transfer_ended.wait()
+
+    async def put(self, request: Request, stream: TransferStream) -> None:
+        """PUT."""
+        body = decode(request, messages.PutRequest)
+        check_disk(self._node, self._store, body.disk_id)
+        name = chunk_name(request, body.chunk_id)
+        with self.counted():
+            if body.length <= messages.EAGER_BYTES_MAX:
+                await self._put_eager(stream, name, body)
+                return
+            writer = await self._threads.write(self._store.begin, name, body.length, body.hashes, body.seen)
+            if writer is None:
+                await stream.send_response(_encode(messages.PutResponse(needed=False)))
+                return
+            writer.cached = body.cached
+            try:
+                # if all threads are busy, the chunk's memory would be held until one is free
+                as_file = body.as_file and stream.passes_files and self._threads.can_write
+                await stream.send_response(_encode(messages.PutResponse(needed=True, as_file=as_file)))
+                await (self._receive_shared if as_file else self._receive)(stream, writer, body.seen)
+            finally:
+                await self.discard(writer)
+            await stream.send_response(b"")
+
+    async def put_small(self, request: Request) -> bytes:
+        """PUT_SMALL."""
+        body = decode(request, messages.SmallPutRequest)
+        check_disk(self._node, self._store, body.disk_id)
+        _check_small(len(body.data))
+        name = chunk_name(request, body.chunk_id)
+        with self.counted():
+            await self._threads.write(self._store.put, name, body.data, body.hashes, body.seen)
+        return b""
+
+    async def _put_eager(self, stream: TransferStream, name: Name, body: messages.PutRequest) -> None:
+        with self._buffer() as buffer:
+            piece = buffer[: body.length]
+            await stream.receive_raw_into(piece)
+            await self._threads.write(self._store.put, name, piece, body.hashes, body.seen)
+        await stream.send_response(b"")
+
+    async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
+        """Receive each piece while the one before is hashed and written; the thread of the last one also finishes."""
+        with self._buffer() as first, self._buffer() as second:
+            piece = first[: min(PIECE_BYTES, writer.length)]
+            left = writer.length - len(piece)
+            await stream.receive_raw_into(piece)
+            while left:
+                other = second if piece.obj is first.obj else first
+                coming = other[: min(PIECE_BYTES, left)]
+                failures: list[TrilithError] = []
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(self._write_piece, writer, piece, failures)
+                    try:
+                        await stream.receive_raw_into(coming)
+                    except TrilithError as error:
+                        failures.append(error)
+                if failures:
+                    raise failures[0]
+                left -= len(coming)
+                piece = coming
+            await self._threads.write(self._write_last, writer, piece, seen)
+
+    async def _receive_shared(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
+        """Receive the client's memory, and write from it in one thread."""
+        file = await stream.receive_file()
+        try:
+            await self._threads.write(self._write_shared, writer, file, seen)
+        finally:
+            os.close(file)
+
+    async def _write_piece(self, writer: ChunkWriter, piece: memoryview, failures: list[TrilithError]) -> None:
+        try:
+            await self._threads.write(writer.write, piece)
+        except TrilithError as error:
+            failures.append(error)
+
+    def _write_shared(self, writer: ChunkWriter, file: int, seen: int) -> None:
+        """Write a chunk from the client's memory."""
+        data = memoryview(map_passed_file(file, writer.length))
+        step = PIECE_BYTES if writer.cached else writer.length  # each direct write waits for the disk
+        for start in range(0, writer.length, step):
+            writer.write(data[start : start + step])
+        self._store.finish(writer, seen)
+
+    def _write_last(self, writer: ChunkWriter, piece: memoryview, seen: int) -> None:
+        writer.write(piece)
+        self._store.finish(writer, seen)
+
+    async def discard(self, writer: ChunkWriter) -> None:
+        """End a put. Shielded from cancellation: it takes no longer than the removal of one file."""
+        if not writer.open:
+            self._store.discard(writer)
+            return
+        with trio.CancelScope(shield=True):
+            await self._threads.write(self._store.discard, writer)
+
+    async def get(self, request: Request, stream: TransferStream) -> None:
+        """GET."""
+        body = decode(request, messages.GetRequest)
+        name = chunk_name(request, body.chunk_id)
+        with self.counted():
+            chunk = await self._open(name)
+            try:
+                start, stop = _cover(chunk, body)
+                hashes = chunk.hashes if body.with_hashes else b""
+                as_file = body.as_file and stream.passes_files
+                response = _encode(messages.GetResponse(chunk.length, hashes, as_file))
+                if as_file:
+                    await stream.send_response(response)
+                    await stream.send_file(chunk.descriptor)
+                else:
+                    await self._send(stream, response, chunk, start, stop)
+            finally:
+                chunk.close()
+
+    async def get_small(self, request: Request) -> bytes:
+        """GET_SMALL."""
+        body = decode(request, messages.GetRequest)
+        name = chunk_name(request, body.chunk_id)
+        with self.counted():
+            chunk = await self._open(name)
+            try:
+                start, stop = _cover(chunk, body)
+                _check_small(stop - start)
+                with self._buffer() as buffer:
+                    view = buffer[: stop - start]
+                    if not chunk.read_nowait(view, start):
+                        await self._threads.read(chunk.read_into, view, start)
+                    hashes = chunk.hashes if body.with_hashes else b""
+                    return _encode(messages.SmallGetResponse(chunk.length, hashes, view))
+            finally:
+                chunk.close()
+
+    async def _open(self, name: Name) -> OpenChunk:
+        if (chunk := self._store.open_nowait(name)) is not None:
+            return chunk
+        return await self._threads.read(self._store.open_chunk, name)
+
+    async def _send(self, stream: TransferStream, response: bytes, chunk: OpenChunk, start: int, stop: int) -> None:
+        """Respond with a range: from the page cache directly, and from the disk in a thread, with read-ahead."""
+        read_ahead = False
+        with self._buffer() as buffer:
+            for offset in range(start, stop, PIECE_BYTES):
+                view = buffer[: min(PIECE_BYTES, stop - offset)]
+                if not chunk.read_nowait(view, offset):
+                    if not stream.responded:
+                        await stream.send_response(response)
+                    if not read_ahead:
+                        chunk.read_ahead(offset, stop - offset)
+                        read_ahead = True
+                    await self._threads.read(chunk.read_into, view, offset)
+                await (stream.send_raw(view) if stream.responded else stream.send_response(response, view))
+
+    @contextmanager
+    def counted(self) -> Iterator[None]:
+        """Count a running transfer. Raises Unavailable (Overloaded, ShuttingDown)."""
+        if self._draining:
+            raise Unavailable("ShuttingDown", "the daemon is shutting down")
+        if self.count >= self._limits.transfers_max:
+            raise Unavailable(
+                "Overloaded",
+                f"{self.count} transfers are running",
+                retry_after_s=1.0,
+                limit={"transfers_max": self._limits.transfers_max},
+            )
+        self.count += 1
+        try:
+            yield
+        finally:
+            self.count -= 1
+            if self._draining:
+                self._transfer_ended.set()
+                self._transfer_ended = trio.Event()
+
+    @contextmanager
+    def _buffer(self) -> Iterator[memoryview]:
+        """A buffer for one piece, from a pool; there are at most two per transfer."""
+        buffer = self._buffers.pop() if self._buffers else piece_buffer()
+        try:
+            yield buffer
+        finally:
+            self._buffers.append(buffer)
+
+
+def _check_small(size: int) -> None:
+    if size > messages.CALL_BYTES_MAX:
+        raise Refused("BadRequest", f"a call has at most {messages.CALL_BYTES_MAX} bytes of a chunk, not {size}")
+
+
+def _cover(chunk: OpenChunk, body: messages.GetRequest) -> tuple[int, int]:
+    """The whole blocks of a range. Raises Refused (BadRange)."""
+    length = chunk.length - body.offset if body.length is None else body.length
+    if length < 1 or body.offset + length > chunk.length:
+        raise Refused("BadRange", f"{length} bytes from {body.offset} are not within a chunk of {chunk.length} bytes")
+    return cover(body.offset, length, chunk.length)
