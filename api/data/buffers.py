@@ -9,8 +9,8 @@ Rules:
 * The rest is for whole-chunk buffers, whose holders need no more memory to finish: so there is no deadlock.
 
 Buffers are mappings that are reused: page faults dominate the cost of fresh ones (measured: up to ten times). An
-unmapped one returns to the system whatever the allocator does. Whole-chunk buffers are shared memory, from which the
-chunk daemons of this host write.
+unmapped one returns to the system whatever the allocator does; that happens when it was not needed between two calls of
+`trim`. Whole-chunk buffers are shared memory, from which the chunk daemons of this host write.
 """
 
 import mmap
@@ -31,8 +31,8 @@ SMALL_BYTES = 256 * KIB
 PIECE_BYTES = MIB
 """Size of a piece: a quarter of the small buffer's cost per byte (measured), and what daemons send at once."""
 
-_SPARE_BYTES_MAX = 64 * MIB
-"""Unused mappings kept for reuse; more are returned to the system."""
+TRIM_S = 10.0
+"""Interval of `BufferPool.trim` (chosen)."""
 
 
 class Buffer:
@@ -59,6 +59,13 @@ class Buffer:
             self._memory = self._pool._map(self.size)
             self._view = memoryview(self._memory)
         return self._view
+
+    async def prepare(self) -> None:
+        """Before the first use of a whole-chunk buffer: fresh memory takes some milliseconds, and so a thread."""
+        is_fresh = not self._pool._large.spare
+        memory = self.view.obj
+        if is_fresh and isinstance(memory, SharedMemory):
+            await trio.to_thread.run_sync(memory.use_huge_pages)
 
     @property
     def file(self) -> int | None:
@@ -93,6 +100,7 @@ class _Kind:
         self.bytes_max = bytes_max
         self.lent = 0
         self.spare: list[mmap.mmap] = []
+        self.unused = 0  # the first so many of `spare` were not needed since the last trim
         self.waiting: OrderedDict[trio.lowlevel.Task, None] = OrderedDict()
 
 
@@ -159,20 +167,29 @@ class BufferPool:
         kind = self._kinds[size]
         return self._lend(kind) if not kind.waiting and self._has_room(kind) else None
 
+    def trim(self) -> None:
+        """Return the mappings to the system that were not needed since the last call."""
+        for kind in self._kinds.values():
+            del kind.spare[: kind.unused]
+            kind.unused = len(kind.spare)
+
     def _has_room(self, kind: _Kind) -> bool:
         return kind.lent + kind.size <= kind.bytes_max and self.lent_bytes + kind.size <= self.bytes_max
 
     def _lend(self, kind: _Kind) -> Buffer:
         kind.lent += kind.size
-        for each in self._kinds.values():
-            while each.spare and self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) > self.bytes_max:
-                each.spare.pop()
+        over = self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) - self.bytes_max
+        for each in self._kinds.values() if over > 0 else ():
+            while len(each.spare) > (each is kind) and over > 0:
+                over -= len(each.spare.pop(0))
+                each.unused = max(0, each.unused - 1)
         return Buffer(self, kind.size)
 
     def _map(self, size: int) -> mmap.mmap:
-        spare = self._kinds[size].spare
-        if spare:
-            return spare.pop()
+        kind = self._kinds[size]
+        if kind.spare:
+            kind.unused = min(kind.unused, len(kind.spare) - 1)
+            return kind.spare.pop()
         if size == CHUNK_BYTES:
             with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
                 return SharedMemory(size)
@@ -184,7 +201,7 @@ class BufferPool:
     def _returned(self, size: int, memory: mmap.mmap | None) -> None:
         kind = self._kinds[size]
         kind.lent -= size
-        if memory is not None and self._spare_bytes() + size <= _SPARE_BYTES_MAX:
+        if memory is not None:
             kind.spare.append(memory)
         for waiting in (self._large, self._small, self._piece):  # whole chunks first: their holders can finish
             while waiting.waiting and self._has_room(waiting):

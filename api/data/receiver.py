@@ -197,6 +197,11 @@ class BodyReceiver:
         """Move the chunk's bytes to a buffer for a whole one."""
         assert not self._submitted, "a small buffer is not digested before it is cut"
         large = await self._shared.buffers.acquire(CHUNK_BYTES)
+        try:
+            await large.prepare()
+        except BaseException:
+            large.release()
+            raise
         self._buffer = large
         self._held_since = trio.current_time()
         try:
@@ -236,17 +241,22 @@ class BodyReceiver:
     async def _digest(self) -> None:
         try:
             while self._to_digest:
-                buffer, start, stop = self._to_digest[0]
-                await self._in_thread(self._digester.update, buffer.view[start:stop])
-                self._to_digest.popleft()
-                buffer.release()
-                self._digested += stop - start
+                async with self._shared.digesting:  # all that has arrived by then: uploads end one after the other
+                    views = [buffer.view[start:stop] for buffer, start, stop in self._to_digest]
+                    await trio.to_thread.run_sync(self._digest_all, views)
+                for view in views:
+                    self._digested += len(view)
+                    self._to_digest.popleft()[0].release()
                 self._progress.unpark_all()
         finally:
             self._digesting = False
             for buffer, _, _ in self._to_digest:
                 buffer.release()
             self._to_digest.clear()
+
+    def _digest_all(self, views: list[memoryview]) -> None:
+        for view in views:
+            self._digester.update(view)
 
     async def _store(self, buffer: Buffer, length: int, number: int, digest_until: int) -> None:
         """Store one chunk, and wait until it is digested; then its slot is free for the next."""
@@ -255,7 +265,7 @@ class BodyReceiver:
             if length <= _NAMED_INLINE_BYTES:
                 chunk_id, hashes = name_chunk(view)
             else:
-                chunk_id, hashes = await self._in_thread(name_chunk, view)
+                chunk_id, hashes = await trio.to_thread.run_sync(name_chunk, view, limiter=self._shared.threads)
             self._refs[number] = ChunkRef(chunk_id=chunk_id, offset=0, length=length, chunk_bytes=length)
             await self._pending.replicate(NamedChunk(chunk_id, hashes, buffer, length)).wait_stored()
             while self._digested < digest_until:
@@ -265,9 +275,6 @@ class BodyReceiver:
             self._storing -= 1
             self._slots.release()
             self._progress.unpark_all()
-
-    async def _in_thread[T](self, work: Callable[[memoryview], T], view: memoryview) -> T:
-        return await trio.to_thread.run_sync(work, view, limiter=self._shared.threads)
 
     def _spawn(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run this beside the request, until it ends or the upload is closed."""

@@ -137,12 +137,14 @@ class LateAcks:
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """What all uploads of a process share. `stragglers`: stored chunks with replicas on their way, oldest first."""
+    """What all uploads of a process share. `threads` name chunks. `digesting` leaves a core to that and to receiving,
+    which the disks wait for. `stragglers`: stored chunks with replicas on their way, oldest first."""
 
     nodes: Nodes
     buffers: BufferPool
     config: Config
     threads: trio.CapacityLimiter
+    digesting: trio.CapacityLimiter
     nursery: trio.Nursery
     late_acks: LateAcks
     short: ShortReports

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from api.data.buffers import BufferPool
+from api.data.buffers import TRIM_S, BufferPool
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import BodyReceiver, Packet, Received, check_size
@@ -100,12 +100,13 @@ class Writer:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run what outlasts a request or goes on beside it: replication, digests, late acknowledgements."""
         async with trio.open_nursery() as nursery:
-            threads = trio.CapacityLimiter(max(2, os.cpu_count() or 2))
+            cores = max(2, os.cpu_count() or 2)
             self._shared = Resources(
                 self._nodes,
                 self._buffers,
                 self._config,
-                threads,
+                trio.CapacityLimiter(cores),
+                trio.CapacityLimiter(cores - 1),
                 nursery,
                 self._late_acks,
                 self._short,
@@ -114,6 +115,7 @@ class Writer:
             try:
                 nursery.start_soon(self._late_acks.run)
                 nursery.start_soon(self._short.run)
+                nursery.start_soon(self._trim_buffers)
                 task_status.started()
                 while True:
                     await trio.sleep(_CHECK_S)
@@ -165,6 +167,11 @@ class Writer:
             upload.close()
             if stored is None or not stored.is_committed:
                 chunks.drop()
+
+    async def _trim_buffers(self) -> None:
+        while True:
+            await trio.sleep(TRIM_S)
+            self._buffers.trim()
 
     def _free_memory(self) -> None:
         """An upload waits for a buffer: drop the oldest straggler, or end a chunk whose buffer is held for long."""

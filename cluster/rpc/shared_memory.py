@@ -1,14 +1,20 @@
 """Memory that processes on one host share: one fills it and passes its file, the others map it and read.
 
-The file can never shrink, so no reader is killed by SIGBUS. Sources: memfd_create(2), and file sealing in fcntl(2).
+The file can never shrink, so no reader is killed by SIGBUS. Sources: memfd_create(2), file sealing in fcntl(2), and
+MADV_COLLAPSE in madvise(2).
 """
 
+import ctypes
 import fcntl
 import mmap
 import os
 from typing import Self
 
 from cluster.errors import Refused
+from cluster.limits import MIB
+
+_HUGE_PAGE_BYTES = 2 * MIB
+_MAP_FIXED, _MADV_COLLAPSE = 0x10, 25  # linux/mman.h; Python has neither
 
 
 class SharedMemory(mmap.mmap):
@@ -29,6 +35,29 @@ class SharedMemory(mmap.mmap):
         made.file = file
         return made
 
+    def use_huge_pages(self) -> bool:
+        """Move the memory into huge pages; False if the system has none. Blocking; must come before the first use.
+
+        A write past the page cache then has 4 segments instead of 2,048, and is twice as fast on a virtual disk
+        (measured). The kernel needs a mapping that is aligned like them, which `mmap.mmap` cannot make.
+        """
+        size = len(self)
+        if mmap.PAGESIZE != 4096 or size % _HUGE_PAGE_BYTES:
+            return False
+        try:
+            for offset in range(0, size, _HUGE_PAGE_BYTES):  # it leaves alone what has no page at all
+                os.pwrite(self.file, b"\0", offset)
+            reserved = mmap.mmap(-1, size + _HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
+        except OSError:
+            return False
+        with reserved:  # closing it also unmaps what was mapped over it
+            start = ctypes.addressof(ctypes.c_char.from_buffer(reserved))
+            start += -start % _HUGE_PAGE_BYTES
+            access = mmap.PROT_READ | mmap.PROT_WRITE
+            if _libc.mmap(start, size, access, mmap.MAP_SHARED | _MAP_FIXED, self.file, 0) != start:
+                return False
+            return bool(_libc.madvise(start, size, _MADV_COLLAPSE) == 0)
+
     def __del__(self) -> None:
         os.close(self.file)
 
@@ -41,3 +70,9 @@ def map_passed_file(fd: int, size: int) -> mmap.mmap:
         return mmap.mmap(fd, size, mmap.MAP_SHARED | mmap.MAP_POPULATE, mmap.PROT_READ, trackfd=False)
     except (OSError, ValueError) as error:  # not such a file, or shorter
         raise Refused("BadMemory", f"the passed file is no shared memory of {size} bytes: {error}") from error
+
+
+_libc = ctypes.CDLL(None)
+_libc.mmap.restype = ctypes.c_size_t
+_libc.mmap.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
+_libc.madvise.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int

@@ -49,9 +49,9 @@ class Uploader:
         """Run what outlasts an upload, until cancelled."""
         async with trio.open_nursery() as nursery:
             threads = trio.CapacityLimiter(1)  # for digests, so never used
-            config = self._world.config
+            reports = self._late_acks, self._short
             self._shared = Resources(
-                self._nodes, self._buffers, config, threads, nursery, self._late_acks, self._short, self._stragglers
+                self._nodes, self._buffers, self._world.config, threads, threads, nursery, *reports, self._stragglers
             )
             nursery.start_soon(self._late_acks.run)
             nursery.start_soon(self._short.run)

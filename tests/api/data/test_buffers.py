@@ -140,3 +140,37 @@ async def test_a_system_without_shared_memory_has_buffers(monkeypatch: pytest.Mo
     buffer = await BufferPool(LIMITS, wait_s=1).acquire(CHUNK_BYTES)
     assert (len(buffer.view), buffer.file) == (CHUNK_BYTES, None)
     buffer.release()
+
+
+async def test_memory_that_was_not_needed_between_two_trims_is_returned() -> None:
+    pool = BufferPool(LIMITS, wait_s=1)
+
+    async def use(count: int) -> None:
+        held = [await pool.acquire(CHUNK_BYTES) for _ in range(count)]
+        for buffer in held:
+            await buffer.prepare()
+        for buffer in held:
+            buffer.release()
+
+    for count, kept in ((3, 3), (1, 1), (2, 2), (0, 0)):
+        await use(count)
+        pool.trim()
+        assert pool._spare_bytes() == kept * CHUNK_BYTES
+
+
+async def test_spare_memory_of_another_size_makes_way() -> None:
+    pool = BufferPool(LIMITS, wait_s=1)
+    for size, count in ((SMALL_BYTES, 64), (CHUNK_BYTES, 4), (PIECE_BYTES, 8)):
+        held = [await pool.acquire(size) for _ in range(count)]
+        for buffer in held:
+            buffer.view[0] = 1
+        assert pool.lent_bytes + pool._spare_bytes() <= pool.bytes_max
+        for buffer in held:
+            buffer.release()
+
+
+async def test_a_prepared_buffer_is_the_memory_of_its_file() -> None:
+    buffer = await BufferPool(LIMITS, wait_s=1).acquire(CHUNK_BYTES)
+    await buffer.prepare()
+    buffer.view[:] = data = os.urandom(CHUNK_BYTES)
+    assert os.pread(buffer.file, CHUNK_BYTES, 0) == data
