@@ -20,7 +20,7 @@ from api.app import Apps, compose
 from api.edge.certificates import Certificate
 from api.edge.connection_limits import Connections, Listener
 from api.edge.server import Server, serve
-from api.edge.sockets import address_of, bind
+from api.edge.sockets import BatchListener, address_of, bind
 from api.operations.buckets import Buckets
 from cluster.config import ApiConfig, Config
 from cluster.errors import Refused, TrilithError
@@ -107,7 +107,7 @@ async def run_api(
     tls = Certificate(node.tls_cert, node.tls_key).context if node.tls_cert else None
 
     def listeners(bound: socket.socket) -> Sequence[Listener]:
-        plain = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+        plain = BatchListener(bound)
         return [plain] if tls is None else [trio.SSLListener(plain, tls, https_compatible=True)]
 
     apps.console.links.port = ports.object.getsockname()[1]

@@ -7,7 +7,7 @@ as wget send a password only after a 401 with a challenge (RFC 9110 11.6.1), so 
 native dialect's if it has one of that dialect's paths and methods.
 """
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from typing import Protocol
 
 from hypercorn.typing import HTTPScope
@@ -46,9 +46,9 @@ class Router:
         self._iam = iam
         self._domains = domains
 
-    async def handle(self, request: Request) -> Response:
+    def handle(self, request: Request) -> Awaitable[Response]:
         """The response to a request."""
-        return await self._dialect(request.method, request.path, request.query, request.headers).handle(request)
+        return self._dialect(request.method, request.path, request.query, request.headers).handle(request)
 
     def error(self, error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
         """The response to a request that failed outside of its dialect, in the format of that dialect."""

@@ -4,7 +4,6 @@ JSON escapes control characters, so no value can start a line of its own. Caller
 defence, values whose names suggest a secret are replaced. No logger call fails: on a full disk, lines are lost.
 """
 
-import contextlib
 import io
 import json
 import logging
@@ -94,13 +93,15 @@ class LineLogger:
         text = line.encode(errors="backslashreplace") if isinstance(line, str) else line
         if self._file is None:
             return
-        with contextlib.suppress(OSError, ValueError):  # ValueError: the file is closed
+        try:
             if self._in_memory:
                 self._file.write(f"{text.decode()}\n")
             elif self._is_pipe:
                 self._write_to_pipe(self._file.fileno(), text + b"\n")
             else:
                 os.write(self._file.fileno(), text + b"\n")
+        except (OSError, ValueError):  # ValueError: the file is closed
+            return
 
     def _write_to_pipe(self, descriptor: int, line: bytes) -> None:
         poll = select.poll()

@@ -102,9 +102,11 @@ class Keyring:
         key from a wrong secret; and a key that was recreated with another secret works at once. `matches` compares in
         constant time; it may be called twice. Raises Unavailable, Corrupt (BadSeal).
         """
-        cached = self._cached_key(access_key)
-        found = next((known for known in self._variants(cached) if matches(known.secret)), None)
-        if found is None:
+        found: KnownKey | None
+        for found in self._variants(self._cached_key(access_key)):
+            if matches(found.secret):
+                break
+        else:
             found = await self._query(access_key, deadline, trace_id)
             if not matches(self._decoy if found is None else found.secret):
                 return None

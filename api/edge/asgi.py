@@ -15,7 +15,7 @@ from hypercorn.typing import ASGIReceiveCallable, ASGIReceiveEvent, ASGISendCall
 from api.edge.connection_limits import HAS_BODY_BYTES, LATE_HEADERS, TAKE_BACK, TLS_VERSION, ClientGone, ErrorResponse
 from api.edge.request_log import RequestLog
 from api.http.counters import RequestCounters
-from api.http.messages import Request, Response, Returnable, encode_headers, parse_headers
+from api.http.messages import NO_BODY, Notes, Request, RequestBody, Response, Returnable, encode_headers, parse_headers
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from cluster.log import get_logger
@@ -41,7 +41,6 @@ class AsgiBody:
         receive: ASGIReceiveCallable,
         limits: Limits,
         *,
-        empty: bool,
         has_data: Callable[[], bool] | None = None,
         counters: RequestCounters,
     ) -> None:
@@ -49,7 +48,7 @@ class AsgiBody:
         self._has_data = has_data
         self._receive = receive
         self._limits = limits
-        self._more = not empty
+        self._more = True
         self._waited = 0.0
         self._received = 0
         self.total = 0
@@ -214,25 +213,13 @@ class ObjectPort:
         peer = scope["client"]
         client, scheme = self._origin(peer[0] if peer else "", scope["scheme"], headers)
         extensions: dict[str, Any] = scope["extensions"]
-        return Request(
-            method=scope["method"],
-            path=scope["raw_path"],
-            query=scope["query_string"],
-            headers=headers,
-            body=AsgiBody(
-                receive,
-                self._limits,
-                empty=length == 0,
-                has_data=extensions.get(HAS_BODY_BYTES),
-                counters=self._counters,
-            ),
-            length=length,
-            client=client,
-            request_id=request_id,
-            deadline=began + self._deadline_s,
-            scheme=scheme,
-            tls_version=extensions.get(TLS_VERSION, "") if peer and client == peer[0] else "",
-        )
+        body: RequestBody = NO_BODY
+        if length != 0:
+            body = AsgiBody(receive, self._limits, has_data=extensions.get(HAS_BODY_BYTES), counters=self._counters)
+        method, path, query = scope["method"], scope["raw_path"], scope["query_string"]
+        deadline = began + self._deadline_s
+        tls = extensions.get(TLS_VERSION, "") if peer and client == peer[0] else ""
+        return Request(method, path, query, headers, body, length, client, request_id, deadline, scheme, Notes(), tls)
 
 
 class _Exchange:
@@ -254,7 +241,8 @@ class _Exchange:
     async def respond(self, response: Response) -> None:
         if response.stream is None or self.scope["method"] == "HEAD":
             await self._start(response)
-            await self._body(response.body, more=False)
+            await self._send({"type": "http.response.body", "body": response.body, "more_body": False})
+            self._count(len(response.body))
             return
         async with response.stream() as pieces:
             if response.late_headers is not None and LATE_HEADERS in self.scope["extensions"]:
@@ -271,7 +259,7 @@ class _Exchange:
                 await self._start(response)
             await self._body(b"", more=False)
 
-    async def _start(self, response: Response, *, late: bool = False) -> None:
+    def _start(self, response: Response, *, late: bool = False) -> Awaitable[None]:
         self.status = response.status
         self.started_at = trio.current_time()
         self.code = response.error_code
@@ -283,7 +271,7 @@ class _Exchange:
             headers.append((b"content-length", b"%d" % len(response.body)))
         self.started = response.stream is not None
         start = {"type": "http.response.start", "status": response.status, "headers": headers}
-        await self._send({**start, LATE_HEADERS: True} if late else start)
+        return self._send({**start, LATE_HEADERS: True} if late else start)
 
     async def _body(self, data: Any, *, more: bool, returnable: Returnable | None = None) -> None:
         message = {"type": "http.response.body", "body": data, "more_body": more}
@@ -298,6 +286,9 @@ class _Exchange:
         if returnable is not None:
             message[TAKE_BACK] = take_back
         await self._send(message)
+        self._count(size)
+
+    def _count(self, size: int) -> None:
         self.sent += size
         self._counters.sent_bytes += size
 

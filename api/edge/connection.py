@@ -9,7 +9,7 @@ its next response without it. A response before the body was read closes the con
 import math
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Awaitable, Iterator
 from functools import lru_cache
 from typing import Any
 
@@ -171,7 +171,7 @@ class Connection:
             found[HAS_BODY_BYTES] = self.has_bytes
         if head.minor:  # in HTTP/1.0 a truncated head would look like a response without a body
             found[LATE_HEADERS] = {}
-        if isinstance(self._stream, trio.SSLStream):
+        if self._socket is None and isinstance(self._stream, trio.SSLStream):
             found[TLS_VERSION] = self._stream.version().removeprefix("TLSv")
         return found
 
@@ -180,10 +180,9 @@ class Connection:
         buffer, searched = self._buffer, 0
         idle_until = trio.current_time() + self.limits.keep_alive_s
         while True:
-            drop_empty_lines(buffer)
             if buffer:
-                if not searched:
-                    self.overdue_at = trio.current_time() + HEAD_S
+                drop_empty_lines(buffer)
+            if buffer:
                 end = find_head(buffer, searched, self.limits)
                 if end >= 0:
                     self.overdue_at = math.inf
@@ -193,6 +192,8 @@ class Connection:
                     if self._scope.deadline != math.inf:
                         self._scope.deadline = math.inf
                     return head
+                if not searched:
+                    self.overdue_at = trio.current_time() + HEAD_S
                 searched = len(buffer)
             elif self.stopping.is_set():
                 if self._had_request:
@@ -207,9 +208,9 @@ class Connection:
                 return None
             buffer += data
 
-    async def send(self, own: Buffer, lent: Buffer = b"", take_back: TakeBack | None = None) -> int:
+    def send(self, own: Buffer, lent: Buffer = b"", take_back: TakeBack | None = None) -> Awaitable[int]:
         """Send bytes; see Sender. Raises ClientGone."""
-        return await self._sender.send(own, lent, take_back)
+        return self._sender.send(own, lent, take_back)
 
     async def read_on(self) -> bytes:
         """The next bytes from the client, buffered ones first; b"" at the end."""
@@ -347,11 +348,13 @@ class Exchange:
     def _start(self, status: int, headers: list[tuple[bytes, bytes]]) -> None:
         assert self._response_head is None, "a response has one head"
         self._bodiless = self._head_only or status in _BODILESS
-        for name, value in headers:
-            if name.lower() == b"content-length":
-                self._response_left = int(value)
         if self._bodiless:
             self._response_left = 0
+        else:
+            for name, value in reversed(headers):
+                if name.lower() == b"content-length":
+                    self._response_left = int(value)
+                    break
         self.close = self.close or not self.body_read or self._connection.stopping.is_set()
         if self._response_left is None:
             if self._minor:

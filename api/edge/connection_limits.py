@@ -64,7 +64,7 @@ TLS_PIECE_BYTES = 64 * KIB
 does not read."""
 
 type Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
-type Listener = trio.SocketListener | trio.SSLListener[trio.SocketStream]
+type Listener = trio.abc.Listener[trio.SocketStream] | trio.SSLListener[trio.SocketStream]
 type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
 """Returns the response to an error in the dialect of the request, whose scope may be as incomplete as that of
 `http1.outline`."""

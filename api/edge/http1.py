@@ -15,6 +15,7 @@ laxer: bytes above 0x7f in the target are treated as percent-encoded, because so
 
 import http
 import re
+from functools import lru_cache
 from typing import NamedTuple, cast
 
 from hypercorn.typing import HTTPScope
@@ -39,14 +40,14 @@ _HIGH = re.compile(rb"[\x80-\xff]")
 _DIGITS = re.compile(rb"[0-9]{1,18}")
 _CHUNK_LINE = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[\t\x20-\x7e\x80-\xff]*)?\r\n")
 _FRAMING = frozenset({b"host", b"content-length", b"transfer-encoding", b"connection", b"expect"})
+_RARE_FRAMING = _FRAMING - {b"host", b"content-length"}
+_USUAL_LINE = re.compile(rb"(GET|HEAD|PUT|POST|DELETE) (/[\x21-\x7e]*) HTTP/1\.1")
 
 SHOWN_BYTES_MAX = 4096
 """Length of a path in the log or in a refusal: enough for a bucket and a percent-encoded key of 1,024 bytes."""
 
-_NAMES_MAX = 4096
-_NAME_BYTES_MAX = 64
-_names: dict[bytes, bytes] = {}
-"""Cache: lower case of header names. Bounded in number and in length of the names."""
+_CACHED_HEAD_BYTES_MAX = 2048
+"""The lines of a head up to this size are cached: a client sends most of them with each request."""
 
 
 class Head(NamedTuple):
@@ -76,6 +77,8 @@ def find_head(buffer: bytearray, searched: int, limits: Limits) -> int:
     `searched` is how many bytes an earlier call has searched.
     """
     most = limits.request_head_bytes_max
+    if not searched and (end := buffer.find(b"\r\n\r\n", 0, most)) >= 0:  # as a rule it arrives at once
+        return end
     if len(buffer) > most and buffer.find(b"\r\n", 0, most) < 0:
         raise Refused(
             "RequestTargetTooLong",
@@ -135,25 +138,22 @@ def parse_head(block: bytes, limits: Limits) -> Head:
             f"there are {len(lines) - 1} headers; at most {limits.request_headers_max} are allowed",
             limit={"request_headers_max": limits.request_headers_max},
         )
-    method, target, authority, minor = _request_line(lines[0])
-    headers: list[tuple[bytes, bytes]] = []
+    usual = _USUAL_LINE.fullmatch(lines[0])
+    method, target, authority, minor = (usual[1].decode(), usual[2], None, 1) if usual else _request_line(lines[0])
+    headers = list(map(_cached_header if len(block) <= _CACHED_HEAD_BYTES_MAX else _header, lines[1:]))
+    once = dict(headers)
+    if usual and len(once) == len(headers) and b"host" in once and _RARE_FRAMING.isdisjoint(once):
+        _check_host(once[b"host"])
+        return Head(method, target, minor, headers, _content_length(once.get(b"content-length")), True, False)
     framing: dict[bytes, list[bytes]] = {}
-    for line in lines[1:]:
-        raw, colon, value = line.partition(b":")
-        name = _names.get(raw)
-        if name is None:
-            name = _name(raw)
-        if not colon:
-            raise _bad("a header line has no colon")
-        value = value.strip(b" \t")
+    for name, value in headers:
         if name in _FRAMING:
             framing.setdefault(name, []).append(value)
-        headers.append((name, value))
     host = _single(framing, b"host")
-    if host is None and minor:
+    if host is not None:
+        _check_host(host)
+    elif minor:
         raise _bad("the Host header is missing")
-    if host is not None and _HOST.fullmatch(host) is None:
-        raise _bad("the Host header is not HOST or HOST:PORT")
     if authority is not None:  # overrides the Host header (RFC 9112 3.2.2)
         headers = [header for header in headers if header[0] != b"host"]
         headers.append((b"host", authority))
@@ -203,16 +203,23 @@ def _other_target(method: bytes, target: bytes) -> tuple[bytes, bytes | None]:
     return path if path.startswith(b"/") else b"/" + path, authority
 
 
-def _name(raw: bytes) -> bytes:
-    """A header's name in lower case, cached in `_names`."""
-    if _TOKEN.fullmatch(raw) is None:
+def _header(line: bytes) -> tuple[bytes, bytes]:
+    """The name in lower case, and the value."""
+    name, colon, value = line.partition(b":")
+    if _TOKEN.fullmatch(name) is None:
         raise _bad("a header's name is empty or has an invalid character, such as a space")
-    name = raw.lower()
-    if len(raw) <= _NAME_BYTES_MAX:
-        if len(_names) >= _NAMES_MAX:
-            _names.clear()
-        _names[raw] = name
-    return name
+    if not colon:
+        raise _bad("a header line has no colon")
+    return name.lower(), value.strip(b" \t")
+
+
+_cached_header = lru_cache(maxsize=256)(_header)
+
+
+@lru_cache(maxsize=8)
+def _check_host(host: bytes) -> None:
+    if _HOST.fullmatch(host) is None:
+        raise _bad("the Host header is not HOST or HOST:PORT")
 
 
 def _single(framing: dict[bytes, list[bytes]], name: bytes) -> bytes | None:
@@ -244,11 +251,15 @@ def _length(framing: dict[bytes, list[bytes]], minor: int) -> int | None:
         if b"chunked" in coding and not coding.endswith(b"chunked"):
             raise _bad("chunked is not the last transfer coding; the body's end would be ambiguous")
         raise Refused("NotImplemented", "the only supported transfer coding is chunked")
-    if length is None:
+    return _content_length(length)
+
+
+def _content_length(text: bytes | None) -> int:
+    if text is None:
         return 0
-    if _DIGITS.fullmatch(length) is None:
+    if _DIGITS.fullmatch(text) is None:
         raise _bad("Content-Length is not a number of at most 18 digits")
-    return int(length)
+    return int(text)
 
 
 def parse_chunk_line(line: bytes | bytearray) -> int:
@@ -328,9 +339,7 @@ _REASONS = {status.value: status.phrase.encode() for status in http.HTTPStatus}
 
 def response_head(status: int, headers: list[tuple[bytes, bytes]], date: bytes, *, close: bool) -> bytes:
     """The head of a response as bytes. Asserts that no header has a line end, which would be our own bug."""
-    lines = [b"HTTP/1.1 %d %b" % (status, _REASONS.get(status, b""))]
-    lines += [b"%b: %b" % header for header in headers]
-    lines.append(b"date: " + date)
+    lines = [b"HTTP/1.1 %d %b" % (status, _REASONS.get(status, b"")), *map(b": ".join, headers), b"date: " + date]
     if close:
         lines.append(b"connection: close")
     head = b"\r\n".join(lines)

@@ -5,12 +5,12 @@ Queries, headers and keys of clients are never logged.
 
 import itertools
 import secrets
+import struct
 import sys
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from functools import lru_cache
-from typing import Any
 
 import msgspec
 import structlog
@@ -20,6 +20,7 @@ from cluster.log import LineLogger
 
 encode = msgspec.json.Encoder().encode
 
+_pack_id = struct.Struct(">Q").pack
 _ID_MASK = (1 << 64) - 1
 _ID_STEP = 0x9E3779B97F4A7C15  # odd, so that all 2^64 values come before one repeats
 
@@ -27,7 +28,19 @@ _ID_STEP = 0x9E3779B97F4A7C15  # odd, so that all 2^64 values come before one re
 def request_ids() -> Iterator[str]:
     """Endless ids of 16 hex digits from a random start: practically unique, and they reveal nothing."""
     start = secrets.randbits(64)
-    return (f"{(start + count * _ID_STEP) & _ID_MASK:016x}" for count in itertools.count())
+    return map(bytes.hex, map(_pack_id, map(_ID_MASK.__and__, itertools.count(start, _ID_STEP))))
+
+
+class _Facts(msgspec.Struct, omit_defaults=True, gc=False):
+    request_id: str
+    method: str
+    path: str
+    status: int
+    bytes: int
+    ms: float
+    client: str = ""
+    user: str = ""
+    code: str = ""
 
 
 class RequestLog:
@@ -53,20 +66,8 @@ class RequestLog:
     ) -> None:
         """Log one request. `size` is the size of the response's body; `code` the error code, or empty; `client` the
         address, and `user` whose key the request was signed with."""
-        facts: dict[str, Any] = {
-            "request_id": request_id,
-            "method": method,
-            "path": path[:SHOWN_BYTES_MAX].decode("latin-1"),
-            "status": status,
-            "bytes": size,
-            "ms": round(seconds * 100_000) / 100,
-        }
-        if client:
-            facts["client"] = client
-        if user:
-            facts["user"] = user
-        if code:
-            facts["code"] = code
+        shown, ms = path[:SHOWN_BYTES_MAX].decode("latin-1"), int(seconds * 100_000 + 0.5) / 100
+        facts = _Facts(request_id, method, shown, status, size, ms, client, user, code)
         second, micros = divmod(time.time_ns() // 1000, 1_000_000)
         self._out.msg(b'%b,%b,"time":"%b.%06dZ"}' % (encode(facts)[:-1], self._common, _second(second), micros))
 

@@ -42,10 +42,15 @@ class Sender:
         If the client stalls, `take_back` is called with the number of unsent bytes of `lent`, which are no longer used
         then. Returns that number once the client reads again, 0 if all was sent.
         """
-        self._own_bytes, self._lent_bytes = len(own), len(lent)
-        self._take_back, self._returned = take_back, False
-        send = self._write if self._tls is None else self._encrypt
         try:
+            if self._tls is None and not lent:  # most responses are sent by this one call
+                sent = self._write_nowait(own)
+                if sent == len(own):
+                    return 0
+                own = own[sent:]
+            self._own_bytes, self._lent_bytes = len(own), len(lent)
+            self._take_back, self._returned = take_back, False
+            send = self._write if self._tls is None else self._encrypt
             if own:
                 await send(own, lent=False)
                 self._own_bytes = 0
@@ -57,13 +62,19 @@ class Sender:
             self._take_back = self._part = None
         return self._lent_bytes if self._returned else 0
 
+    def _write_nowait(self, data: Buffer) -> int:
+        try:
+            return os.write(self._socket.fileno(), data)
+        except BlockingIOError:
+            return 0
+
     async def _write(self, data: Buffer, *, lent: bool) -> None:
         at, size = 0, len(data)
         view = data if isinstance(data, memoryview) else memoryview(data)
         while at < size:
-            try:  # the socket mostly has room
-                at += os.write(self._socket.fileno(), view[at:])
-            except BlockingIOError:
+            sent = self._write_nowait(view[at:])  # the socket mostly has room
+            at += sent
+            if not sent:
                 await self._wait(trio.lowlevel.wait_writable, self._socket)
                 if lent and self._returned:
                     self._check()

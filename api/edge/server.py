@@ -20,7 +20,7 @@ from hypercorn.utils import wrap_app
 from api.edge.connection import Connection
 from api.edge.connection_limits import Connections, Listener, Stream
 from api.edge.hypercorn_server import hypercorn_handler, server_config
-from api.edge.sockets import has_arrivals
+from api.edge.sockets import BatchListener, has_arrivals
 
 DRAIN_S = 1.0
 """Time to empty the queues of connections on shutdown (chosen)."""
@@ -70,7 +70,7 @@ async def serve(
 
 def _socket_of(listener: Listener) -> trio.socket.SocketType:
     plain = listener.transport_listener if isinstance(listener, trio.SSLListener) else listener
-    assert isinstance(plain, trio.SocketListener), "TLS runs over sockets"
+    assert isinstance(plain, BatchListener | trio.SocketListener), "TLS runs over sockets"
     return plain.socket
 
 

@@ -2,6 +2,7 @@
 
 import select
 import socket
+from contextlib import suppress
 
 import trio
 
@@ -10,6 +11,9 @@ from cluster.limits import KIB
 from cluster.ports import join_listen, listen_address, parse_listen
 
 BACKLOG = 1024
+
+_ACCEPTS_MAX = 64
+"""Connections accepted before other tasks run again (chosen: some milliseconds)."""
 
 _UNSENT_BYTES_MAX = 256 * KIB
 """Bytes that the kernel buffers for a client that does not read. The default of up to 4 MiB is no faster (measured),
@@ -41,6 +45,30 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
         bound.close()
         raise Refused("CannotListen", f"cannot listen on {listen}: {error.strerror}") from error
     return bound
+
+
+class BatchListener(trio.abc.Listener[trio.SocketStream]):
+    """Accepts the connections that wait together. Trio's listener yields to all other tasks after each one: in a busy
+    process the last of 64 would wait for half a second."""
+
+    def __init__(self, bound: socket.socket) -> None:
+        self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
+        self._bound = bound
+        self._left = 0
+        self.socket = self._listener.socket
+
+    async def accept(self) -> trio.SocketStream:
+        """The next connection."""
+        if self._left:
+            self._left -= 1
+            with suppress(OSError):  # none waits; other errors come again
+                return trio.SocketStream(trio.socket.from_stdlib_socket(self._bound.accept()[0]))
+        self._left = _ACCEPTS_MAX
+        return await self._listener.accept()
+
+    async def aclose(self) -> None:
+        """Close the socket."""
+        await self._listener.aclose()
 
 
 def has_arrivals(bound: socket.SocketType | trio.socket.SocketType) -> bool:

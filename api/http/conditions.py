@@ -33,7 +33,7 @@ def parse_conditions(headers: Mapping[str, str], prefix: str = "") -> Condition:
 
     Raises Refused (InvalidHeader) for an invalid list of entity tags.
     """
-    if headers.keys().isdisjoint([prefix + name for name in CONDITION_HEADERS]):
+    if headers.keys().isdisjoint([prefix + name for name in CONDITION_HEADERS] if prefix else CONDITION_HEADERS):
         return NO_CONDITION
     return Condition(
         if_match=parse_tags(prefix + "if-match", headers.get(prefix + "if-match"), weak=False),

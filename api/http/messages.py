@@ -57,6 +57,17 @@ class RequestBody(Protocol):
         ...
 
 
+class _NoBody:
+    def __aiter__(self) -> "_NoBody":
+        return self
+
+    async def __anext__(self) -> bytes:
+        raise StopAsyncIteration
+
+
+NO_BODY: RequestBody = _NoBody()
+
+
 @runtime_checkable
 class Returnable(Protocol):
     """An iterator of a response's body that can take unsent bytes back, so that a client that does not read holds no
@@ -165,6 +176,15 @@ def parse_headers(raw: Iterable[tuple[bytes, bytes]]) -> dict[str, str]:
 
     Raises Refused (InvalidHeader) when an interpreted value is not UTF-8, or a header of SINGLE_HEADERS is repeated.
     """
+    pairs = list(raw)
+    try:
+        headers = {name.decode(): value.decode() for name, value in pairs}
+    except UnicodeDecodeError:
+        return _parse_unusual(pairs)
+    return headers if len(headers) == len(pairs) else _parse_unusual(pairs)
+
+
+def _parse_unusual(raw: list[tuple[bytes, bytes]]) -> dict[str, str]:
     headers: dict[str, str] = {}
     repeated: dict[str, list[str]] = {}
     for raw_name, raw_value in raw:

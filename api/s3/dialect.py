@@ -107,7 +107,7 @@ class S3Dialect:
             return await self._components.posts.handle(request, bucket)
         sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
-        query = parse_query(request.query)
+        query = parse_query(request.query) if request.query else {}
         operation = _operation(target, request, query)
         request.notes.operation = operation.name
         key = "" if address.key is None else decode_key(address.key)
@@ -122,8 +122,8 @@ class S3Dialect:
             if operation.name != "HeadBucket" or error.code == "NoSuchBucket":
                 raise
             raise await self._with_region(error, bucket, call) from error
-        if operation.target != "service" and operation.name != "CreateBucket":
-            await require_owner(self._components.buckets, bucket, request.headers.get(EXPECTED_OWNER), call)
+        if EXPECTED_OWNER in request.headers and operation.target != "service" and operation.name != "CreateBucket":
+            await require_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
         refuse_unsupported(operation, request)
         handler = self._components.handlers[operation.name]
         try:
@@ -211,7 +211,7 @@ def _target(address: Address) -> Target:
 
 def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Operation:
     found = route(target, request.method, query, request.headers)
-    unknown = unknown_parameter(found, query)
+    unknown = unknown_parameter(found, query) if query else None
     if unknown is not None:
         raise not_implemented(f"an operation on the subresource {unknown[:80]!r}")
     if found is None:

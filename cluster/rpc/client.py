@@ -123,10 +123,15 @@ class Channel:
         (FrameTooLarge). A cancel is sent to the peer.
         """
         session = self._session
-        if session is None:
+        try:
+            if session is None:
+                raise connection_lost(self.peer, sent=False, reason=self.failure or "not tried yet")
+            call = _Call(session, deadline)
+            call.send(method, body, trace_bytes(trace_id), space)
+        except TrilithError:
             await trio.lowlevel.checkpoint()
-            raise connection_lost(self.peer, sent=False, reason=self.failure or "not tried yet")
-        return await _Call(session, deadline).run(method, body, trace_bytes(trace_id), space)
+            raise
+        return await trio.lowlevel.wait_task_rescheduled(call.abort)  # type: ignore[no-any-return]
 
     def post_nowait(self, method: int, body: bytes) -> bool:
         """Send a one-way message. False: dropped, as it is too long, the queue is full, or there is no connection."""
@@ -245,13 +250,13 @@ class _Call:
         self._session = session
         self.deadline = deadline
 
-    async def run(self, method: int, body: bytes, trace: bytes, space: int) -> bytes:
+    def send(self, method: int, body: bytes, trace: bytes, space: int) -> None:
+        """Queue the request; the present task must then wait to be rescheduled. Raises if it is refused."""
         session = self._session
         others = len(session.calls)
         ms = remaining_ms(self.deadline - trio.current_time())
         refused = self._refusal(others, len(body), ms)
         if refused is not None:
-            await trio.lowlevel.checkpoint()
             raise refused
         self._request_id = request_id = session.next_id()
         self.task = trio.lowlevel.current_task()
@@ -263,7 +268,6 @@ class _Call:
             session.queue.wake()  # the writer task joins this frame with those of other calls
         else:
             session.queue.flush()
-        return await trio.lowlevel.wait_task_rescheduled(self._abort)  # type: ignore[no-any-return]
 
     def connection_lost(self, reason: str) -> None:
         """Fail because the connection ended."""
@@ -312,7 +316,8 @@ class _Call:
             queue.wake()
         return sent
 
-    def _abort(self, _raise_cancel: object) -> trio.lowlevel.Abort:
+    def abort(self, _raise_cancel: object) -> trio.lowlevel.Abort:
+        """The waiting task is cancelled."""
         self._cancel()
         return trio.lowlevel.Abort.SUCCEEDED
 

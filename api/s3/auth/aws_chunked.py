@@ -42,6 +42,8 @@ TRAILER_SIGNATURE = "x-amz-trailer-signature"
 
 _INCOMPLETE = "The request body terminated unexpectedly"
 _HEADER = re.compile(rb"[ \t]*([0-9a-fA-F]{1,16})[ \t]*(?:;[ \t]*chunk-signature[ \t]*=[ \t]*([!-:<-~]{1,256})[ \t]*)?")
+_USUAL = re.compile(rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n")
+_NO_BYTES = hashlib.sha256()  # a copy takes half as long as a new one
 _NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _VALUE = re.compile(rb"[\x20-\x7e\t]*")
 
@@ -76,7 +78,7 @@ class ChunkedDecoder:
         self._chunks = 0
         self._left = 0
         self._signature = ""
-        self._sha256 = hashlib.sha256()
+        self._sha256 = _NO_BYTES
         self._trailer_bytes = 0
         self._trailer_signature: str | None = None
         self._padding = 0
@@ -86,7 +88,13 @@ class ChunkedDecoder:
         pieces: list[bytes] = []
         position, stop = 0, len(data)
         while position < stop:
-            if self._state is _State.DATA:
+            if self._state is _State.HEADER and not self._line and (usual := _USUAL.match(data, position)):
+                position = usual.end()
+                self._begin(int(usual[1], 16), usual[2])
+            elif self._state is _State.DATA_END and not self._line and data.startswith(b"\r\n", position):
+                position += 2
+                self._state = _State.HEADER
+            elif self._state is _State.DATA:
                 taken = min(self._left, stop - position)
                 piece = data[position : position + taken]  # not a copy if it is all of `data`
                 self._take(piece)
@@ -117,19 +125,17 @@ class ChunkedDecoder:
             self._check_chunk()
             self._state = _State.DATA_END
 
-    def _begin(self, line: bytes) -> None:
-        match = _HEADER.fullmatch(line)
-        if match is None or (match[2] is not None) != self._form.signed:
+    def _begin(self, size: int, provided: bytes | None) -> None:
+        if (provided is not None) != self._form.signed:
             raise _incomplete("the header of a chunk is invalid")
-        size = int(match[1], 16)
-        self._signature = "" if match[2] is None else match[2].decode()
+        self._signature = "" if provided is None else provided.decode()
         if size > self._size - self._received or (not size and self._received < self._size):
             raise Refused(
                 "IncompleteBody",
                 "You did not provide the number of bytes specified by the x-amz-decoded-content-length HTTP header",
                 detail={"NumberBytesExpected": str(self._size), "NumberBytesProvided": str(self._received + size)},
             )
-        self._sha256 = hashlib.sha256()
+        self._sha256 = _NO_BYTES.copy()
         if size:
             self._check_mean()
             self._left = size
@@ -185,7 +191,9 @@ class ChunkedDecoder:
         self._line.clear()
         match self._state:
             case _State.HEADER:
-                self._begin(line)
+                if (header := _HEADER.fullmatch(line)) is None:
+                    raise _incomplete("the header of a chunk is invalid")
+                self._begin(int(header[1], 16), header[2])
             case _State.DATA_END:
                 self._state = _State.HEADER
             case _ if line:

@@ -41,6 +41,9 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
 
 def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
     """The signed headers, one per line. A missing header is left out, so the signature cannot match."""
+    text = "".join([f"{name}:{headers[name]}\n" for name in signed if name in headers])
+    if " " not in text and "\t" not in text:
+        return text
     return "".join([f"{name}:{fold(headers[name])}\n" for name in signed if name in headers])
 
 
@@ -48,6 +51,8 @@ def canonical_requests(request: Request, signed_headers: Sequence[str], payload_
     """The canonical forms of a request, one of which must have been signed."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
+    if not request.query and _PLAIN_PATH.fullmatch(request.path):
+        return [f"{request.method}\n{request.path.decode()}\n\n{end}"]
     queries = canonical_queries(request.query)
     return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
 

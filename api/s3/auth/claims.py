@@ -46,11 +46,9 @@ type Claim = ClaimV4 | ClaimV2
 
 def signature_of(claim: Claim) -> Signature:
     """What policies may know of a verified signature."""
-    match claim:
-        case ClaimV4(expires_s=expires_s, signed_at=signed_at):
-            return Signature(_kind(expires_s), "AWS4-HMAC-SHA256", signed_at)
-        case ClaimV2(expires_at=expires_at):
-            return Signature(_kind(expires_at), "AWS")
+    if isinstance(claim, ClaimV4):
+        return Signature(_kind(claim.expires_s), "AWS4-HMAC-SHA256", claim.signed_at)
+    return Signature(_kind(claim.expires_at), "AWS")
 
 
 def _kind(expiry: int | None) -> Literal["REST-HEADER", "REST-QUERY-STRING"]:

@@ -7,6 +7,7 @@ presigned URL can have any holder, so its signature covers Content-MD5 too. A re
 refused, never treated as anonymous. A session token is where the signature is, and covered by it.
 """
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from functools import lru_cache
@@ -23,6 +24,7 @@ from api.s3.auth.presigned import check_lifetime, is_presigned, parse_presigned
 from api.s3.auth.signing_key import (
     ALGORITHM,
     S3_ALONE,
+    TOKEN,
     ChunkKey,
     Scope,
     SigningKeys,
@@ -38,6 +40,7 @@ from api.s3.auth.signing_key import (
     same,
     session_token,
     signature,
+    signing_key,
     string_to_sign,
     unsupported_mechanism,
 )
@@ -46,6 +49,14 @@ from cluster.errors import Refused
 _CODE = "AuthorizationHeaderMalformed"
 _MALFORMED = "The authorization header is malformed; "
 _PARTS = ("Credential", "SignedHeaders", "Signature")
+
+_NEED_NO_SIGNATURE = frozenset(
+    {"accept", "accept-encoding", "amz-sdk-invocation-id", "amz-sdk-request", "authorization", "connection"}
+    | {"content-length", "content-type", "expect", "transfer-encoding", "user-agent"}
+)
+"""Headers that clients often leave unsigned, and that need no closer look."""
+
+_USUAL = re.compile(r"Credential=([!-+\--~]+), ?SignedHeaders=([!-+\--~]+), ?Signature=([0-9a-f]+)")
 
 _keys = SigningKeys()
 
@@ -76,6 +87,9 @@ def parse(request: Request, *, v2: bool = False, services: tuple[str, ...] = S3_
     InvalidRequest, InvalidToken.
     """
     authorization = request.headers.get("authorization", "").strip()
+    if authorization and not request.query:  # most requests
+        claim = _parse_header(request, authorization, v2=v2, services=services)
+        return replace(claim, token=session_token(request.headers)) if TOKEN in request.headers else claim
     parameters = parse_query(request.query)
     places = (authorization != "", is_presigned(parameters), signature_v2.is_presigned(parameters))
     if sum(places) > 1:
@@ -132,28 +146,26 @@ def _parse_header(request: Request, authorization: str, *, v2: bool, services: t
 
 
 def _parse_v4(request: Request, text: str, services: tuple[str, ...]) -> ClaimV4:
+    credential, signed_headers, provided = usual.groups() if (usual := _USUAL.fullmatch(text)) else _components(text)
+    access_key, scope = _credential(credential, services)
+    timestamp, signed_at = _time(request.headers)
+    check_scope_date(scope, timestamp, _CODE, _MALFORMED)
+    payload_hash = request.headers.get(PAYLOAD_HEADER)
+    if payload_hash is None:
+        raise Refused("InvalidRequest", f"Missing required header for this request: {PAYLOAD_HEADER}")
+    names = parse_signed_headers(signed_headers, _CODE, _MALFORMED)
+    return ClaimV4(access_key, scope, names, provided, timestamp, signed_at, payload_hash, parse_payload(payload_hash))
+
+
+def _components(text: str) -> list[str]:
+    """The values of `_PARTS`, in any order and with any spaces around them."""
     items = [item.strip().partition("=") for item in text.split(",")]
     parts = {name: value for name, _, value in items}
     if len(items) != len(_PARTS) or not all(map(parts.get, _PARTS)):
         raise Refused(
             _CODE, "The authorization header requires three components: Credential, SignedHeaders, and Signature."
         )
-    access_key, scope = _credential(parts["Credential"], services)
-    timestamp, signed_at = _time(request.headers)
-    check_scope_date(scope, timestamp, _CODE, _MALFORMED)
-    payload_hash = request.headers.get(PAYLOAD_HEADER)
-    if payload_hash is None:
-        raise Refused("InvalidRequest", f"Missing required header for this request: {PAYLOAD_HEADER}")
-    return ClaimV4(
-        access_key=access_key,
-        scope=scope,
-        signed_headers=parse_signed_headers(parts["SignedHeaders"], _CODE, _MALFORMED),
-        signature=parts["Signature"],
-        timestamp=timestamp,
-        signed_at=signed_at,
-        payload_hash=payload_hash,
-        payload=parse_payload(payload_hash),
-    )
+    return [parts[name] for name in _PARTS]
 
 
 @lru_cache(maxsize=32)
@@ -177,11 +189,13 @@ def _verify_v4(claim: ClaimV4, request: Request, secret: str, now: float) -> byt
     else:
         check_lifetime(claim.signed_at, claim.expires_s, now)
     _check_coverage(claim, request)
-    key = _keys.get(secret, claim.scope)
+    cached = _keys.cached(secret, claim.scope)
+    key = cached or signing_key(secret, claim.scope)
     canonicals = canonical_requests(request, claim.signed_headers, claim.payload_hash)
     for canonical in canonicals:
         if same(claim.signature, signature(key, string_to_sign(claim.timestamp, claim.scope, canonical))):
-            _keys.keep(secret, claim.scope, key)
+            if cached is None:
+                _keys.keep(secret, claim.scope, key)
             return key
     to_sign = string_to_sign(claim.timestamp, claim.scope, canonicals[0])
     raise does_not_match(claim.access_key, claim.signature, to_sign, canonicals[0])
@@ -193,6 +207,8 @@ def _check_coverage(claim: ClaimV4, request: Request) -> None:
     x-amz-content-sha256 also counts as signed if its value is the last line of the canonical request.
     """
     headers, signed = request.headers, frozenset(claim.signed_headers)
+    if "host" in signed and _NEED_NO_SIGNATURE.issuperset(headers.keys() - signed):
+        return
     unsigned = [
         name
         for name in ("host", *headers)

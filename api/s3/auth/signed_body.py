@@ -21,6 +21,7 @@ from cluster.errors import Refused
 CHECKSUM_TRAILERS = frozenset(HEADERS.values())
 """The trailers that S3 allows in x-amz-trailer."""
 
+_NO_BYTES = hashlib.sha256()  # a copy takes half as long as a new one
 _LENGTH = re.compile(r"[0-9]{1,15}")
 
 
@@ -42,18 +43,19 @@ class Unframed:
     def __init__(self, signed: bytes | None = None) -> None:
         self.trailers: dict[str, str] = {}
         self._signed = signed
-        self._sha256 = hashlib.sha256()
+        self._sha256 = None if signed is None else _NO_BYTES.copy()
 
     def feed(self, data: bytes) -> list[bytes]:
         """The bytes themselves."""
-        if self._signed is not None:
+        if self._sha256 is not None:
             self._sha256.update(data)
         return [data]
 
     def end(self) -> None:
         """Raises Refused (XAmzContentSHA256Mismatch)."""
-        computed = self._sha256.digest()
-        if self._signed is not None and self._signed != computed:
+        if self._sha256 is None or self._signed is None:
+            return
+        if self._signed != (computed := self._sha256.digest()):
             raise Refused(
                 "XAmzContentSHA256Mismatch",
                 "The provided 'x-amz-content-sha256' header does not match what was computed.",
@@ -128,12 +130,12 @@ def open_body(request: Request, payload: Payload, chunk_key: ChunkKey | None) ->
     Raises Refused: MissingContentLength, InvalidArgument, InvalidRequest, MalformedTrailerError, and AccessDenied for
     signed chunks in an unsigned request.
     """
-    announced = _announced(request.headers, payload)
+    announced = _announced(request.headers, payload) if "x-amz-trailer" in request.headers else ()
     match payload:
+        case Whole():
+            return Body(request.body, Unframed(payload.sha256), request.length, payload.sha256, announced)
         case Unsigned():
             return Body(request.body, Unframed(), request.length, None, announced)
-        case Whole(sha256):
-            return Body(request.body, Unframed(sha256), request.length, sha256, announced)
         case Chunked():
             if payload.signed and chunk_key is None:
                 raise Refused("AccessDenied", "The chunks of the body are signed, but the request is not.")

@@ -12,6 +12,7 @@ from collections import OrderedDict
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from functools import lru_cache
+from typing import NamedTuple
 
 from api.http.conditions import parse_date_ms
 from api.http.records import record
@@ -28,11 +29,10 @@ _DATE = re.compile(r"[0-9]{8}")
 _UTC = re.compile(r"([+-]0000|UTC)$")
 _SIGNED_HEADERS = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+(;[a-z0-9!#$%&'*+.^_`|~-]+)*")
 _KEYS_MAX = 1024
-_TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
+TOKEN = "x-amz-security-token"  # noqa: S105 - the name of a header
 
 
-@record
-class Scope:
+class Scope(NamedTuple):
     """The credential scope: the day (yyyymmdd), region and service for which a key signs."""
 
     date: str
@@ -56,7 +56,7 @@ class ChunkKey:
 
 
 class SigningKeys:
-    """An LRU cache of signing keys, by digest of secret and scope.
+    """A cache of signing keys, by digest of secret and scope.
 
     A key is only stored after a signature made with it was verified, so unauthenticated clients cannot evict others.
     """
@@ -68,12 +68,12 @@ class SigningKeys:
     def __len__(self) -> int:
         return len(self._keys)
 
-    def get(self, secret: str, scope: Scope) -> bytes:
-        """The key for a scope, from the cache or derived."""
-        return self._keys.get(_cache_key(secret, scope)) or signing_key(secret, scope)
+    def cached(self, secret: str, scope: Scope) -> bytes | None:
+        """The key for a scope, if it is stored."""
+        return self._keys.get(_cache_key(secret, scope))
 
     def keep(self, secret: str, scope: Scope, key: bytes) -> None:
-        """Store a key, and evict the least recently used one if there are too many."""
+        """Store a key, and evict the oldest one if there are too many."""
         name = _cache_key(secret, scope)
         self._keys[name] = key
         self._keys.move_to_end(name)
@@ -177,8 +177,8 @@ def session_token(signed: Mapping[str, str], others: Iterable[str] = ()) -> str:
 
     Raises Refused (InvalidToken) if it is empty or given twice, or if one of the `others` has that name.
     """
-    tokens = [value for name, value in signed.items() if name.lower() == _TOKEN]
-    if len(tokens) > 1 or "" in tokens or any(name.lower() == _TOKEN for name in others):
+    tokens = [value for name, value in signed.items() if name.lower() == TOKEN]
+    if len(tokens) > 1 or "" in tokens or any(name.lower() == TOKEN for name in others):
         raise Refused("InvalidToken", "The provided token is malformed or otherwise invalid.")
     return tokens[0] if tokens else ""
 

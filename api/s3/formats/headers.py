@@ -58,6 +58,8 @@ def parse_description(headers: Mapping[str, str], limits: Limits) -> Description
 def _user_metadata(headers: Mapping[str, str], limits: Limits) -> dict[str, str]:
     metadata: dict[str, str] = {}
     size = 0
+    if METADATA not in " ".join(headers):
+        return metadata
     for header, value in headers.items():
         if header.startswith(METADATA):
             name = header[len(METADATA) :]
@@ -101,7 +103,8 @@ def _clean(name: str, value: str) -> str:
 def object_headers(version: Version) -> list[tuple[str, str]]:
     """The response headers with the metadata of a version."""
     headers = [("content-type", version.content_type), *version.headers.items()]
-    headers += [(METADATA + name, _encode_word(value)) for name, value in version.user_metadata.items()]
+    if version.user_metadata:
+        headers += [(METADATA + name, _encode_word(value)) for name, value in version.user_metadata.items()]
     if version.tags:
         headers.append(("x-amz-tagging-count", str(len(version.tags))))
     return headers

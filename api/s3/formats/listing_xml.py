@@ -36,7 +36,7 @@ def objects_v1(
         parameters.element("Marker", marker),
         parameters.element("NextMarker", next_marker),
         _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
-        *[_object(parameters, listed, owner(listed.owner)) for listed in page.objects],
+        _objects(parameters, page.objects, owner),
         _common_prefixes(parameters, page.prefixes),
     ]
     return xml.document("ListBucketResult", inner)
@@ -54,7 +54,7 @@ def objects_v2(request: S3Request, parameters: ListParameters, page: Page, next_
         xml.optional("NextContinuationToken", next_token),
         xml.element("KeyCount", len(page.objects) + len(page.prefixes)),
         _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
-        *[_object(parameters, listed, owner(listed.owner)) for listed in page.objects],
+        _objects(parameters, page.objects, owner),
         _common_prefixes(parameters, page.prefixes),
     ]
     return xml.document("ListBucketResult", inner)
@@ -143,11 +143,20 @@ def _common_prefixes(parameters: ListParameters, prefixes: Iterable[str]) -> str
     return "".join([f"<CommonPrefixes><Prefix>{text(prefix)}</Prefix></CommonPrefixes>" for prefix in prefixes])
 
 
-def _object(parameters: ListParameters, listed: ListedObject, owner: str) -> str:
-    return (
-        f"<Contents><Key>{parameters.text(listed.key)}</Key><LastModified>{iso_second(listed.created_ms)}</LastModified>"
-        f"<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}<Size>{listed.size}</Size>{owner}{_CLASS}"
-        "</Contents>"
+def _objects(parameters: ListParameters, objects: Sequence[ListedObject], owner: Callable[[str], str]) -> str:
+    """What most objects have in common is done once for the page."""
+    keys = [listed.key for listed in objects]
+    if parameters.text(joined := "".join(keys)) != joined:
+        keys = [parameters.text(key) for key in keys]
+    times = {second: iso_second(second * 1000) for second in {listed.created_ms // 1000 for listed in objects}}
+    owners = {name: owner(name) for name in {listed.owner for listed in objects}}
+    return "".join(
+        [
+            f"<Contents><Key>{key}</Key><LastModified>{times[listed.created_ms // 1000]}</LastModified>"
+            f"<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}<Size>{listed.size}</Size>"
+            f"{owners[listed.owner]}{_CLASS}</Contents>"
+            for key, listed in zip(keys, objects, strict=True)
+        ]
     )
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from api.data.segments import part_span, parts_count
 from api.http.conditions import (
+    CONDITION_HEADERS,
     decide_read,
     decided_by,
     http_date,
@@ -27,6 +28,9 @@ from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
 from metaraft.protocol.queries import ObjectFound
 
+_SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
+"""Headers with which the response may be other than the whole object."""
+
 _WITH_304 = ("cache-control", "expires")
 
 
@@ -39,13 +43,15 @@ class DownloadHandlers:
     async def get(self, request: S3Request) -> Response:
         """GetObject, and HeadObject without a body."""
         head = request.request.method == "HEAD"
+        if not request.query and _SELECTING.isdisjoint(request.headers):  # most requests
+            found = await find_version(self.objects, request, with_holders=not head)
+            headers = _validators(found) + _content_headers(found, request, None, None)
+            return self._response(found, request, headers, None, head=head)
         range_header, part = request.headers.get("range"), _part_of(request)
         found = await find_version(
             self.objects, request, with_holders=not head, offset=begins_at(range_header), part=part
         )
-        version = found.version
-        headers = [("last-modified", http_date(version.created_ms)), ("etag", f'"{version.etag}"')]
-        headers += version_headers(shown_version(found.bucket, version))
+        version, headers = found.version, _validators(found)
         condition = parse_conditions(request.headers)
         verdict = decide_read(condition, version.etag, version.created_ms)
         if verdict == "failed":
@@ -56,24 +62,43 @@ class DownloadHandlers:
         if not range_applies(request.headers.get("if-range"), version.etag, version.created_ms):
             range_header = None
         span = _part_span(found, part) if part is not None else _span(range_header, version.size)
-        headers += [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff")]
-        headers += override_headers(object_headers(version), request.query, request.call.principal)
-        if part is not None and (count := parts_count(version)) is not None:
-            headers.append(("x-amz-mp-parts-count", str(count)))
-        if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
-            headers += _checksum_headers(found, part, span)
-        whole = span or Span(0, version.size)
-        length = whole.stop - whole.start
-        status = 200
-        if span is not None and version.size > 0:
-            status = 206
-            headers.append(("content-range", content_range(whole, version.size)))
+        headers += _content_headers(found, request, part, span)
+        return self._response(found, request, headers, span, head=head)
+
+    def _response(
+        self, found: ObjectFound, request: S3Request, headers: list[tuple[str, str]], span: Span | None, *, head: bool
+    ) -> Response:
+        size = found.version.size
+        status, length = 200, size
+        if span is not None and size > 0:
+            status, length = 206, span.stop - span.start
+            headers.append(("content-range", content_range(span, size)))
         if head:
-            return Response(status, tuple(headers), length=length)
-        content = self.objects.content(found, whole, request.call)
+            return Response(status, tuple(headers), b"", None, length)
+        content = self.objects.content(found, span or Span(0, size), request.call)
         if isinstance(content, bytes):
-            return Response(status, tuple(headers), content, length=length)
-        return Response(status, tuple(headers), stream=content, length=length)
+            return Response(status, tuple(headers), content, None, length)
+        return Response(status, tuple(headers), b"", content, length)
+
+
+def _validators(found: ObjectFound) -> list[tuple[str, str]]:
+    version = found.version
+    headers = [("last-modified", http_date(version.created_ms)), ("etag", f'"{version.etag}"')]
+    return headers + version_headers(shown_version(found.bucket, version))
+
+
+def _content_headers(
+    found: ObjectFound, request: S3Request, part: int | None, span: Span | None
+) -> list[tuple[str, str]]:
+    stored = object_headers(found.version)
+    if request.query:
+        stored = override_headers(stored, request.query, request.call.principal)
+    headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]
+    if part is not None and (count := parts_count(found.version)) is not None:
+        headers.append(("x-amz-mp-parts-count", str(count)))
+    if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
+        headers += _checksum_headers(found, part, span)
+    return headers
 
 
 def _part_of(request: S3Request) -> int | None:

@@ -36,6 +36,8 @@ def resolve(host: str, path: bytes, domains: tuple[str, ...]) -> Address:
         key = unquote_to_bytes(path[1:])
         return Address(bucket.encode(), key or None, virtual=True)
     first, _, rest = path[1:].partition(b"/")
+    if first and b"%" not in path:
+        return Address(first, rest or None)
     if not first:
         return Address(b"" if rest else None, unquote_to_bytes(rest) or None)
     return Address(unquote_to_bytes(first), unquote_to_bytes(rest) or None)

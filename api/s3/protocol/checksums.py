@@ -83,6 +83,8 @@ def is_value_header(name: str) -> bool:
 def stated_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, bytes] | None:
     """The one checksum in the headers. Raises Refused (InvalidRequest)."""
     found: tuple[ChecksumAlgorithm, bytes] | None = None
+    if _PREFIX not in " ".join(headers):
+        return None
     for name, text in headers.items():
         if not is_value_header(name):
             continue

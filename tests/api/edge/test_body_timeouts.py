@@ -23,7 +23,7 @@ def body(pieces: list[tuple[float, bytes]], **limits: Any) -> AsgiBody:
         await trio.sleep(pause)
         return {"type": "http.request", "body": data, "more_body": bool(left) or data != b""}
 
-    return AsgiBody(receive, Limits(**limits), empty=False, counters=RequestCounters())
+    return AsgiBody(receive, Limits(**limits), counters=RequestCounters())
 
 
 async def read(found: AsgiBody, *, pause: float = 0) -> bytes:
@@ -63,5 +63,5 @@ async def test_a_disconnect_is_not_the_end_of_the_body(autojump_clock: trio.test
         return {"type": "http.disconnect"}
 
     with pytest.raises(Refused) as refused:
-        await read(AsgiBody(receive, Limits(), empty=False, counters=RequestCounters()))
+        await read(AsgiBody(receive, Limits(), counters=RequestCounters()))
     assert refused.value.code == "IncompleteBody"

@@ -2,18 +2,20 @@
 
 import socket
 import ssl
+from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from api.access.principal import common_facts
 from api.edge.asgi import ObjectPort
 from api.edge.connection_limits import Connections, tls_context
 from api.edge.request_log import request_ids
 from api.edge.server import serve
-from api.edge.sockets import address_of, bind
+from api.edge.sockets import BatchListener, address_of, bind
 from cluster.config import ApiConfig
 from cluster.errors import Refused
 from cluster.identity import make_ca, make_node_certificate
@@ -114,3 +116,18 @@ async def test_connections_that_wait_when_the_server_stops_are_served() -> None:
         for client in clients:
             with client:
                 assert client.recv(1000).startswith(b"HTTP/1.1 200 ")
+
+
+async def test_connections_that_wait_are_accepted_before_other_tasks_run() -> None:
+    with bind("127.0.0.1:0", shared=False) as bound, ExitStack() as clients:
+        for _ in range(10):
+            clients.enter_context(socket.create_connection(bound.getsockname()))
+        async with BatchListener(bound) as listener:
+            streams = [await listener.accept()]
+            with trio.testing.assert_no_checkpoints():
+                streams += [await listener.accept() for _ in range(9)]
+            with trio.move_on_after(0.01) as waiting:
+                await listener.accept()
+            for stream in streams:
+                await stream.aclose()
+    assert waiting.cancelled_caught

@@ -290,6 +290,6 @@ def test_the_cache_evicts_the_least_recently_used_key() -> None:
     keys.keep(SECRET, scopes[0], b"known")
     keys.keep(SECRET, scopes[2], b"new")
     assert len(keys) == 2
-    assert keys.get(SECRET, scopes[0]) == b"known"
-    assert keys.get(SECRET, scopes[1]) == signing_key(SECRET, scopes[1])
-    assert keys.get("other", scopes[0]) == signing_key("other", scopes[0])
+    assert keys.cached(SECRET, scopes[0]) == b"known"
+    assert keys.cached(SECRET, scopes[1]) is None
+    assert keys.cached("other", scopes[0]) is None
