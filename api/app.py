@@ -4,7 +4,7 @@ Health checks are Quart routes. All other requests bypass Quart (`api.edge.asgi`
 without a limit and its response timeout cuts long downloads.
 """
 
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
@@ -35,7 +35,7 @@ from api.edge.request_log import RequestLog, request_ids
 from api.failed_logins import FailedLogins
 from api.forwarded import TrustedProxies
 from api.http.counters import RequestCounters
-from api.http.messages import Request, Response, parse_headers
+from api.http.messages import NO_BODY, Request, Response, parse_headers
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
 from api.metrics import metrics_reader
@@ -66,6 +66,7 @@ from cluster.errors import TrilithError
 from cluster.identity import Credentials, NodeIdentity
 from cluster.rpc.tracing import open_exporter
 from cluster.sealing import Sealer
+from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
 
@@ -117,16 +118,17 @@ class PortApp(QuartTrio):
     port: ObjectPort
     is_s3: Callable[[HTTPScope], bool]
 
-    async def asgi_app(self, scope: Any, receive: Any, send: Any) -> None:
+    def __call__(self, scope: Any, receive: Any, send: Any) -> Coroutine[Any, Any, None]:
         """One ASGI connection."""
-        if scope["type"] == "http" and not self._is_health(scope):
-            await self.port(scope, receive, send)
-        else:
-            with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process
-                await super().asgi_app(scope, receive, send)
+        if scope["type"] != "http" or (
+            scope["raw_path"] in _HEALTH_PATHS and scope["method"] in _HEALTH_METHODS and not self.is_s3(scope)
+        ):
+            return self._by_quart(scope, receive, send)
+        return self.port(scope, receive, send)
 
-    def _is_health(self, scope: HTTPScope) -> bool:
-        return scope["raw_path"] in _HEALTH_PATHS and scope["method"] in _HEALTH_METHODS and not self.is_s3(scope)
+    async def _by_quart(self, scope: Any, receive: Any, send: Any) -> None:
+        with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process
+            await self.asgi_app(scope, receive, send)
 
 
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
@@ -136,7 +138,7 @@ def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, clus
     deadline_s = METADATA_SHARE * timings.metadata_deadline_s
     scheme = Replicated(config.copies)
     ids = request_ids()
-    meta = MetaClient(config, me)
+    meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
     buffers = BufferPool(limits, wait_s=timings.memory_wait_s)
     writer = Writer(nodes, meta, buffers, config)
@@ -240,8 +242,11 @@ def _native_error(error: TrilithError, request_id: str, _scope: HTTPScope) -> Re
 def _with_server(handler: Handler) -> Handler:
     """The handler, which also answers OPTIONS requests to the server as a whole."""
 
-    async def handle(request: Request) -> Response:
-        return Response(200, _METHODS, length=0) if request.path == SERVER else await handler(request)
+    async def options() -> Response:
+        return Response(200, _METHODS, length=0)
+
+    def handle(request: Request) -> Awaitable[Response]:
+        return options() if request.path == SERVER else handler(request)
 
     return handle
 
@@ -272,14 +277,6 @@ def _route(
     app.add_url_rule(path, endpoint=path, view_func=view, methods=["GET"])
 
 
-class _NoBody:
-    def __aiter__(self) -> "_NoBody":
-        return self
-
-    async def __anext__(self) -> bytes:
-        raise StopAsyncIteration
-
-
 def _request(request_id: str, deadline_s: float) -> Request:
     scope: HTTPScope = quart.request.scope  # type: ignore[assignment]  # not a websocket's
     client = scope["client"]
@@ -288,7 +285,7 @@ def _request(request_id: str, deadline_s: float) -> Request:
         path=scope["raw_path"],
         query=scope["query_string"],
         headers=parse_headers(scope["headers"]),
-        body=_NoBody(),
+        body=NO_BODY,
         length=0,
         client=client[0] if client else "",
         request_id=request_id,

@@ -15,7 +15,7 @@ TOPS: dict[str, tuple[str, ...]] = {
     "cluster": ("cluster",),
     "metaraft": ("metaraft", "cluster"),
     "chunkd": ("chunkd", "cluster"),
-    "api": ("api", "cluster", "metaraft.protocol", "chunkd.protocol"),
+    "api": ("api", "cluster", "metaraft.protocol", "metaraft.direct", "chunkd.protocol"),
     "chaos": ("chaos", "cluster", "metaraft", "chunkd", "api"),
     "tests": (),
 }
@@ -31,6 +31,7 @@ metaraft.protocol.access < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
 metaraft.rows < metaraft.state.access < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.server < metaraft
+metaraft.query < metaraft.direct < metaraft.server
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.access, api.data, api.edge

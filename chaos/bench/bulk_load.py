@@ -20,11 +20,11 @@ from chaos.harness.processes import Roles
 from cluster.config import Config, MemberConfig
 from metaraft.journal.journal import Journal
 from metaraft.protocol.model import Bucket
-from metaraft.rows.lmdb import LmdbRows, open_environment
+from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
 from metaraft.rows.schema import version_key, versions_key
 from metaraft.state.counters import Counters, encode, encode_with_acl
 from metaraft.state.versions import Place, newest_version, place_of
-from metaraft.storage.database import DATA_FILE, Store
+from metaraft.storage.database import Store
 from metaraft.storage.inspect import APPLIED_KEY, Applied, hash_bytes, read_applied
 from metaraft.storage.member_folder import journal_directory, store_directory
 

@@ -32,8 +32,9 @@ from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, SnapshotPiece, SnapshotRequest, encode
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.raft.log import Entry
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.snapshot.snapshot_file import SnapshotInfo
-from metaraft.storage.database import DATA_FILE, Store
+from metaraft.storage.database import Store
 from metaraft.storage.member_folder import journal_directory, store_directory
 
 INLINE_BYTES = 4 * KIB

@@ -9,7 +9,7 @@ import os
 from collections.abc import Iterable, Mapping
 from functools import partial
 from random import Random
-from typing import Protocol
+from typing import Protocol, cast
 
 import trio
 
@@ -22,7 +22,7 @@ from metaraft.protocol.commands import Command
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.protocol.queries import Query
+from metaraft.protocol.queries import GetObject, Query
 from metaraft.protocol.retry import Backoff, Call, Commit, Index, Members, Read, majority_leader
 
 MEMBERSHIP_POLL_S = 1.0
@@ -73,11 +73,24 @@ class AccessMetadata(Metadata, Protocol):
         """The highest access revision that a read returned; 0: unknown."""
 
 
+class Direct(Protocol):
+    """Reads without a message: `metaraft.direct.reader`."""
+
+    def get_object(self, query: GetObject, space: int) -> tuple[bytes, int] | None:
+        """The encoded result and the access revision, linearizable; None: ask the leader."""
+
+    async def follow(self, channel: Channel) -> None:
+        """Use the member of a channel whenever that is possible, until cancelled."""
+
+
 class MetaClient:
     """Connections to all members, maintained by `run`. Calls may be made from any task of the same trio run."""
 
-    def __init__(self, config: Config, me: NodeIdentity, *, random: Random | None = None) -> None:
+    def __init__(
+        self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: Direct | None = None
+    ) -> None:
         self._config = config
+        self._direct = direct
         self._members: dict[int, MemberConfig] = {member.slot: member for member in config.member}
         spread = random or Random(os.urandom(8))  # noqa: S311 - spreads retries, no secret
         self._known = Members(tuple(self._members), spread)
@@ -118,6 +131,8 @@ class MetaClient:
         async with trio.open_nursery() as nursery:
             for channel in self._channels.values():
                 nursery.start_soon(channel.run)
+                if self._direct is not None:
+                    nursery.start_soon(self._direct.follow, channel)
             nursery.start_soon(self._follow_membership)
             nursery.start_soon(self._follow_leader)
             task_status.started()
@@ -190,6 +205,8 @@ class MetaClient:
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
         """Linearizable: the result reflects all that was acknowledged before the call. Raises Refused, Unavailable."""
+        if self._direct is not None and type(query) is GetObject and (found := self._direct.get_object(query, space)):
+            return cast(A, self._known.result(*found))
         return await self._run(Read(self._known, query, deadline=deadline, space=space), trace_id, space)
 
     async def index(self, *, deadline: float) -> int:

@@ -45,8 +45,8 @@ class Dispute(msgspec.Struct, frozen=True, array_like=True):
 
 class Method(enum.IntEnum):
     """Methods of the service. RAFT, NOTE and REPORT are one way, between members; SNAPSHOT_OFFER, SNAPSHOT_READ and
-    SNAPSHOT_DONE are between members too. CHANGE, MOVE_LEADER and BACKUP are for operators; COMMIT, READ and INDEX are
-    not for chunk daemons (`metaraft.protocol.authorization`). The body of CHANGE is a
+    SNAPSHOT_DONE are between members too. CHANGE, MOVE_LEADER and BACKUP are for operators; COMMIT, READ, INDEX and
+    DIRECT are not for chunk daemons (`metaraft.protocol.authorization`). The body of CHANGE is a
     `metaraft.raft.membership.Change`; the response is empty and is sent when the change is done."""
 
     RAFT = 1
@@ -63,6 +63,7 @@ class Method(enum.IntEnum):
     MOVE_LEADER = 12
     INDEX = 15
     BACKUP = 16
+    DIRECT = 17
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]

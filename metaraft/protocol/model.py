@@ -66,7 +66,7 @@ class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded"):
 type Scheme = Replicated | Coded
 
 
-class Checksum(msgspec.Struct, frozen=True, array_like=True):
+class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One checksum of a part or version: raw digest bytes, and what they cover."""
 
     value: bytes

@@ -207,7 +207,7 @@ class ReferencesFound(msgspec.Struct, frozen=True, tag="references_found"):
     cursor: bytes | None
 
 
-class ListedObject(msgspec.Struct, frozen=True, array_like=True):
+class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A version in a listing, without its body."""
 
     key: str

@@ -20,7 +20,7 @@ Rules:
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Buffer, Iterable, Mapping, Sequence
 from random import Random
 from typing import NamedTuple, Protocol, cast
 
@@ -111,6 +111,14 @@ class Members:
     def saw(self, state_time_ms: int, now: float) -> None:
         """A member has sent its state time."""
         self._seen_ms, self._seen_at = max(self._seen_ms, state_time_ms), now
+
+    def result(self, encoded: Buffer, access_revision: int) -> QueryResult:
+        """The result of a query, which was read at this access revision. Raises Refused, Unavailable."""
+        self.access_revision = max(self.access_revision, access_revision)
+        answer = _decode_answer.decode(encoded)
+        if isinstance(answer, Failed):
+            raise _failure(answer)
+        return answer
 
     def state_time_ms(self, now: float) -> int:
         """State time last seen, plus the time passed since; 0 while none was seen."""
@@ -307,11 +315,7 @@ class Read[A](_Query):
         self._retries.answered()
         response = decode_read_response(body)
         self._members.saw(response.state_time_ms, now)
-        self._members.access_revision = max(self._members.access_revision, response.access_revision)
-        answer = _decode_answer.decode(response.answer)
-        if isinstance(answer, Failed):
-            raise _failure(answer)
-        return cast(A, answer)
+        return cast(A, self._members.result(response.answer, response.access_revision))
 
 
 class Index(_Query):

@@ -53,7 +53,7 @@ class CoreStatus(msgspec.Struct, frozen=True):
     only, else 0): a committed index that all members have acknowledged; only a new incarnation in a slot can need an
     entry below it. `needs_snapshot`: slots whose next entry is no longer in this leader's log; they get heartbeats
     only. `membership`: the one in force, committed or not. `transfer`: the slot that leadership is being transferred
-    to; meanwhile this leader takes no proposals.
+    to; meanwhile this leader takes no proposals. `may_read`: it leads, and has committed an entry of its term.
     """
 
     state: State
@@ -66,6 +66,7 @@ class CoreStatus(msgspec.Struct, frozen=True):
     needs_snapshot: tuple[int, ...]
     membership: Membership
     transfer: int | None = None
+    may_read: bool = False
 
 
 class Ready(msgspec.Struct, frozen=True):
@@ -150,6 +151,7 @@ class Core:
             needs_snapshot=needs_snapshot,
             membership=member.membership,
             transfer=member.transfer,
+            may_read=leads and member.may_read,
         )
 
     def peer_connected(self, slot: int) -> None:

@@ -23,6 +23,8 @@ type _Cursor = lmdb.Cursor[bytes]
 
 LMDB_MAJOR = 1
 
+DATA_FILE = "data.mdb"
+
 _MAP_BYTES_MIN = GIB
 """Less address space is not worth opening a growing database with (chosen)."""
 

@@ -46,6 +46,7 @@ from metaraft.raft.core import Core
 from metaraft.raft.log import LostEntries
 from metaraft.raft.messages import Message, decode_message, encode_message
 from metaraft.rows.schema import LEVEL
+from metaraft.server.direct_reads import DirectReads
 from metaraft.server.health_reports import HealthReports, is_from_assigned
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
@@ -141,6 +142,9 @@ class Member:
             first_index=lambda: self.ready_loop.first_index,
             match=lambda slot: self.ready_loop.status.match.get(slot, 0),
         )
+        self._direct = DirectReads(
+            self.store, store_directory(config, node), node.slot, self.journal.incarnation, config.limits, self._callers
+        )
         self._fetcher = SnapshotFetcher(self._directory, self.journal, cluster_id=config.cluster_id, call=self._call)
 
     def close(self) -> None:
@@ -172,6 +176,7 @@ class Member:
             limits=config.limits,
             wall_ms=wall_ms,
             on_membership=self._membership_sync.redial,
+            publish=self._direct.publish,
         )
         snapshots = self._snapshots
         service = traced(
@@ -194,7 +199,7 @@ class Member:
                     Method.NOTE: self._of_members(self._note),
                     Method.REPORT: self._of_members(self._report),
                 },
-                transfers={Method.BACKUP: self._backups.send},
+                transfers={Method.BACKUP: self._backups.send, Method.DIRECT: self._direct.serve},
                 on_received=self.ready_loop.step_nowait,
             ),
             open_exporter("metaraft", self._me.name),
@@ -295,6 +300,8 @@ class Member:
         while True:
             await trio.to_thread.run_sync(self._preallocate)
             self._space = await trio.to_thread.run_sync(self._measured_space)
+            with failing_disk():
+                await trio.to_thread.run_sync(self._direct.check_readers)
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._own_report()
             self._divergence.add_points(self._node.slot, report.points, trio.current_time())
             if ready_loop.leads:

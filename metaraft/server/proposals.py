@@ -107,8 +107,9 @@ class ProposalQueue:
         return self._waiting_bytes
 
     @property
-    def waiting(self) -> bool:
-        return bool(self._waiting)
+    def waiting(self) -> int:
+        """How many commands wait to be proposed."""
+        return len(self._waiting)
 
     @property
     def entries_in_flight(self) -> int:

@@ -30,7 +30,7 @@ from metaraft.raft.messages import Message
 from metaraft.server.health_reports import no_room
 from metaraft.server.proposals import BATCH_BYTES_MIN, Reply, not_leader
 from metaraft.server.state_clock import StateClock, asleep_s
-from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, MemberLogic
+from metaraft.server.step import ENTRIES_IN_FLIGHT_MAX, SECOND_BATCH_MIN, MemberLogic
 from metaraft.storage.applier import Applier, Executed, failing_disk
 from metaraft.storage.database import Store
 from metaraft.storage.latency import LatencyEstimate
@@ -88,13 +88,15 @@ class ReadyLoop:
         limits: Limits,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         on_membership: Callable[[Membership], None] = lambda _membership: None,
+        publish: Callable[[CoreStatus, int], None] = lambda _status, _applied: None,
     ) -> None:
-        """`on_membership` gets the slot assignments in force when they have changed."""
-        self._logic = MemberLogic(core, journal, database, limits, StateClock(asleep_s))
+        """`on_membership` gets the slot assignments in force when they have changed. `publish` gets the status and the
+        applied index when one may have changed, before anything is sent or answered."""
+        self._logic = MemberLogic(core, journal, database, limits, StateClock(asleep_s), SECOND_BATCH_MIN)
         self.commits = self._logic.commits
         self.reads = self._logic.reads
         self.clock = self._logic.clock
-        self.applier = Applier(journal, database, on_executed=self._on_executed, on_applied=self._answer_ready_reads)
+        self.applier = Applier(journal, database, on_executed=self._on_executed, on_applied=self._on_applied)
         self._core = core
         self._journal = journal
         self._database = database
@@ -102,6 +104,7 @@ class ReadyLoop:
         self._send = send
         self._wall_ms = wall_ms
         self._on_membership = on_membership
+        self._publish = publish
         self._wake = WakeEvent()
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
@@ -225,6 +228,7 @@ class ReadyLoop:
         """All of a step that comes before its sync."""
         before = self.status
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
+        self._publish(ready.status, self.applier.applied)
         self._note(before, ready)
         for slot, message in ready.appends:
             self._send(slot, message)
@@ -313,6 +317,10 @@ class ReadyLoop:
             self._answered.set()
         if self.commits.waiting:
             self._wake.ring()
+
+    def _on_applied(self) -> None:
+        self._publish(self.status, self.applier.applied)
+        self._answer_ready_reads()
 
     def _answer_ready_reads(self) -> None:
         if self._answer_some():

@@ -30,6 +30,9 @@ ENTRIES_IN_FLIGHT_MAX = 2
 """Batches of this leader in the log and not executed. Few, because the commands that wait meanwhile form one larger
 batch, and a batch costs far more than a command in it (chosen)."""
 
+SECOND_BATCH_MIN = 8
+"""Fewer commands wait for the batch before them: a tenth more requests under mixed load (measured)."""
+
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 
 
@@ -50,8 +53,16 @@ class MemberLogic:
     """A member's commands, reads, membership changes and state time, and its core's status after the last step."""
 
     def __init__(
-        self, core: Core, journal: Journal, database: Database, limits: Limits, clock: StateClock | None = None
+        self,
+        core: Core,
+        journal: Journal,
+        database: Database,
+        limits: Limits,
+        clock: StateClock | None = None,
+        second_batch_min: int = 1,
     ) -> None:
+        """`second_batch_min`: how many commands must wait to be proposed while another batch is in flight."""
+        self._second_batch_min = second_batch_min
         self.commits = ProposalQueue(limits)
         self.reads = Reads(limits)
         self.clock = clock or StateClock()
@@ -70,8 +81,9 @@ class MemberLogic:
     @property
     def can_propose(self) -> bool:
         """Whether commands wait, and the next step would propose some."""
-        commits = self.commits
-        return commits.waiting and commits.entries_in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.moving
+        in_flight = self.commits.entries_in_flight
+        enough = self.commits.waiting >= (self._second_batch_min if in_flight else 1)
+        return enough and in_flight < ENTRIES_IN_FLIGHT_MAX and not self.changes.moving
 
     def state_time_ms(self, now: float, wall_ms: int) -> int:
         return self.clock.stamp(now, wall_ms) if self.leads else self.clock.estimate(now)

@@ -30,7 +30,7 @@ from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
-from metaraft.rows.lmdb import LmdbReader, LmdbRows, errors, open_environment, translated
+from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, errors, open_environment, translated
 from metaraft.rows.schema import MEMBERSHIP_KEY, SCHEMA, Reader, Rows
 from metaraft.state import machine
 from metaraft.state.machine import Machine
@@ -40,7 +40,6 @@ from metaraft.storage.inspect import Applied, ScrubResult, Stored, check_cluster
 from metaraft.storage.quarantine import refuse_quarantined
 from metaraft.storage.scrub import Scrub
 
-DATA_FILE = "data.mdb"
 _NO_END = 1 << 62
 
 ORIGIN_INDEX = 2
@@ -289,7 +288,7 @@ class Store:
         self.level = self._machine.level
         self.revision = self._machine.revision()
         with errors(self._directory):
-            self._used_bytes = int((self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"])
+            self.used_bytes = int((self._env.info()["last_pgno"] + 1) * self._env.stat()["psize"])
 
     @property
     def membership(self) -> Membership:
@@ -312,6 +311,11 @@ class Store:
         with errors(self._directory), self._env.begin() as txn:
             yield LmdbReader(txn)
 
+    def release_dead_readers(self) -> int:
+        """End the read transactions of processes that no longer exist; returns their number."""
+        with errors(self._directory):
+            return int(self._env.reader_check())
+
     def sync(self) -> int:
         """Make all that is applied durable; returns its last index. Blocking. Raises OSError."""
         applied = self.applied
@@ -324,14 +328,14 @@ class Store:
         """The space allocated after the last page; the free space of the disk where none can be allocated."""
         if self._room_end == _NO_END:
             return Preallocation(free_bytes(self._directory), self._room_bytes)
-        return Preallocation(self._room_end - self._used_bytes, self._room_bytes)
+        return Preallocation(self._room_end - self.used_bytes, self._room_bytes)
 
     def preallocate(self) -> None:
         """Preallocate space after the last page (see `preallocated`), so that applying does not fail when others fill
         the disk. Blocking. Raises OSError, but not for a full disk, nor for a file system that cannot preallocate."""
         if not self.preallocated.wanted or not can_preallocate(free_bytes(self._directory), self._room_bytes):
             return
-        used = self._used_bytes
+        used = self.used_bytes
         file = os.open(self._directory / DATA_FILE, os.O_RDWR | os.O_CLOEXEC)
         try:
             can = allocate(file, used, self._room_bytes)
@@ -353,7 +357,7 @@ class Store:
             level=self.level,
             set_hash=hash_bytes(self._set_hash).hex(),
             rows=rows,
-            used_bytes=self._used_bytes,
+            used_bytes=self.used_bytes,
         )
 
     def verify_rows(self) -> ScrubResult:

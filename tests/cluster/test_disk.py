@@ -12,7 +12,8 @@ from cluster import disk
 from cluster.disk import Disk, allocate, lock_folder, write_file
 from cluster.errors import Refused
 from cluster.limits import MIB, Limits
-from metaraft.storage.database import DATA_FILE, Store
+from metaraft.rows.lmdb import DATA_FILE
+from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, new_store
 from tests.metaraft.full_disk import files_of_at_most
 

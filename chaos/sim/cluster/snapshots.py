@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from cluster.disk import Disk, write_all
 from cluster.errors import Refused
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.memory import MemoryRows
 from metaraft.snapshot import install
 from metaraft.snapshot.fetch import RETRY_S
 from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.snapshot_file import SnapshotInfo
-from metaraft.storage.database import DATA_FILE
 
 if TYPE_CHECKING:
     from chaos.sim.cluster.process import Process

@@ -460,3 +460,21 @@ def test_on_a_full_disk_the_journal_continues_in_the_last_segment(
     journal = opened(folder)
     assert journal.entry(400).data == (400).to_bytes(4) * 25
     journal.close()
+
+
+@pytest.mark.parametrize("segment_bytes", [4096, 600 * KIB])
+def test_padding_changes_no_byte_of_a_segment_that_matters(folder: Path, segment_bytes: int) -> None:
+    limits = Limits(journal_segment_bytes=segment_bytes)
+    for _ in range(2):
+        journal = opened(folder, limits)
+        journal.pads = True
+        filled(journal, 200, size=3000)
+        active = journal._active
+        assert active.padded <= active.allocated == active.path.stat().st_size
+        assert active.padded >= active.end or segment_bytes == 4096
+        journal.close()
+    journal = opened(folder, limits)
+    assert [entry.data for entry in journal.entries(2, 402, GIB)] == [
+        index.to_bytes(4) * 750 for index in range(2, 402)
+    ]
+    journal.close()

@@ -19,8 +19,9 @@ from chaos.crash.search import Checker
 from cluster.config import FILE_NAME, Config
 from cluster.limits import KIB, Limits
 from metaraft.journal.journal import Journal
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.server.crash_marker import FAULTS
-from metaraft.storage.database import DATA_FILE, Store
+from metaraft.storage.database import Store
 from metaraft.storage.member_folder import journal_directory, store_directory
 from tests.metaraft.cluster import SMALL, cluster_folder
 from tests.metaraft.databases import run

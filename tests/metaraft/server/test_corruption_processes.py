@@ -21,8 +21,8 @@ from metaraft.members.replacement_state import make_note
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import CreateBucket, Touch
 from metaraft.protocol.model import Replicated
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
-from metaraft.storage.database import DATA_FILE
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import (
     Processes,

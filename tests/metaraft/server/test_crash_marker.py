@@ -11,10 +11,10 @@ import pytest
 from cluster.errors import Corrupt, Unavailable
 from cluster.exit_codes import RoleExit
 from cluster.limits import GIB, MIB
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.server import crash_marker
 from metaraft.server.crash_marker import BEFORE, FAULTS, FILE, check_last_crash
 from metaraft.storage import quarantine
-from metaraft.storage.database import DATA_FILE
 from metaraft.storage.member_folder import store_directory
 from metaraft.storage.quarantine import refuse_quarantined
 from tests.metaraft.cluster import client_of, cluster_folder, one_leader, processes_of, until

@@ -34,6 +34,7 @@ from metaraft.raft.messages import (
     VoteResponse,
 )
 from metaraft.server.ready_loop import ReadyLoop
+from metaraft.server.step import SECOND_BATCH_MIN
 from metaraft.storage.applier import INLINE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, DiskFailed
 from metaraft.storage.latency import INLINE_S_MAX, LatencyEstimate
 from tests.metaraft.cluster import PATIENCE_S
@@ -339,10 +340,12 @@ async def test_a_step_in_the_task_of_a_connection_waits_only_for_a_quick_disk(
     async with leading(tmp_path) as world:
         await asleep(world)
         last = world.journal.last_index
-        replies = world.commit(1), world.commit(2)
+        replies = [world.commit(number) for number in range(1, SECOND_BATCH_MIN + 1)]
+        assert (world.journal.last_index, world.journal.dirty) == (last + 1, not quick)
+        replies.append(world.commit(0))
         assert (world.journal.last_index, world.journal.dirty) == ((last + 2, False) if quick else (last + 1, True))
         await answered(*replies)
-        assert [reply.result for reply in replies] == [Done(last + 1), Done(last + 2)]
+        assert [reply.result for reply in replies] == [Done(last + 1), *[Done(last + 2)] * SECOND_BATCH_MIN]
 
 
 async def test_a_sync_that_fails_in_the_task_of_a_connection_ends_the_loop_and_is_not_retried(

@@ -11,9 +11,9 @@ import pytest
 from chaos.sim.cluster.disk import MemoryDisk, cuts
 from cluster.disk import Disk, write_all
 from cluster.errors import Corrupt, Refused
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.snapshot.install import MARKER_FILE, finish, mark, next_file
 from metaraft.snapshot.snapshot_file import SnapshotInfo
-from metaraft.storage.database import DATA_FILE
 from tests.metaraft.journal.model import FOLDER, JournalModel, State, open_on, state_of
 
 MEMBER = FOLDER.parent

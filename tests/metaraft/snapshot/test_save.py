@@ -190,6 +190,7 @@ async def test_a_corrupt_member_is_skipped_and_a_cluster_of_one_has_no_snapshot(
     with cluster_folder(members=1) as config:
         async with members_of(config) as (members, client):
             await fill(client, 50)
+            await until(client.status, equal_rows)
             store = members.running[1].store
             with store._env.begin(write=True) as txn:  # one bit of a row
                 key, value = next((key, value) for key, value in txn.cursor() if key[0] == Kind.VERSION)

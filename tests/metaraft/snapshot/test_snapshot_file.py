@@ -16,9 +16,9 @@ from blake3 import blake3
 
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import MIB
-from metaraft.rows.lmdb import LMDB_MAJOR
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, create_snapshot, require_room, verify_snapshot
-from metaraft.storage.database import DATA_FILE, Store
+from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
 

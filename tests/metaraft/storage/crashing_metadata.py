@@ -24,9 +24,9 @@ from hypothesis.stateful import RuleBasedStateMachine, rule
 from metaraft.protocol.commands import Command
 from metaraft.protocol.queries import Query, QueryRequest, QueryResult
 from metaraft.protocol.results import Result
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import Kind
-from metaraft.storage.database import DATA_FILE
 from tests.metaraft.databases import Twin, faults_of_file, new_store, open_store
 from tests.metaraft.metadata import LogEntry, Metadata, ask, batch, encode, results
 

@@ -15,9 +15,9 @@ from pathlib import Path
 from random import Random
 
 from cluster.errors import Corrupt
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
 from metaraft.server.crash_marker import FAULTS
-from metaraft.storage.database import DATA_FILE
 from tests.metaraft.databases import Twin, new_store, open_store, run
 
 HARMLESS, NOTICED, WRONG, DIED = 0, 10, 20, 30

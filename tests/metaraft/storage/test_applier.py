@@ -5,10 +5,12 @@ from collections.abc import Sequence
 
 import pytest
 import trio
+import trio.testing
 
-from metaraft.protocol.commands import Command, CompleteUpload, CopyObject, DeleteObject, Dereference, Touch
+from metaraft.protocol.commands import Command, CompleteUpload, CopyObject, DeleteObject, Dereference, RaiseLevel, Touch
 from metaraft.raft.log import Entry
-from metaraft.storage.applier import INLINE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier
+from metaraft.storage.applier import INLINE_BYTES_MAX, LINGER_S, SLICE_ENTRIES_MAX, Applier
+from metaraft.storage.latency import LatencyEstimate
 from tests.metaraft.metadata import START_MS, batch, envelope, key_of
 
 LIGHT = Touch()
@@ -102,3 +104,59 @@ async def test_a_backlog_that_fills_a_slice_is_applied_without_delay(nursery: tr
     with trio.fail_after(30):
         await twice.wait()
     assert applier.applied == 2 * SLICE_ENTRIES_MAX
+
+
+class Transactions:
+    """A journal of `commands`, one in each entry, and a database that records the entries of each transaction."""
+
+    def __init__(self, commands: list[Command]) -> None:
+        self.applied = 0
+        self.open: list[int] = []
+        self.committed: list[list[int]] = []
+        data = [batch(START_MS, [envelope(command, key_of(1), START_MS)]) for command in commands]
+        self._entries = [Entry(index, 1, one) for index, one in enumerate(data, 1)]
+
+    def entries(self, start: int, stop: int, bytes_max: int) -> list[Entry]:
+        assert bytes_max > 0
+        return self._entries[start - 1 : stop - 1]
+
+    def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
+        self.open += [entry.index for entry in entries]
+        return [[] for _ in entries]
+
+    def commit(self) -> None:
+        self.committed.append(self.open)
+        self.applied, self.open = self.open[-1], []
+
+
+WRITE = DeleteObject("b", "k")
+SHARED = {
+    "writes share one": ([WRITE] * 3, None, True, [[1, 2, 3]]),
+    "a read ends it": ([WRITE] * 3, 2, True, [[1, 2], [3]]),
+    "a new level is not delayed": ([WRITE, RaiseLevel(2), WRITE], None, True, [[1], [2], [3]]),
+    "a follower gathers entries before it begins": ([WRITE] * 3, None, False, [[1, 2, 3]]),
+}
+
+
+@pytest.mark.parametrize("case", SHARED)
+async def test_a_transaction_stays_open_while_objects_are_only_written(
+    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, mock_clock: trio.testing.MockClock, case: str
+) -> None:
+    monkeypatch.setattr(LatencyEstimate, "quick", True)
+    commands, read_at, leads, expected = SHARED[case]
+    database, executed = Transactions(commands), []
+    applier = Applier(database, database, on_executed=executed.extend, on_applied=lambda: None)
+    nursery.start_soon(applier.run)
+    for index in (1, 2, 3):
+        if leads:
+            applier.hurry(index)
+        applier.commit_to(index)
+        await trio.testing.wait_all_tasks_blocked()
+        assert len(executed) == (index if leads else 0)
+        if index == read_at:
+            applier.note_read(index)
+            await trio.testing.wait_all_tasks_blocked()
+            assert applier.applied == index
+    mock_clock.jump(LINGER_S)
+    await trio.testing.wait_all_tasks_blocked()
+    assert (database.committed, applier.applied) == (expected, 3)

@@ -39,11 +39,11 @@ from metaraft.protocol.queries import (
     QueryResult,
     UsageFound,
 )
-from metaraft.rows.lmdb import LMDB_MAJOR
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import Kind, successor
 from metaraft.state.machine import UnknownMeaning
-from metaraft.storage.database import DATA_FILE, Store
+from metaraft.storage.database import Store
 from metaraft.storage.quarantine import quarantine
 from tests.metaraft.databases import CLUSTER, SMALL, Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.metadata import COPIES, START_MS, LogEntry, ask, batch, encode, envelope, key_of, put

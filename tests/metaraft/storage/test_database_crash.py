@@ -11,7 +11,7 @@ from random import Random
 
 import pytest
 
-from metaraft.storage.database import DATA_FILE
+from metaraft.rows.lmdb import DATA_FILE
 from tests.metaraft.databases import Twin, faults_of_file, new_store, open_store, run
 
 pytestmark = pytest.mark.probe

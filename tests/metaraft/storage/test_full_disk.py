@@ -115,3 +115,24 @@ def test_a_transaction_that_did_not_fit_is_applied_later_as_if_for_the_first_tim
         assert store.apply(some) == [twin.apply(entry) for entry in some]
     assert store.verify_rows().set_hash == twin.set_hash == store.facts().set_hash
     store.close()
+
+
+def test_a_transaction_of_several_slices_is_invisible_until_it_ends_and_is_undone_as_a_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    entries: list[LogEntry] = list(itertools.islice(run(8), 60))
+    store, twin = new_store(tmp_path / "s"), Twin()
+    for start in range(0, len(entries), 6):
+        some, before = entries[start : start + 6], store.facts()
+        expected = [twin.apply(entry) for entry in some]
+        for is_full in (True, False):
+            assert [store.execute([entry])[0] for entry in some] == expected
+            assert store.facts() == before
+            if is_full:
+                full_once(store, monkeypatch)
+                with pytest.raises(OSError, match=os.strerror(errno.ENOSPC)):
+                    store.commit()
+        store.commit()
+        assert (store.applied, store.facts().set_hash) == (start + 6, twin.set_hash)
+    assert store.verify_rows().set_hash == twin.set_hash
+    store.close()

@@ -1,0 +1,62 @@
+"""Notices: what a member shows the processes of its host in shared memory, in place of the messages of ReadIndex.
+
+A member renews its notice in each step, before it sends a message or answers a command. So while its process lives, the
+notice has the highest term in which it has done either. If the leader of a term and a majority show that term after a
+read has arrived, no later leader had been elected by then, and all acknowledged writes are at or below this leader's
+commit index. No clock is needed for that.
+"""
+
+import struct
+import zlib
+from collections.abc import Buffer, Sequence
+
+import msgspec
+
+NO_VOTE = -1
+"""In place of a membership: the member is no voter, or its membership is not committed."""
+
+_NOTICE = struct.Struct("<Qq?d")
+_CHECKSUM = struct.Struct("<I")
+_RESIDUE = 0x2144DF1C  # the CRC32 of any bytes that end with their own
+
+NOTICE_BYTES = _NOTICE.size + _CHECKSUM.size
+
+type Notice = tuple[int, int, bool, float]
+"""The term; the index of the membership in force, or `NO_VOTE`; whether the member leads, has committed an entry of its
+term, and has all that is committed in its database; the time (`time.monotonic`)."""
+
+
+class Offer(msgspec.Struct, frozen=True, array_like=True):
+    """Response to DIRECT; the shared memory with the notice follows. `file` is device and inode of the database."""
+
+    pid: int
+    schema: int
+    level: int
+    directory: str
+    file: tuple[int, int]
+
+
+def encode_notice(notice: Notice) -> bytes:
+    packed = _NOTICE.pack(*notice)
+    return packed + _CHECKSUM.pack(zlib.crc32(packed))
+
+
+def decode_notice(data: Buffer) -> Notice | None:
+    """None if it was copied while it was written."""
+    return _NOTICE.unpack_from(data) if zlib.crc32(data) == _RESIDUE else None
+
+
+def confirmed_leader(notices: Sequence[Notice | None], majority: int, not_before: float) -> int | None:
+    """The position of the member whose database has all acknowledged writes, if the notices of different slots show
+    one. Those from before `not_before` do not count: a member that hangs should fail reads, as it does writes."""
+    leader = None
+    for position, notice in enumerate(notices):
+        if notice is None or not notice[2] or notice[1] == NO_VOTE or notice[3] < not_before:
+            continue
+        term, membership, agreeing = notice[0], notice[1], 0
+        for other in notices:
+            if other is not None and other[0] == term and other[1] == membership and other[3] >= not_before:
+                agreeing += 1
+        if agreeing >= majority:
+            leader = position
+    return leader

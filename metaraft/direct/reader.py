@@ -1,0 +1,139 @@
+"""Finds an object in the leader's database without a message, if a majority of the members is on this host.
+
+Rules:
+* Each member passes its notice (`metaraft.direct.notices`) over a Unix socket that then stays open. A notice counts
+  only if that connection still stands after it was read: else a successor of the process may have voted since.
+* Whatever is in doubt is left to a call: no confirmed leader, writes that are not in its database yet, another program
+  version, any error. So it is always the member that deals with a corrupt row.
+"""
+
+import mmap
+import os
+import select
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing
+from math import inf
+from pathlib import Path
+from typing import NamedTuple
+
+import lmdb
+import msgspec
+import trio
+
+from cluster.config import Address, Config, UnixAddress
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError
+from cluster.identity import NodeIdentity
+from cluster.log import get_logger
+from cluster.rpc.server import Channel, TransferPool, TransferStream
+from cluster.rpc.shared_memory import map_passed_file
+from metaraft.direct.notices import NOTICE_BYTES, Offer, confirmed_leader, decode_notice
+from metaraft.protocol.messages import SERVICE, Method, encode
+from metaraft.protocol.queries import GetObject
+from metaraft.query.objects import get_object
+from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbReader
+from metaraft.rows.lookups import access_revision
+from metaraft.rows.schema import LEVEL, SCHEMA
+
+HEARTBEATS_MAX = 3
+"""Age of a notice that still counts (chosen)."""
+
+RETRY_S = 10.0
+"""After a member has refused, or its database could not be opened."""
+
+_log = get_logger("direct")
+_decode_offer = msgspec.msgpack.Decoder(Offer).decode
+
+
+class _Member(NamedTuple):
+    notice: mmap.mmap
+    database: lmdb.Environment
+
+
+class DirectReader:
+    """`metaraft.protocol.client.Direct` for one process. `count`: the queries that it has answered."""
+
+    def __init__(self, config: Config, me: NodeIdentity, clock: Callable[[], float] = time.monotonic) -> None:
+        self.count = 0
+        self._config = config
+        self._me = me
+        self._clock = clock
+        self._majority = len(config.member) // 2 + 1
+        self._age_s_max = HEARTBEATS_MAX * config.timings.heartbeat_s
+        self._members: list[_Member] = []
+        self._connections = select.poll()
+
+    def get_object(self, query: GetObject, space: int) -> tuple[bytes, int] | None:
+        """The encoded result and the access revision, linearizable; None: ask the leader."""
+        members = self._members
+        if len(members) < self._majority:
+            return None
+        notices = [decode_notice(member.notice[:]) for member in members]
+        leader = confirmed_leader(notices, self._majority, self._clock() - self._age_s_max)
+        if leader is None or self._connections.poll(0):
+            return None
+        try:
+            with members[leader].database.begin() as transaction:
+                rows = LmdbReader(transaction)
+                found = encode(get_object(rows, space, query, 0)), access_revision(rows)
+        except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
+            return None
+        self.count += 1
+        return found
+
+    async def follow(self, channel: Channel) -> None:
+        """Use the member of a channel whenever it is on this host, until cancelled."""
+        while self._config.limits.direct_read_bytes_max:
+            await channel.wait_connected()
+            pause_s = RETRY_S
+            if isinstance(channel.dial, UnixAddress):
+                try:
+                    await self._use(channel.dial, channel.peer)
+                    pause_s = self._config.timings.heartbeat_s
+                except (TrilithError, OSError, lmdb.Error, *UNDECODABLE) as error:
+                    _log.debug("no_direct_reads", member=channel.peer, reason=str(error))
+            await trio.sleep(pause_s)
+
+    async def _use(self, dial: Address, name: str) -> None:
+        """Returns when the member has ended."""
+        config = self._config
+        with closing(TransferPool(dial, name, SERVICE, self._me, config.limits, config.timings)) as pool:
+            async with pool.open() as stream:
+                await stream.send_request(Method.DIRECT, b"", remaining_s=inf)
+                offer = _decode_offer(await stream.receive_response())
+                with ExitStack() as held:
+                    notice = held.enter_context(await _receive_notice(stream))
+                    opened = await trio.to_thread.run_sync(_open, offer, config.limits.direct_read_bytes_max)
+                    member = _Member(notice, held.enter_context(closing(opened)))
+                    self._connections.register(connection := stream.fileno(), select.POLLIN)
+                    held.callback(self._connections.unregister, connection)
+                    self._members.append(member)
+                    held.callback(self._members.remove, member)
+                    await stream.wait_closed()
+
+
+async def _receive_notice(stream: TransferStream) -> mmap.mmap:
+    file = await stream.receive_file()
+    try:
+        return map_passed_file(file, NOTICE_BYTES)
+    finally:
+        os.close(file)
+
+
+def _open(offer: Offer, bytes_max: int) -> lmdb.Environment:
+    """Open a member's database to read. Blocking. Raises Refused (NotDirect), OSError, lmdb.Error."""
+    if (offer.schema, offer.level) != (SCHEMA, LEVEL):
+        raise Refused("NotDirect", "the member runs another version of the program")
+    if offer.pid == os.getpid():
+        raise Refused("NotDirect", "LMDB allows a process to open a database only once")
+    # Without spare transactions a reader is registered only while it reads: see `metaraft.server.direct_reads`.
+    database = lmdb.open(
+        offer.directory, map_size=bytes_max, readonly=True, create=False, max_spare_txns=0, lib_version=LMDB_MAJOR
+    )
+    with ExitStack() as undo:
+        undo.callback(database.close)
+        found = Path(offer.directory, DATA_FILE).stat()
+        if (found.st_dev, found.st_ino) != offer.file:
+            raise Refused("NotDirect", f"{offer.directory} is another folder here than for the member")
+        undo.pop_all()
+    return database

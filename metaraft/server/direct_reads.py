@@ -1,0 +1,78 @@
+"""A member's side of direct reads (`metaraft.direct`): its notice, and the method DIRECT.
+
+Its database is not offered:
+* while it is larger than `limits.direct_read_bytes_max` or a quarter of the memory: a reader would wait for the disk,
+  and with it all its other requests;
+* for `SUSPENDED_S` after a reader has died during a read. A corrupt page can do that, and must then meet this member,
+  which knows what to do (`metaraft.server.crash_marker`).
+"""
+
+import os
+import time
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+
+from cluster.errors import Refused
+from cluster.limits import Limits
+from cluster.log import get_logger
+from cluster.rpc.server import Request, TransferStream
+from cluster.rpc.shared_memory import SharedMemory
+from metaraft.direct.notices import NO_VOTE, NOTICE_BYTES, Offer, encode_notice
+from metaraft.protocol.authorization import PeerAuthorizer
+from metaraft.protocol.messages import encode
+from metaraft.raft.core import CoreStatus
+from metaraft.rows.lmdb import DATA_FILE
+from metaraft.rows.schema import LEVEL, SCHEMA
+from metaraft.storage.database import Store
+
+SUSPENDED_S = 600.0
+"""Far longer than clients retry (chosen)."""
+
+_log = get_logger("direct")
+
+
+class DirectReads:
+    """The notice of the incarnation in a slot, and the readers of its database."""
+
+    def __init__(
+        self, store: Store, directory: Path, slot: int, incarnation: str, limits: Limits, callers: PeerAuthorizer
+    ) -> None:
+        self._store = store
+        self._directory = directory
+        self._slot = slot
+        self._incarnation = incarnation
+        self._callers = callers
+        memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+        self._bytes_max = min(limits.direct_read_bytes_max, memory_bytes // 4)
+        self._suspended_until = -inf
+        self._notice: SharedMemory | None = None
+        with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
+            self._notice = SharedMemory(NOTICE_BYTES)
+
+    def publish(self, status: CoreStatus, applied: int) -> None:
+        """Renew the notice: after each step before anything is sent, and when more is applied."""
+        if self._notice is None:
+            return
+        membership, now = status.membership, time.monotonic()
+        votes = membership.index <= status.commit and membership.votes(self._slot, self._incarnation)
+        offered = now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
+        is_current = status.may_read and applied >= status.commit and offered
+        self._notice[:] = encode_notice((status.term, membership.index if votes else NO_VOTE, is_current, now))
+
+    async def serve(self, request: Request, stream: TransferStream) -> None:
+        """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""
+        self._callers.refuse_chunk_daemons(request)
+        if self._notice is None or not stream.passes_files:
+            raise Refused("NotDirect", "direct reads need shared memory and a Unix socket")
+        found = (self._directory / DATA_FILE).stat()
+        offer = Offer(os.getpid(), SCHEMA, LEVEL, str(self._directory.absolute()), (found.st_dev, found.st_ino))
+        await stream.send_response(encode(offer))
+        await stream.send_file(self._notice.file)
+        await stream.wait_closed()
+
+    def check_readers(self) -> None:
+        """Release what readers have held that died; until then the database could reuse no page."""
+        if self._store.release_dead_readers():
+            self._suspended_until = time.monotonic() + SUSPENDED_S
+            _log.warning("direct_reads_suspended", reason="a process ended while it read", seconds=SUSPENDED_S)

@@ -1,0 +1,166 @@
+"""Direct reads beside members that are real processes. The reader's clock stands still, so that no test passes only
+because a notice is old."""
+
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+
+import lmdb
+import msgspec
+import pytest
+import trio
+
+from cluster.errors import Refused
+from cluster.limits import Limits
+from metaraft.direct.reader import DirectReader
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands import CreateBucket, DeleteObject
+from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
+from metaraft.protocol.queries import GetObject
+from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader
+from metaraft.storage.member_folder import store_directory
+from tests.metaraft.cluster import (
+    PATIENCE_S,
+    SMALL,
+    Processes,
+    client_of,
+    cluster_folder,
+    equal_rows,
+    identity,
+    processes_of,
+    soon,
+    until,
+)
+from tests.metaraft.metadata import put
+
+pytestmark = pytest.mark.probe
+
+QUERY = GetObject("b", "k")
+
+
+@dataclass
+class World:
+    """`writer` is another client than `client`, which reads with `reader`."""
+
+    processes: Processes
+    writer: MetaClient
+    client: MetaClient
+    reader: DirectReader
+
+    async def write(self, data: bytes) -> None:
+        await self.writer.commit(put("k", data), deadline=soon())
+
+    async def read(self) -> bytes:
+        body = (await self.client.read(QUERY, deadline=soon())).version.body
+        assert isinstance(body, Inline)
+        return body.data
+
+    def is_direct(self) -> bool:
+        return self.reader.get_object(QUERY, DEFAULT_SPACE) is not None
+
+    async def wait_direct(self, *, direct: bool = True) -> None:
+        """Wait until the reader uses all members, and answers, or does not."""
+        with trio.fail_after(PATIENCE_S):
+            while len(self.reader._members) < 3 or self.is_direct() != direct:  # noqa: ASYNC110 - it has no event
+                await trio.sleep(0.01)
+
+
+@asynccontextmanager
+async def running(limits: Limits = SMALL) -> AsyncIterator[World]:
+    with cluster_folder(limits=limits) as config, processes_of(config) as processes:
+        processes.start(1, 2, 3)
+        reader = DirectReader(config, identity(config), clock=lambda: 0.0)
+        client = MetaClient(config, identity(config), direct=reader)
+        async with client_of(config) as writer, trio.open_nursery() as nursery:
+            await nursery.start(client.run)
+            await writer.commit(CreateBucket("b", "o", Replicated(3)), deadline=soon())
+            world = World(processes, writer, client, reader)
+            await world.write(b"first")
+            yield world
+            nursery.cancel_scope.cancel()
+
+
+async def test_each_read_sees_the_write_that_another_client_has_just_made() -> None:
+    async with running() as world:
+        for number in range(300):
+            if number % 30 == 0:
+                await world.wait_direct()
+            await world.write(b"%d" % number)
+            assert await world.read() == b"%d" % number
+        await world.writer.commit(DeleteObject("b", "k"), deadline=soon())
+        await world.wait_direct()
+        before = world.reader.count
+        with pytest.raises(Refused) as refused:
+            await world.read()
+        assert (refused.value.code, world.reader.count) == ("NoSuchKey", before + 1)
+        assert world.client.access_revision > 0
+
+
+async def test_the_database_of_a_paused_leader_is_not_read_once_another_one_leads() -> None:
+    async with running() as world:
+        await world.wait_direct()
+        world.processes.signal(signal.SIGSTOP, world.writer.leader)
+        await world.write(b"second")
+        await world.wait_direct()
+        assert await world.read() == b"second"
+
+
+async def test_notices_of_processes_that_have_ended_do_not_count_even_before_the_event_loop_knows() -> None:
+    async with running() as world:
+        await world.wait_direct()
+        for process in world.processes.running.values():
+            process.kill()
+            process.wait()
+        assert len(world.reader._members) == 3
+        assert not world.is_direct()
+        world.processes.start(1, 2, 3)
+        await world.write(b"second")
+        await world.wait_direct()
+        assert await world.read() == b"second"
+
+
+async def test_a_member_that_is_killed_in_a_transaction_starts_while_a_reader_has_its_database_open() -> None:
+    async with running(msgspec.structs.replace(SMALL, direct_read_bytes_max=0)) as world:
+        slot = world.writer.leader
+        config = world.processes.config
+        folder = store_directory(config, config.member[slot - 1])
+        with lmdb.open(str(folder), readonly=True, lib_version=LMDB_MAJOR):
+            for number in range(3):
+                await world.write(b"%d" % number)  # a leader's transaction stays open after the response
+                await world.processes.kill(slot)
+                world.processes.start(slot)
+                await until(world.writer.status, equal_rows)
+        assert (await world.read(), world.reader.count) == (b"2", 0)
+
+
+async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> None:
+    async with running(msgspec.structs.replace(SMALL, direct_read_bytes_max=1_000_000)) as world:
+        await world.wait_direct()
+        for number in range(300):
+            await world.writer.commit(put(f"large/{number}", os.urandom(4096)), deadline=soon())
+        await until(world.writer.status, equal_rows)
+        assert not world.is_direct()
+        assert await world.read() == b"first"
+
+
+async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with running() as world:
+        await world.wait_direct()
+        monkeypatch.setattr(LmdbReader, "first", lambda *_: (b"key", b"\xc1"))
+        assert not world.is_direct()
+        assert await world.read() == b"first"
+
+
+async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself() -> None:
+    async with running() as world:
+        await world.wait_direct()
+        slot, config = world.writer.leader, world.processes.config
+        folder = store_directory(config, config.member[slot - 1])
+        dying = f"held = lmdb.open({str(folder)!r}, readonly=True, lib_version={LMDB_MAJOR}).begin(); os._exit(0)"
+        await trio.run_process([sys.executable, "-c", f"import lmdb, os; {dying}"])
+        await world.wait_direct(direct=False)
+        assert await world.read() == b"first"
+        await until(lambda: trio.to_thread.run_sync(world.processes.log, slot), lambda log: "reads_suspended" in log)
