@@ -44,14 +44,14 @@ from metaraft.protocol.commands import AbortUpload, Command, Dereference, DropHo
 from metaraft.protocol.queries import ListStaleUploads
 from metaraft.protocol.results import GarbageChunk
 
-REFERENCES = 1000
-"""References that one command removes: the most that it may."""
+REFERENCES = 200
+"""References that one command removes. All other commands wait for it: with 1,000 for over 100 ms (measured)."""
 
-MARKED = 250
+MARKED = 100
 """Chunks in one result (chosen): it is stored with its command, and has about 100 bytes for each."""
 
-DELETED = 100
-"""Chunks in one call to a daemon (chosen): each is a rename on its disk."""
+DELETED = 50
+"""Chunks in one call to a daemon (chosen): each is a rename on its disk, and a command."""
 
 _log = get_logger("steward")
 
