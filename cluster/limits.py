@@ -60,10 +60,10 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     inline_bytes: int = 4 * KIB  # objects up to this size are stored in the metadata
     transfer_memory_bytes_max: int = 256 * MIB  # all chunk buffers of one API process together
     upload_chunks_in_flight_max: int = 2  # per upload: one is received while another is stored
-    chunk_connections_max: int = 32  # pooled transfer connections per API and daemon
+    chunk_connections_max: int = 32  # transfers at a time, and pooled connections, per API and daemon
 
     # RPC
-    frame_bytes_max: int = 8 * MIB  # a control frame; chunk bytes do not travel in frames
+    frame_bytes_max: int = 8 * MIB  # a call or its response; large chunks do not travel in frames
     rpc_requests_in_flight_max: int = 4096  # per connection
     rpc_send_queue_bytes_max: int = 32 * MIB  # per connection
     rpc_connections_max: int = 1024  # per listener

@@ -178,6 +178,8 @@ class Connection:
     async def _head(self) -> Head | None:
         """The head of the next request; None if the connection ends or times out. Raises Refused."""
         buffer, searched = self._buffer, 0
+        if buffer:  # pipelined: neither this nor the request before may have to wait for anything
+            await trio.lowlevel.checkpoint()
         idle_until = trio.current_time() + self.limits.keep_alive_s
         while True:
             if buffer:

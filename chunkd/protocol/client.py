@@ -182,7 +182,7 @@ class ChunkClient:
         self, method: Method, body: msgspec.Struct, deadline: float, trace_id: str, space: int
     ) -> bytes | None:
         """A call with the limits of a transfer. None: the daemon's program does not have it yet."""
-        await self._pool.take_slot()
+        await self._pool.take_slot(deadline)
         connection = self.connections
         deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:

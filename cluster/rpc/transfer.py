@@ -350,16 +350,16 @@ class TransferPool:
         """Undo `take_slot`."""
         self._free_slots.release()
 
-    async def take_slot(self) -> None:
+    async def take_slot(self, deadline: float = inf) -> None:
         """Count one more transfer, also one that needs no connection of its own. Raises Unavailable (Overloaded)."""
         if self._free_slots.value:  # only a wait needs a scope
             self._free_slots.acquire_nowait()
             return
-        with trio.move_on_after(self._timings.transfer_idle_s) as scope:
+        with trio.move_on_at(min(deadline, trio.current_time() + self._timings.transfer_idle_s)) as scope:
             await self._free_slots.acquire()
         if scope.cancelled_caught:
             limit: dict[str, int | float | str] = {"chunk_connections_max": self._limits.chunk_connections_max}
-            message = f"all transfer connections to {self._peer} are in use"
+            message = f"too many transfers with {self._peer} are in progress"
             raise Unavailable("Overloaded", message, retry_after_s=1.0, limit=limit)
 
     def _reuse(self) -> TransferStream | None:

@@ -41,6 +41,10 @@ HEARTBEATS_MAX = 3
 RETRY_S = 10.0
 """After a member has refused, or its database could not be opened."""
 
+SLOW_S = 0.05
+SLOW_PAUSE_S = 1.0
+"""A read that took so long has waited for the disk, with all other requests: for a while the leader does (chosen)."""
+
 _log = get_logger("direct")
 _decode_offer = msgspec.msgpack.Decoder(Offer).decode
 
@@ -60,16 +64,17 @@ class DirectReader:
         self._clock = clock
         self._majority = len(config.member) // 2 + 1
         self._age_s_max = HEARTBEATS_MAX * config.timings.heartbeat_s
+        self._paused_until = -inf
         self._members: list[_Member] = []
         self._connections = select.poll()
 
     def get_object(self, query: GetObject, space: int) -> tuple[bytes, int] | None:
         """The encoded result and the access revision, linearizable; None: ask the leader."""
-        members = self._members
-        if len(members) < self._majority:
+        members, now = self._members, self._clock()
+        if len(members) < self._majority or now < self._paused_until:
             return None
         notices = [decode_notice(member.notice[:]) for member in members]
-        leader = confirmed_leader(notices, self._majority, self._clock() - self._age_s_max)
+        leader = confirmed_leader(notices, self._majority, now - self._age_s_max)
         if leader is None or self._connections.poll(0):
             return None
         try:
@@ -78,6 +83,8 @@ class DirectReader:
                 found = encode(get_object(rows, space, query, 0)), access_revision(rows)
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
+        if (ended := self._clock()) > now + SLOW_S:
+            self._paused_until = ended + SLOW_PAUSE_S
         self.count += 1
         return found
 
@@ -126,9 +133,9 @@ def _open(offer: Offer, bytes_max: int) -> lmdb.Environment:
         raise Refused("NotDirect", "the member runs another version of the program")
     if offer.pid == os.getpid():
         raise Refused("NotDirect", "LMDB allows a process to open a database only once")
-    # Without spare transactions a reader is registered only while it reads: see `metaraft.server.direct_reads`.
+    # The spare transaction keeps its reader slot: taking one needs a lock that a paused process would hold on to.
     database = lmdb.open(
-        offer.directory, map_size=bytes_max, readonly=True, create=False, max_spare_txns=0, lib_version=LMDB_MAJOR
+        offer.directory, map_size=bytes_max, readonly=True, create=False, max_spare_txns=1, lib_version=LMDB_MAJOR
     )
     with ExitStack() as undo:
         undo.callback(database.close)

@@ -29,6 +29,8 @@ from metaraft.storage.database import Store
 SUSPENDED_S = 600.0
 """Far longer than clients retry (chosen)."""
 
+_MEMORY_LIMIT = Path("/sys/fs/cgroup/memory.max")
+
 _log = get_logger("direct")
 
 
@@ -43,8 +45,7 @@ class DirectReads:
         self._slot = slot
         self._incarnation = incarnation
         self._callers = callers
-        memory_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-        self._bytes_max = min(limits.direct_read_bytes_max, memory_bytes // 4)
+        self._bytes_max = min(limits.direct_read_bytes_max, _memory_bytes() // 4)
         self._suspended_until = -inf
         self._notice: SharedMemory | None = None
         with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
@@ -76,3 +77,11 @@ class DirectReads:
         if self._store.release_dead_readers():
             self._suspended_until = time.monotonic() + SUSPENDED_S
             _log.warning("direct_reads_suspended", reason="a process ended while it read", seconds=SUSPENDED_S)
+
+
+def _memory_bytes() -> int:
+    """The memory of this machine, or the limit of its container (cgroups(7))."""
+    size = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+    with suppress(OSError, ValueError):  # no limit
+        size = min(size, int(_MEMORY_LIMIT.read_text()))
+    return size

@@ -96,7 +96,13 @@ class ReadyLoop:
         self.commits = self._logic.commits
         self.reads = self._logic.reads
         self.clock = self._logic.clock
-        self.applier = Applier(journal, database, on_executed=self._on_executed, on_applied=self._on_applied)
+        self.applier = Applier(
+            journal,
+            database,
+            on_executed=self._on_executed,
+            on_applied=self._on_applied,
+            has_space=lambda: not self.commits.short and not database.preallocated.wanted,
+        )
         self._core = core
         self._journal = journal
         self._database = database

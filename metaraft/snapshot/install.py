@@ -93,7 +93,7 @@ def finish(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
         journal.sync()
     names = _names(disk, member / "store")
     if NEXT_FILE in names:
-        if LOCK_FILE in names:  # of the replaced database; no process has it open
+        if LOCK_FILE in names:  # of the replaced database, which a direct reader may still have open
             disk.unlink(member / "store" / LOCK_FILE)
         disk.rename(next_file(member), member / "store" / DATA_FILE)
         disk.sync_directory(member / "store")

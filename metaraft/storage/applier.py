@@ -1,9 +1,9 @@
 """The apply loop: executes committed entries of the journal on the database, in a task apart from the Ready loop.
 
-* Entries are applied in order, in slices of bounded size. Each slice is one transaction, and only one runs at a time:
-  on the event loop if it is short, in a thread if it is long or may be heavy, or if the disk is slow.
-* While clients only write objects, the leader's transaction stays open for the entries that follow, for `LINGER_S` at
-  most. A read ends it at once.
+* Entries are applied in order, in slices of bounded size. Only one runs at a time: on the event loop if it is short, in
+  a thread if it is long or may be heavy, or if the disk is slow.
+* A slice is one transaction. But while clients only write objects and there is space, the leader's transaction stays
+  open for the slices that follow, for `LINGER_S` at most. A read ends it at once.
 * A result is reported once its slice is executed, before the database's own sync: the entry is durable in the journals
   of a majority and has the same result wherever and whenever it is executed. Reads wait for the end of the transaction.
 * The Ready loop never waits for a slow disk. It passes on only the commit index: entries are read from the journal, and
@@ -27,19 +27,22 @@ from cluster.log import get_logger
 from metaraft.journal.journal import Journal
 from metaraft.protocol.commands import HEAVY, AddHolders, DeleteObject, PutObject, PutPart
 from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.model import Inline
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import is_batch
 from metaraft.storage.latency import LatencyEstimate
 
 SLICE_BYTES_MAX = 1024 * 1024
-"""Entries in one transaction: some ten milliseconds of work (chosen)."""
+"""Entries in one slice, and after which a transaction takes no more: some ten milliseconds of work (chosen)."""
 
 SLICE_ENTRIES_MAX = 4096
 """The same limit in entries: a small one costs 16 us and has 60 bytes, and an empty one has a place in the log."""
 
-INLINE_BYTES_MAX = 512 * 1024
-INLINE_COMMANDS_MAX = 96
+INLINE_BYTES_MAX = 32 * 1024
 """Entries executed on the event loop at once: some milliseconds of work at most (chosen)."""
+
+CONTENT_BYTES_MAX = 480 * 1024
+"""The content of small objects in them is only copied, and counts apart."""
 
 LINGER_S = 0.03
 """How long a follower gathers committed entries before it applies them (chosen; 20 to 50 ms)."""
@@ -102,15 +105,17 @@ class _Work(Enum):
 def _work_of(entries: Sequence[Entry], size: int) -> _Work:
     """What cannot be decoded is left to the state machine, which raises UnknownMeaning. (Decoding costs less than a
     tenth of applying: 7 of 89 us for a small object, measured.)"""
-    if size > INLINE_BYTES_MAX:
+    if size > INLINE_BYTES_MAX + CONTENT_BYTES_MAX:
         return _Work.HEAVY
     try:
         batches = [_decode_batch(entry.data).envelopes for entry in entries if is_batch(entry.data)]
-        if sum(map(len, batches)) > INLINE_COMMANDS_MAX:
-            return _Work.HEAVY
-        kinds = {type(_decode_envelope(raw).command) for envelopes in batches for raw in envelopes}
+        commands = [_decode_envelope(raw).command for envelopes in batches for raw in envelopes]
     except UNDECODABLE:
-        return _Work.LIGHT
+        return _Work.LIGHT if size <= INLINE_BYTES_MAX else _Work.HEAVY
+    contents = (one.size for one in commands if isinstance(one, PutObject) and isinstance(one.body, Inline))
+    if size > INLINE_BYTES_MAX and size - sum(contents) > INLINE_BYTES_MAX:
+        return _Work.HEAVY
+    kinds = set(map(type, commands))
     if len(batches) == len(entries) and kinds.issubset(_OBJECT_WRITES):
         return _Work.OBJECT_WRITES
     return _Work.LIGHT if kinds.isdisjoint(HEAVY) else _Work.HEAVY
@@ -127,8 +132,11 @@ class Applier:
         on_executed: Callable[[Iterable[Executed]], None],
         on_applied: Callable[[], None],
         linger_s: float = LINGER_S,
+        has_space: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that."""
+        """`on_executed` gets the results of a slice, before its transaction ends; `on_applied` is called after that.
+        `has_space`: whether there is much preallocated space; what an open transaction needs is not counted yet."""
+        self._has_space = has_space
         self._journal = journal
         self._database = database
         self._on_executed = on_executed
@@ -208,7 +216,7 @@ class Applier:
             await trio.to_thread.run_sync(self._apply_in_thread, entries, on_loop, limiter=self._thread)
         else:
             self._executed(entries, self._database.execute(entries))
-            if work is _Work.OBJECT_WRITES and self._only_writers_wait():
+            if work is _Work.OBJECT_WRITES and self._may_stay_open():
                 last, slices = await self._execute_following(last, size)
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
             self._latency.timed(self._database.commit, min(slices, _SHARES_MAX))
@@ -228,10 +236,10 @@ class Applier:
         assert entries[0].index == first, "entries are applied in order"
         return entries, sum([len(entry.data) for entry in entries])
 
-    def _only_writers_wait(self) -> bool:
-        """Not while slices are made smaller for a full disk."""
-        is_read = self._is_read or self._read_to > self.applied
-        return self._hurry_to > self.applied and not is_read and self._entries_max == SLICE_ENTRIES_MAX
+    def _may_stay_open(self) -> bool:
+        if self._is_read or self._read_to > self.applied or self._hurry_to <= self.applied:
+            return False
+        return self._entries_max == SLICE_ENTRIES_MAX and self._has_space()
 
     async def _execute_following(self, last: int, size: int) -> tuple[int, int]:
         """Add further writes to the open transaction. Returns its last index and its number of slices."""

@@ -1,7 +1,7 @@
 """The database of one member: the rows in LMDB, the state machine that changes them, and the queries that read them.
 
-* All entries of one `apply` share a write transaction, which also stores the applied index, the set hash and the state
-  time. Entries at or below the applied index are skipped. A transaction ends in the thread in which it began.
+* All entries up to a `commit` share a write transaction, which also stores the applied index, the set hash and the
+  state time. Entries at or below the applied index are skipped. A transaction ends in the thread in which it began.
 * The journal is the point of durability. LMDB runs with `metasync=False`: a power failure may cost its last
   transactions (never its integrity), and the journal keeps their entries until `sync` reports them durable.
 * Engine 1 of py-lmdb (`lib_version=1`): keys up to 1,978 bytes. The map has a fixed size, which is only address space.
@@ -13,6 +13,7 @@
 
 import contextlib
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -41,6 +42,7 @@ from metaraft.storage.quarantine import refuse_quarantined
 from metaraft.storage.scrub import Scrub
 
 _NO_END = 1 << 62
+_READER = re.compile(r"^ *([0-9]+) [0-9a-f]+ ([0-9]+|-)$", re.MULTILINE)  # of mdb_reader_list: pid, thread, transaction
 
 ORIGIN_INDEX = 2
 """The last entry that a database made from an `Origin` stands for. No log contains its rows, so no log may start at
@@ -311,10 +313,13 @@ class Store:
         with errors(self._directory), self._env.begin() as txn:
             yield LmdbReader(txn)
 
-    def release_dead_readers(self) -> int:
-        """End the read transactions of processes that no longer exist; returns their number."""
+    def release_dead_readers(self) -> bool:
+        """Free the reader slots of processes that no longer exist; returns whether one was in a transaction."""
         with errors(self._directory):
-            return int(self._env.reader_check())
+            reading = {pid for pid, transaction in _READER.findall(self._env.readers()) if transaction != "-"}
+            if not self._env.reader_check():
+                return False
+            return not reading.issubset(pid for pid, _ in _READER.findall(self._env.readers()))
 
     def sync(self) -> int:
         """Make all that is applied durable; returns its last index. Blocking. Raises OSError."""

@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from enum import Enum, auto
 
 from api.s3.auth.payload import Chunked
-from api.s3.auth.signing_key import EMPTY_SHA256, ChunkKey, does_not_match, same, signature
+from api.s3.auth.signing_key import EMPTY_SHA256, ChunkKey, does_not_match, new_sha256, same, signature
 from cluster.errors import Refused
 from cluster.limits import KIB
 
@@ -43,7 +43,6 @@ TRAILER_SIGNATURE = "x-amz-trailer-signature"
 _INCOMPLETE = "The request body terminated unexpectedly"
 _HEADER = re.compile(rb"[ \t]*([0-9a-fA-F]{1,16})[ \t]*(?:;[ \t]*chunk-signature[ \t]*=[ \t]*([!-:<-~]{1,256})[ \t]*)?")
 _USUAL = re.compile(rb"([0-9a-fA-F]{1,16})(?:;chunk-signature=([0-9a-f]{64}))?\r\n")
-_NO_BYTES = hashlib.sha256()  # a copy takes half as long as a new one
 _NAME = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _VALUE = re.compile(rb"[\x20-\x7e\t]*")
 
@@ -78,7 +77,7 @@ class ChunkedDecoder:
         self._chunks = 0
         self._left = 0
         self._signature = ""
-        self._sha256 = _NO_BYTES
+        self._sha256 = new_sha256()
         self._trailer_bytes = 0
         self._trailer_signature: str | None = None
         self._padding = 0
@@ -135,7 +134,7 @@ class ChunkedDecoder:
                 "You did not provide the number of bytes specified by the x-amz-decoded-content-length HTTP header",
                 detail={"NumberBytesExpected": str(self._size), "NumberBytesProvided": str(self._received + size)},
             )
-        self._sha256 = _NO_BYTES.copy()
+        self._sha256 = new_sha256()
         if size:
             self._check_mean()
             self._left = size

@@ -51,8 +51,6 @@ def canonical_requests(request: Request, signed_headers: Sequence[str], payload_
     """The canonical forms of a request, one of which must have been signed."""
     headers = canonical_headers(request.headers, signed_headers)
     end = f"{headers}\n{';'.join(signed_headers)}\n{payload_hash}"
-    if not request.query and _PLAIN_PATH.fullmatch(request.path):
-        return [f"{request.method}\n{request.path.decode()}\n\n{end}"]
     queries = canonical_queries(request.query)
     return [f"{request.method}\n{path}\n{query}\n{end}" for path in canonical_paths(request.path) for query in queries]
 

@@ -4,7 +4,6 @@ Rules: the caller may process pieces as they arrive, but must not commit anythin
 because the last signature or hash is checked then. Trailers are available only after that, too.
 """
 
-import hashlib
 import re
 from collections.abc import AsyncIterator, Mapping
 from types import MappingProxyType
@@ -13,7 +12,7 @@ from typing import Protocol
 from api.http.messages import Request, RequestBody
 from api.s3.auth.aws_chunked import ChunkedDecoder
 from api.s3.auth.payload import Chunked, Payload, Unsigned, Whole
-from api.s3.auth.signing_key import ChunkKey
+from api.s3.auth.signing_key import ChunkKey, new_sha256
 from api.s3.protocol.checksums import HEADERS, multiple_checksums
 from api.s3.protocol.errors import invalid_argument
 from cluster.errors import Refused
@@ -21,7 +20,6 @@ from cluster.errors import Refused
 CHECKSUM_TRAILERS = frozenset(HEADERS.values())
 """The trailers that S3 allows in x-amz-trailer."""
 
-_NO_BYTES = hashlib.sha256()  # a copy takes half as long as a new one
 _LENGTH = re.compile(r"[0-9]{1,15}")
 
 
@@ -43,7 +41,7 @@ class Unframed:
     def __init__(self, signed: bytes | None = None) -> None:
         self.trailers: dict[str, str] = {}
         self._signed = signed
-        self._sha256 = None if signed is None else _NO_BYTES.copy()
+        self._sha256 = None if signed is None else new_sha256()
 
     def feed(self, data: bytes) -> list[bytes]:
         """The bytes themselves."""

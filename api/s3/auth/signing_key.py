@@ -22,7 +22,10 @@ ALGORITHM = "AWS4-HMAC-SHA256"
 SKEW_S_MAX = 900
 """Largest difference between the clocks of client and server (S3: 15 minutes)."""
 
-EMPTY_SHA256 = hashlib.sha256().hexdigest()
+new_sha256 = hashlib.sha256().copy
+"""Takes half as long as the constructor, which looks the algorithm up."""
+
+EMPTY_SHA256 = new_sha256().hexdigest()
 
 _TIMESTAMP = re.compile(r"[0-9]{8}T[0-9]{6}Z")
 _DATE = re.compile(r"[0-9]{8}")
@@ -74,9 +77,7 @@ class SigningKeys:
 
     def keep(self, secret: str, scope: Scope, key: bytes) -> None:
         """Store a key, and evict the oldest one if there are too many."""
-        name = _cache_key(secret, scope)
-        self._keys[name] = key
-        self._keys.move_to_end(name)
+        self._keys[_cache_key(secret, scope)] = key
         if len(self._keys) > self._most:
             self._keys.popitem(last=False)
 

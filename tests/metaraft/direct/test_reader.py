@@ -15,7 +15,7 @@ import trio
 
 from cluster.errors import Refused
 from cluster.limits import Limits
-from metaraft.direct.reader import DirectReader
+from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import CreateBucket, DeleteObject
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
@@ -152,6 +152,22 @@ async def test_a_corrupt_row_is_left_to_the_leader(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(LmdbReader, "first", lambda *_: (b"key", b"\xc1"))
         assert not world.is_direct()
         assert await world.read() == b"first"
+
+
+async def test_a_reader_keeps_one_slot_so_that_no_read_takes_the_lock_of_all_readers() -> None:
+    async with running() as world:
+        for _ in range(3):
+            await world.wait_direct()
+        slots = [line for member in world.reader._members for line in member.database.readers().splitlines()]
+        assert {line.split()[-1] for line in slots if line.split()[0] == str(os.getpid())} == {"-"}
+
+
+async def test_after_a_slow_read_the_leader_is_asked_for_a_while() -> None:
+    async with running() as world:
+        await world.wait_direct()
+        times = iter((0.0, 2 * SLOW_S, SLOW_PAUSE_S))
+        world.reader._clock = lambda: next(times, 2 * SLOW_PAUSE_S)
+        assert [world.is_direct() for _ in range(3)] == [True, False, True]
 
 
 async def test_after_a_reader_has_died_in_a_read_the_leader_answers_itself() -> None:

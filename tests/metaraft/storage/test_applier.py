@@ -11,12 +11,14 @@ from metaraft.protocol.commands import Command, CompleteUpload, CopyObject, Dele
 from metaraft.raft.log import Entry
 from metaraft.storage.applier import INLINE_BYTES_MAX, LINGER_S, SLICE_ENTRIES_MAX, Applier
 from metaraft.storage.latency import LatencyEstimate
-from tests.metaraft.metadata import START_MS, batch, envelope, key_of
+from tests.metaraft.metadata import START_MS, batch, envelope, key_of, put, put_chunks
 
 LIGHT = Touch()
 CASES: dict[str, tuple[Command, bool]] = {
     "small": (LIGHT, True),
     "long": (Touch(bytes(INLINE_BYTES_MAX)), False),
+    "a small object": (put("k", bytes(INLINE_BYTES_MAX)), True),
+    "many chunks": (put_chunks("k", range(640), ()), False),
     "named like a heavy command": (DeleteObject("b", "copy_object"), True),
     "copy": (CopyObject("b", "large", "b", "copy"), False),
     "complete": (CompleteUpload("b", "k", b"12345678", 1, (1,), "etag"), False),
@@ -134,6 +136,7 @@ SHARED = {
     "writes share one": ([WRITE] * 3, None, True, [[1, 2, 3]]),
     "a read ends it": ([WRITE] * 3, 2, True, [[1, 2], [3]]),
     "a new level is not delayed": ([WRITE, RaiseLevel(2), WRITE], None, True, [[1], [2], [3]]),
+    "space is short": ([WRITE] * 3, None, True, [[1], [2], [3]]),
     "a follower gathers entries before it begins": ([WRITE] * 3, None, False, [[1, 2, 3]]),
 }
 
@@ -145,7 +148,9 @@ async def test_a_transaction_stays_open_while_objects_are_only_written(
     monkeypatch.setattr(LatencyEstimate, "quick", True)
     commands, read_at, leads, expected = SHARED[case]
     database, executed = Transactions(commands), []
-    applier = Applier(database, database, on_executed=executed.extend, on_applied=lambda: None)
+    applier = Applier(
+        database, database, on_executed=executed.extend, on_applied=lambda: None, has_space=lambda: "short" not in case
+    )
     nursery.start_soon(applier.run)
     for index in (1, 2, 3):
         if leads:

@@ -410,3 +410,18 @@ def test_a_quarantined_database_is_refused_until_it_is_replaced(tmp_path: Path) 
     shutil.rmtree(tmp_path / "s")
     new_store(tmp_path / "s").close()
     quarantine(tmp_path / "nowhere", "a disk that is gone")  # does nothing
+
+
+@pytest.mark.parametrize("reading", [True, False])
+def test_a_reader_that_died_counts_only_if_it_was_in_a_transaction(tmp_path: Path, reading: bool) -> None:
+    store = new_store(tmp_path / "s")
+    program = (
+        "import lmdb, os, sys\n"
+        "database = lmdb.open(sys.argv[1], readonly=True, max_spare_txns=1, lib_version=1)\n"
+        "with database.begin():\n"
+        f"    {reading} and os._exit(0)\n"
+        "os._exit(0)\n"
+    )
+    subprocess.run([sys.executable, "-c", program, str(tmp_path / "s")], check=True)
+    assert [store.release_dead_readers(), store.release_dead_readers()] == [reading, False]
+    store.close()

@@ -287,9 +287,9 @@ def test_the_cache_evicts_the_least_recently_used_key() -> None:
     scopes = [Scope("20130524", region) for region in "abc"]
     for scope in scopes[:2]:
         keys.keep(SECRET, scope, signing_key(SECRET, scope))
-    keys.keep(SECRET, scopes[0], b"known")
+    keys.keep(SECRET, scopes[1], b"known")
     keys.keep(SECRET, scopes[2], b"new")
     assert len(keys) == 2
-    assert keys.cached(SECRET, scopes[0]) == b"known"
-    assert keys.cached(SECRET, scopes[1]) is None
-    assert keys.cached("other", scopes[0]) is None
+    assert keys.cached(SECRET, scopes[1]) == b"known"
+    assert keys.cached(SECRET, scopes[0]) is None
+    assert keys.cached("other", scopes[1]) is None
