@@ -31,7 +31,7 @@ metaraft.protocol.access < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
 metaraft.rows < metaraft.state.access < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.server < metaraft
-metaraft.query < metaraft.direct < metaraft.server
+metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.access, api.data, api.edge

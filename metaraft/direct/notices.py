@@ -2,8 +2,9 @@
 
 A member renews its notice in each step, before it sends a message or answers a command. So while its process lives, the
 notice has the highest term in which it has done either. If the leader of a term and a majority show that term after a
-read has arrived, no later leader had been elected by then, and all acknowledged writes are at or below this leader's
-commit index. No clock is needed for that.
+read has arrived, no later leader had been elected by then: all acknowledged writes are of earlier terms, or were
+answered by this leader. It answers before its transaction ends, so it shows the keys that its database may lack
+meanwhile, as a set of hashes. No clock is needed for any of that.
 """
 
 import struct
@@ -15,15 +16,19 @@ import msgspec
 NO_VOTE = -1
 """In place of a membership: the member is no voter, or its membership is not committed."""
 
-_NOTICE = struct.Struct("<Qq?d")
+_KEY_BYTES = 128  # a transaction has some dozen writes
+
+ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
+
+_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}s")
 _CHECKSUM = struct.Struct("<I")
 _RESIDUE = 0x2144DF1C  # the CRC32 of any bytes that end with their own
 
 NOTICE_BYTES = _NOTICE.size + _CHECKSUM.size
 
-type Notice = tuple[int, int, bool, float]
-"""The term; the index of the membership in force, or `NO_VOTE`; whether the member leads, has committed an entry of its
-term, and has all that is committed in its database; the time (`time.monotonic`)."""
+type Notice = tuple[int, int, bool, float, bytes]
+"""The term; the index of the membership in force, or `NO_VOTE`; whether the member leads, and has all entries of
+earlier terms in its database; the time (`time.monotonic`); the keys that it may lack, by `encode_keys`."""
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
@@ -36,6 +41,25 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
     file: tuple[int, int]
 
 
+def key_bit(key: str) -> int:
+    """An object's key as a set of hashes; sets are joined by `|`."""
+    return 1 << _position(key)
+
+
+def encode_keys(keys: int) -> bytes:
+    return keys.to_bytes(_KEY_BYTES, "little")
+
+
+def may_lack(notice: Notice, key: str) -> bool:
+    """Whether a write to this key, of any bucket, may have been answered and not be in the database."""
+    byte, bit = divmod(_position(key), 8)
+    return bool(notice[4][byte] >> bit & 1)
+
+
+def _position(key: str) -> int:
+    return zlib.crc32(key.encode()) % (8 * _KEY_BYTES)
+
+
 def encode_notice(notice: Notice) -> bytes:
     packed = _NOTICE.pack(*notice)
     return packed + _CHECKSUM.pack(zlib.crc32(packed))
@@ -46,9 +70,9 @@ def decode_notice(data: Buffer) -> Notice | None:
     return _NOTICE.unpack_from(data) if zlib.crc32(data) == _RESIDUE else None
 
 
-def confirmed_leader(notices: Sequence[Notice | None], majority: int, not_before: float) -> int | None:
-    """The position of the member whose database has all acknowledged writes, if the notices of different slots show
-    one. Those from before `not_before` do not count: a member that hangs should fail reads, as it does writes."""
+def confirmed_leader(notices: Sequence[Notice | None], key: str, majority: int, not_before: float) -> int | None:
+    """The position of the member whose database has all acknowledged writes to a key, if the notices of different slots
+    show one. Those from before `not_before` do not count: a member that hangs should fail reads, like writes."""
     leader = None
     for position, notice in enumerate(notices):
         if notice is None or not notice[2] or notice[1] == NO_VOTE or notice[3] < not_before:
@@ -57,6 +81,6 @@ def confirmed_leader(notices: Sequence[Notice | None], majority: int, not_before
         for other in notices:
             if other is not None and other[0] == term and other[1] == membership and other[3] >= not_before:
                 agreeing += 1
-        if agreeing >= majority:
+        if agreeing >= majority and not may_lack(notice, key):
             leader = position
     return leader

@@ -3,8 +3,8 @@
 Rules:
 * Each member passes its notice (`metaraft.direct.notices`) over a Unix socket that then stays open. A notice counts
   only if that connection still stands after it was read: else a successor of the process may have voted since.
-* Whatever is in doubt is left to a call: no confirmed leader, writes that are not in its database yet, another program
-  version, any error. So it is always the member that deals with a corrupt row.
+* Whatever is in doubt is left to a call: no confirmed leader, a write to the key that is not in its database yet,
+  another program version, any error. So it is always the member that deals with a corrupt row.
 """
 
 import mmap
@@ -74,7 +74,7 @@ class DirectReader:
         if len(members) < self._majority or now < self._paused_until:
             return None
         notices = [decode_notice(member.notice[:]) for member in members]
-        leader = confirmed_leader(notices, self._majority, now - self._age_s_max)
+        leader = confirmed_leader(notices, query.key, self._majority, now - self._age_s_max)
         if leader is None or self._connections.poll(0):
             return None
         try:

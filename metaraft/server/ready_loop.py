@@ -88,10 +88,10 @@ class ReadyLoop:
         limits: Limits,
         wall_ms: Callable[[], int] = lambda: time.time_ns() // 1_000_000,
         on_membership: Callable[[Membership], None] = lambda _membership: None,
-        publish: Callable[[CoreStatus, int], None] = lambda _status, _applied: None,
+        publish: Callable[[CoreStatus, int, int], None] = lambda _status, _applied, _keys: None,
     ) -> None:
-        """`on_membership` gets the slot assignments in force when they have changed. `publish` gets the status and the
-        applied index when one may have changed, before anything is sent or answered."""
+        """`on_membership` gets the slot assignments in force when they have changed. `publish` gets the status, the
+        applied index and `Applier.uncommitted_keys` when one may have changed, before anything is sent or answered."""
         self._logic = MemberLogic(core, journal, database, limits, StateClock(asleep_s), SECOND_BATCH_MIN)
         self.commits = self._logic.commits
         self.reads = self._logic.reads
@@ -110,7 +110,7 @@ class ReadyLoop:
         self._send = send
         self._wall_ms = wall_ms
         self._on_membership = on_membership
-        self._publish = publish
+        self._publish_to = publish
         self._wake = WakeEvent()
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
@@ -234,7 +234,7 @@ class ReadyLoop:
         """All of a step that comes before its sync."""
         before = self.status
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
-        self._publish(ready.status, self.applier.applied)
+        self._publish()
         self._note(before, ready)
         for slot, message in ready.appends:
             self._send(slot, message)
@@ -317,7 +317,11 @@ class ReadyLoop:
 
     # ---- executed and applied
 
+    def _publish(self) -> None:
+        self._publish_to(self.status, self.applier.applied, self.applier.uncommitted_keys)
+
     def _on_executed(self, done: Iterable[Executed]) -> None:
+        self._publish()
         self._logic.executed(done)
         if not self.commits.pending:
             self._answered.set()
@@ -325,7 +329,7 @@ class ReadyLoop:
             self._wake.ring()
 
     def _on_applied(self) -> None:
-        self._publish(self.status, self.applier.applied)
+        self._publish()
         self._answer_ready_reads()
 
     def _answer_ready_reads(self) -> None:

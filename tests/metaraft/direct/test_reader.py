@@ -12,6 +12,7 @@ import lmdb
 import msgspec
 import pytest
 import trio
+import trio.lowlevel
 
 from cluster.errors import Refused
 from cluster.limits import Limits
@@ -19,7 +20,7 @@ from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import CreateBucket, DeleteObject
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
-from metaraft.protocol.queries import GetObject
+from metaraft.protocol.queries import GetObject, ObjectFound
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import (
@@ -97,6 +98,19 @@ async def test_each_read_sees_the_write_that_another_client_has_just_made() -> N
             await world.read()
         assert (refused.value.code, world.reader.count) == ("NoSuchKey", before + 1)
         assert world.client.access_revision > 0
+
+
+async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transaction_ends() -> None:
+    async with running() as world:
+        for number in range(3):
+            await world.wait_direct()
+            await world.write(b"%d" % number)
+            await world.processes.kill(slot := world.writer.leader)
+            with trio.fail_after(PATIENCE_S):
+                while (found := world.reader.get_object(QUERY, DEFAULT_SPACE)) is None:
+                    await trio.lowlevel.checkpoint()
+            assert msgspec.msgpack.decode(found[0], type=ObjectFound).version.body == Inline(b"%d" % number)
+            world.processes.start(slot)
 
 
 async def test_the_database_of_a_paused_leader_is_not_read_once_another_one_leads() -> None:
