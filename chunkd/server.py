@@ -80,8 +80,10 @@ class ChunkServer:
         service = traced(
             Service(
                 "chunkd",
-                handlers={method: self._not_for_daemons(call) for method, call in calls.items()}
-                | {Method.GET_SMALL: self._transfers.get_small},
+                handlers={
+                    **{method: self._not_for_daemons(call) for method, call in calls.items()},
+                    Method.GET_SMALL: self._transfers.get_small,
+                },
                 transfers={Method.PUT: self._not_for_daemons(self._transfers.put), Method.GET: self._transfers.get},
             ),
             open_exporter("chunkd", self._me.name),
