@@ -74,7 +74,7 @@ def test_a_trace_has_the_parts_of_all_processes(folder: Path, monkeypatch: pytes
     }
     root = found["api", "rest:PUT object"]
     assert (root.trace_id.hex(), root.span_id.hex(), root.parent_span_id) == (request * 2, request, b"")
-    assert {("chunk", "chunkd PUT"), ("meta", "metaraft COMMIT")} < found.keys()
+    assert {("chunk", "chunkd PUT_SMALL"), ("meta", "metaraft COMMIT")} < found.keys()
     for (node, _), span in found.items():
         assert node == "api" or span.parent_span_id == root.span_id
         assert root.start_time_unix_nano <= span.start_time_unix_nano <= span.end_time_unix_nano
