@@ -10,6 +10,7 @@ meanwhile, as a set of hashes. No clock is needed for any of that.
 import struct
 import zlib
 from collections.abc import Buffer, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -26,9 +27,16 @@ _RESIDUE = 0x2144DF1C  # the CRC32 of any bytes that end with their own
 
 NOTICE_BYTES = _NOTICE.size + _CHECKSUM.size
 
-type Notice = tuple[int, int, bool, float, bytes]
-"""The term; the index of the membership in force, or `NO_VOTE`; whether the member leads, and has all entries of
-earlier terms in its database; the time (`time.monotonic`); the keys that it may lack, by `encode_keys`."""
+
+class Notice(NamedTuple):
+    """`membership`: the index of the one in force, or `NO_VOTE`. `readable`: the member leads, and its database has all
+    entries of earlier terms. `at`: by `time.monotonic`. `lacking`: the keys that it may lack, by `encode_keys`."""
+
+    term: int
+    membership: int
+    readable: bool
+    at: float
+    lacking: bytes
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
@@ -50,10 +58,10 @@ def encode_keys(keys: int) -> bytes:
     return keys.to_bytes(_KEY_BYTES, "little")
 
 
-def may_lack(notice: Notice, key: str) -> bool:
+def _may_lack(notice: Notice, key: str) -> bool:
     """Whether a write to this key, of any bucket, may have been answered and not be in the database."""
     byte, bit = divmod(_position(key), 8)
-    return bool(notice[4][byte] >> bit & 1)
+    return bool(notice.lacking[byte] >> bit & 1)
 
 
 def _position(key: str) -> int:
@@ -67,20 +75,19 @@ def encode_notice(notice: Notice) -> bytes:
 
 def decode_notice(data: Buffer) -> Notice | None:
     """None if it was copied while it was written."""
-    return _NOTICE.unpack_from(data) if zlib.crc32(data) == _RESIDUE else None
+    return Notice(*_NOTICE.unpack_from(data)) if zlib.crc32(data) == _RESIDUE else None
 
 
 def confirmed_leader(notices: Sequence[Notice | None], key: str, majority: int, not_before: float) -> int | None:
     """The position of the member whose database has all acknowledged writes to a key, if the notices of different slots
     show one. Those from before `not_before` do not count: a member that hangs should fail reads, like writes."""
-    leader = None
-    for position, notice in enumerate(notices):
-        if notice is None or not notice[2] or notice[1] == NO_VOTE or notice[3] < not_before:
-            continue
-        term, membership, agreeing = notice[0], notice[1], 0
-        for other in notices:
-            if other is not None and other[0] == term and other[1] == membership and other[3] >= not_before:
-                agreeing += 1
-        if agreeing >= majority and not may_lack(notice, key):
-            leader = position
-    return leader
+    voters = {
+        position: notice
+        for position, notice in enumerate(notices)
+        if notice is not None and notice.membership != NO_VOTE and notice.at >= not_before
+    }
+    views = [(notice.term, notice.membership) for notice in voters.values()]
+    for position, notice in voters.items():
+        if notice.readable and views.count((notice.term, notice.membership)) >= majority:
+            return None if _may_lack(notice, key) else position
+    return None

@@ -18,7 +18,7 @@ from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.server import Request, TransferStream
 from cluster.rpc.shared_memory import SharedMemory
-from metaraft.direct.notices import NO_VOTE, NOTICE_BYTES, Offer, encode_keys, encode_notice
+from metaraft.direct.notices import NO_VOTE, NOTICE_BYTES, Notice, Offer, encode_keys, encode_notice
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import encode
 from metaraft.raft.core import CoreStatus
@@ -62,9 +62,9 @@ class DirectReads:
         offered = now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
         if status.may_read and status.term != self._led_term:
             self._led_term, self._inherited = status.term, status.commit
-        is_current = status.may_read and applied >= self._inherited and offered
+        readable = status.may_read and applied >= self._inherited and offered
         index = membership.index if votes else NO_VOTE
-        self._notice[:] = encode_notice((status.term, index, is_current, now, encode_keys(uncommitted_keys)))
+        self._notice[:] = encode_notice(Notice(status.term, index, readable, now, encode_keys(uncommitted_keys)))
 
     async def serve(self, request: Request, stream: TransferStream) -> None:
         """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""

@@ -6,6 +6,7 @@ from metaraft.direct.notices import (
     ALL_KEYS,
     NO_VOTE,
     NOTICE_BYTES,
+    Notice,
     confirmed_leader,
     decode_notice,
     encode_keys,
@@ -14,26 +15,32 @@ from metaraft.direct.notices import (
 )
 
 NONE = encode_keys(0)
-LEADER, FOLLOWER = (5, 2, True, 10.0, NONE), (5, 2, False, 10.0, NONE)
+LEADER, FOLLOWER = Notice(5, 2, True, 10.0, NONE), Notice(5, 2, False, 10.0, NONE)
 
 CASES = {
     "all agree": ([FOLLOWER, LEADER, FOLLOWER], 1),
     "a majority is on this host": ([LEADER, FOLLOWER], 0),
-    "the third campaigns": ([LEADER, FOLLOWER, (6, 2, False, 10.0, NONE)], 0),
+    "the third campaigns": ([LEADER, FOLLOWER, Notice(6, 2, False, 10.0, NONE)], 0),
     "alone": ([LEADER], None),
     "the others are being written": ([LEADER, None, None], None),
     "its database lacks earlier terms": ([FOLLOWER, FOLLOWER, FOLLOWER], None),
-    "it lacks this key": ([(5, 2, True, 10.0, encode_keys(key_bit("k") | key_bit("a"))), FOLLOWER], None),
-    "it lacks another key": ([(5, 2, True, 10.0, encode_keys(key_bit("a"))), FOLLOWER], 0),
-    "it may lack any key": ([(5, 2, True, 10.0, encode_keys(ALL_KEYS)), FOLLOWER], None),
-    "deposed": ([LEADER, (6, 2, False, 10.0, NONE), (6, 2, False, 10.0, NONE)], None),
-    "deposed, with a successor": ([LEADER, (6, 2, True, 10.0, NONE), (6, 2, False, 10.0, NONE)], 1),
-    "the others are in an earlier term": ([LEADER, (4, 2, False, 10.0, NONE), (4, 2, False, 10.0, NONE)], None),
-    "a learner does not count": ([LEADER, (5, NO_VOTE, False, 10.0, NONE), (6, 2, False, 10.0, NONE)], None),
-    "nor does a replaced member": ([LEADER, (5, 0, False, 10.0, NONE), (6, 2, False, 10.0, NONE)], None),
-    "the membership is changing": ([(5, NO_VOTE, True, 10.0, NONE), (5, NO_VOTE, False, 10.0, NONE)], None),
-    "the leader hangs": ([(5, 2, True, 8.0, NONE), FOLLOWER, FOLLOWER], None),
-    "the others hang": ([LEADER, (5, 2, False, 8.0, NONE), (5, 2, False, 8.0, NONE)], None),
+    "it lacks this key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("k") | key_bit("a"))), FOLLOWER], None),
+    "it lacks another key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("a"))), FOLLOWER], 0),
+    "it may lack any key": ([Notice(5, 2, True, 10.0, encode_keys(ALL_KEYS)), FOLLOWER], None),
+    "deposed": ([LEADER, Notice(6, 2, False, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)], None),
+    "deposed, with a successor": ([LEADER, Notice(6, 2, True, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)], 1),
+    "the others are in an earlier term": (
+        [LEADER, Notice(4, 2, False, 10.0, NONE), Notice(4, 2, False, 10.0, NONE)],
+        None,
+    ),
+    "a learner does not count": (
+        [LEADER, Notice(5, NO_VOTE, False, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)],
+        None,
+    ),
+    "nor does a replaced member": ([LEADER, Notice(5, 0, False, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)], None),
+    "the membership is changing": ([Notice(5, NO_VOTE, True, 10.0, NONE), Notice(5, NO_VOTE, False, 10.0, NONE)], None),
+    "the leader hangs": ([Notice(5, 2, True, 8.0, NONE), FOLLOWER, FOLLOWER], None),
+    "the others hang": ([LEADER, Notice(5, 2, False, 8.0, NONE), Notice(5, 2, False, 8.0, NONE)], None),
 }
 
 
@@ -44,8 +51,8 @@ def test_a_leader_needs_a_majority_of_voters_in_its_term(case: str) -> None:
 
 
 def test_a_notice_that_is_partly_written_counts_as_none() -> None:
-    old, new = encode_notice(LEADER), encode_notice((6, 3, False, 11.5, NONE))
-    assert decode_notice(new) == (6, 3, False, 11.5, NONE)
+    old, new = encode_notice(LEADER), encode_notice(Notice(6, 3, False, 11.5, NONE))
+    assert decode_notice(new) == Notice(6, 3, False, 11.5, NONE)
     assert decode_notice(bytes(NOTICE_BYTES)) is None
     mixed = {first[:at] + second[at:] for first, second in ((old, new), (new, old)) for at in range(NOTICE_BYTES)}
     assert {decode_notice(data) for data in mixed - {old, new}} == {None}
