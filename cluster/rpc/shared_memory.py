@@ -35,28 +35,27 @@ class SharedMemory(mmap.mmap):
         made.file = file
         return made
 
-    def use_huge_pages(self) -> bool:
-        """Move the memory into huge pages; False if the system has none. Blocking; must come before the first use.
+    def use_huge_pages(self) -> None:
+        """Move the memory into huge pages, if the system has any. Blocking; must come before the first use.
 
         A write past the page cache then has 4 segments instead of 2,048, and is twice as fast on a virtual disk
         (measured). The kernel needs a mapping that is aligned like them, which `mmap.mmap` cannot make.
         """
         size = len(self)
         if mmap.PAGESIZE != 4096 or size % _HUGE_PAGE_BYTES:
-            return False
+            return
         try:
             for offset in range(0, size, _HUGE_PAGE_BYTES):  # it leaves alone what has no page at all
                 os.pwrite(self.file, b"\0", offset)
             reserved = mmap.mmap(-1, size + _HUGE_PAGE_BYTES, mmap.MAP_PRIVATE)
         except OSError:
-            return False
+            return
         with reserved:  # closing it also unmaps what was mapped over it
             start = ctypes.addressof(ctypes.c_char.from_buffer(reserved))
             start += -start % _HUGE_PAGE_BYTES
             access = mmap.PROT_READ | mmap.PROT_WRITE
-            if _libc.mmap(start, size, access, mmap.MAP_SHARED | _MAP_FIXED, self.file, 0) != start:
-                return False
-            return bool(_libc.madvise(start, size, _MADV_COLLAPSE) == 0)
+            if _libc.mmap(start, size, access, mmap.MAP_SHARED | _MAP_FIXED, self.file, 0) == start:
+                _libc.madvise(start, size, _MADV_COLLAPSE)
 
     def __del__(self) -> None:
         os.close(self.file)

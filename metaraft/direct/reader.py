@@ -55,10 +55,9 @@ class _Member(NamedTuple):
 
 
 class DirectReader:
-    """`metaraft.protocol.client.Direct` for one process. `count`: the queries that it has answered."""
+    """`metaraft.protocol.client.Direct` for one process."""
 
     def __init__(self, config: Config, me: NodeIdentity, clock: Callable[[], float] = time.monotonic) -> None:
-        self.count = 0
         self._config = config
         self._me = me
         self._clock = clock
@@ -85,7 +84,6 @@ class DirectReader:
             return None
         if (ended := self._clock()) > now + SLOW_S:
             self._paused_until = ended + SLOW_PAUSE_S
-        self.count += 1
         return found
 
     async def follow(self, channel: Channel) -> None:

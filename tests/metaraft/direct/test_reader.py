@@ -84,7 +84,7 @@ async def running(limits: Limits = SMALL) -> AsyncIterator[World]:
             nursery.cancel_scope.cancel()
 
 
-async def test_each_read_sees_the_write_that_another_client_has_just_made() -> None:
+async def test_each_read_sees_the_write_that_another_client_has_just_made(monkeypatch: pytest.MonkeyPatch) -> None:
     async with running() as world:
         for number in range(300):
             if number % 30 == 0:
@@ -93,10 +93,10 @@ async def test_each_read_sees_the_write_that_another_client_has_just_made() -> N
             assert await world.read() == b"%d" % number
         await world.writer.commit(DeleteObject("b", "k"), deadline=soon())
         await world.wait_direct()
-        before = world.reader.count
+        monkeypatch.setattr(world.client, "_run", lambda *_: pytest.fail("the leader was asked"))
         with pytest.raises(Refused) as refused:
             await world.read()
-        assert (refused.value.code, world.reader.count) == ("NoSuchKey", before + 1)
+        assert refused.value.code == "NoSuchKey"
         assert world.client.access_revision > 0
 
 
@@ -147,7 +147,7 @@ async def test_a_member_that_is_killed_in_a_transaction_starts_while_a_reader_ha
                 await world.processes.kill(slot)
                 world.processes.start(slot)
                 await until(world.writer.status, equal_rows)
-        assert (await world.read(), world.reader.count) == (b"2", 0)
+        assert (await world.read(), world.reader._members) == (b"2", [])
 
 
 async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> None:
