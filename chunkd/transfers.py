@@ -7,7 +7,7 @@ behind.
 
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 
 import msgspec
 import trio
@@ -152,41 +152,30 @@ class Transfers:
     async def get(self, request: Request, stream: TransferStream) -> None:
         """GET."""
         body = decode(request, messages.GetRequest)
-        name = chunk_name(request, body.chunk_id)
-        with self.counted():
-            chunk = await self._open(name)
-            try:
-                start, stop = _cover(chunk, body)
-                hashes = chunk.hashes if body.with_hashes else b""
-                as_file = body.as_file and stream.passes_files
-                response = _encode(messages.GetResponse(chunk.length, hashes, as_file))
-                if as_file:
-                    await stream.send_response(response)
-                    await stream.send_file(chunk.descriptor)
-                else:
-                    await self._send(stream, response, chunk, start, stop)
-            finally:
-                chunk.close()
+        with self.counted(), closing(await self._open(request, body)) as chunk:
+            start, stop = _cover(chunk, body)
+            hashes = chunk.hashes if body.with_hashes else b""
+            as_file = body.as_file and stream.passes_files
+            response = _encode(messages.GetResponse(chunk.length, hashes, as_file))
+            if as_file:
+                await stream.send_response(response)
+                await stream.send_file(chunk.descriptor)
+            else:
+                await self._send(stream, response, chunk, start, stop)
 
     async def get_small(self, request: Request) -> bytes:
         """GET_SMALL."""
         body = decode(request, messages.GetRequest)
-        name = chunk_name(request, body.chunk_id)
-        with self.counted():
-            chunk = await self._open(name)
-            try:
-                start, stop = _cover(chunk, body)
-                _check_small(stop - start)
-                with self._buffer() as buffer:
-                    view = buffer[: stop - start]
-                    if not chunk.read_nowait(view, start):
-                        await self._threads.read(chunk.read_into, view, start)
-                    hashes = chunk.hashes if body.with_hashes else b""
-                    return _encode(messages.SmallGetResponse(chunk.length, hashes, view))
-            finally:
-                chunk.close()
+        with self.counted(), closing(await self._open(request, body)) as chunk, self._buffer() as buffer:
+            start, stop = _cover(chunk, body)
+            _check_small(stop - start)
+            view = buffer[: stop - start]
+            if not chunk.read_nowait(view, start):
+                await self._threads.read(chunk.read_into, view, start)
+            return _encode(messages.SmallGetResponse(chunk.length, chunk.hashes if body.with_hashes else b"", view))
 
-    async def _open(self, name: Name) -> OpenChunk:
+    async def _open(self, request: Request, body: messages.GetRequest) -> OpenChunk:
+        name = chunk_name(request, body.chunk_id)
         if (chunk := self._store.open_nowait(name)) is not None:
             return chunk
         return await self._threads.read(self._store.open_chunk, name)

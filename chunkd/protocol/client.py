@@ -17,9 +17,9 @@ import trio
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
-from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, not_done, piece_buffer
+from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
-from cluster.errors import UNDECODABLE, Corrupt, OutcomeUnknown, Refused, Unavailable
+from cluster.errors import UNDECODABLE, Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB, MIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
@@ -186,9 +186,7 @@ class ChunkClient:
         connection = self.connections
         deadline = min(deadline, trio.current_time() + self._config.timings.transfer_idle_s)
         try:
-            return await self._channel.call(method, _encode(body), deadline=deadline, trace_id=trace_id, space=space)
-        except OutcomeUnknown as error:
-            raise not_done(error) from error
+            return await self._send(method, body, deadline, trace_id, space)
         except Refused as error:
             if error.code != "NoSuchMethod":
                 raise
@@ -226,22 +224,38 @@ class ChunkClient:
         Raises Refused (NoSuchChunk, BadRange), Corrupt (BadHeader, ChunkCorrupt, ChunkShort, ReadFailed), Unavailable.
         The context may be left at any point.
         """
-        start, stop = cover(offset, length, CHUNK_BYTES)
-        if self._fits_call(stop - start):
-            known = self._hash_lists.get(chunk_id)
-            request = messages.GetRequest(chunk_id, offset, length, known is None)
-            if (body := await self._call_small(Method.GET_SMALL, request, deadline, trace_id, space)) is not None:
-                found = self._decode(body, messages.SmallGetResponse)
-                whole, hashes = self._checked(chunk_id, known, found, offset, offset + length)
-                stop = min(stop, whole)
-                if len(found.data) != stop - start:
-                    raise Unavailable("BadAnswer", f"{self.name} sent {len(found.data)} bytes, not {stop - start}")
-                into = memoryview(bytearray(stop - start)) if buffer is None else _whole_blocks(buffer)
-                wanted = offset, offset + length
-                yield Pieces(GivenBytes(found.data, start), self.name, chunk_id, hashes, into, wanted, stop)
-                return
+        if (pieces := await self._get_small(chunk_id, offset, length, deadline, trace_id, space, buffer)) is not None:
+            yield pieces
+            return
         async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer) as fetched:
             yield fetched.pieces
+
+    async def _get_small(
+        self,
+        chunk_id: bytes,
+        offset: int,
+        length: int,
+        deadline: float,
+        trace_id: str,
+        space: int,
+        own: memoryview | None,
+    ) -> Pieces | None:
+        """A range by a call; None if it needs a transfer."""
+        start, stop = cover(offset, length, CHUNK_BYTES)
+        if not self._fits_call(stop - start):
+            return None
+        known = self._hash_lists.get(chunk_id)
+        request = messages.GetRequest(chunk_id, offset, length, known is None)
+        if (body := await self._call_small(Method.GET_SMALL, request, deadline, trace_id, space)) is None:
+            return None
+        found = self._decode(body, messages.SmallGetResponse)
+        whole, hashes = self._checked(chunk_id, known, found, offset, offset + length)
+        stop = min(stop, whole)
+        if len(found.data) != stop - start:
+            raise Unavailable("BadAnswer", f"{self.name} sent {len(found.data)} bytes, not {stop - start}")
+        buffer = memoryview(bytearray(stop - start)) if own is None else _whole_blocks(own)
+        wanted = offset, offset + length
+        return Pieces(GivenBytes(found.data, start), self.name, chunk_id, hashes, buffer, wanted, stop)
 
     @asynccontextmanager
     async def fetch(

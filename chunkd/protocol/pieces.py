@@ -167,9 +167,4 @@ def idempotent() -> Generator[None]:
     try:
         yield
     except OutcomeUnknown as error:
-        raise not_done(error) from error
-
-
-def not_done(error: OutcomeUnknown) -> Unavailable:
-    """The error of an idempotent call."""
-    return Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail)
+        raise Unavailable(error.code, error.message, retry_after_s=error.retry_after_s, detail=error.detail) from error
