@@ -47,11 +47,6 @@ class Call:
     def __post_init__(self) -> None:
         self.principal.note(self.notes)
 
-    def until(self, deadline: float) -> "Call":
-        """The same call with another deadline."""
-        shared = self.admitted, self.owners, self.authority, self.notes
-        return Call(self.principal, deadline, self.trace_id, self.idempotency, *shared)
-
     def admit(self, bucket: Bucket) -> None:
         """Note that the call is authorised for this bucket, not for another one of the same name."""
         self.admitted[bucket.name] = bucket.bucket_id

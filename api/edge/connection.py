@@ -171,7 +171,7 @@ class Connection:
             found[HAS_BODY_BYTES] = self.has_bytes
         if head.minor:  # in HTTP/1.0 a truncated head would look like a response without a body
             found[LATE_HEADERS] = {}
-        if self._socket is None and isinstance(self._stream, trio.SSLStream):
+        if isinstance(self._stream, trio.SSLStream):
             found[TLS_VERSION] = self._stream.version().removeprefix("TLSv")
         return found
 
@@ -182,8 +182,7 @@ class Connection:
             await trio.lowlevel.checkpoint()
         idle_until = trio.current_time() + self.limits.keep_alive_s
         while True:
-            if buffer:
-                drop_empty_lines(buffer)
+            drop_empty_lines(buffer)
             if buffer:
                 end = find_head(buffer, searched, self.limits)
                 if end >= 0:

@@ -5,7 +5,6 @@ Queries, headers and keys of clients are never logged.
 
 import itertools
 import secrets
-import struct
 import sys
 import time
 from collections.abc import Iterator
@@ -20,7 +19,6 @@ from cluster.log import LineLogger
 
 encode = msgspec.json.Encoder().encode
 
-_pack_id = struct.Struct(">Q").pack
 _ID_MASK = (1 << 64) - 1
 _ID_STEP = 0x9E3779B97F4A7C15  # odd, so that all 2^64 values come before one repeats
 
@@ -28,7 +26,7 @@ _ID_STEP = 0x9E3779B97F4A7C15  # odd, so that all 2^64 values come before one re
 def request_ids() -> Iterator[str]:
     """Endless ids of 16 hex digits from a random start: practically unique, and they reveal nothing."""
     start = secrets.randbits(64)
-    return map(bytes.hex, map(_pack_id, map(_ID_MASK.__and__, itertools.count(start, _ID_STEP))))
+    return (f"{number & _ID_MASK:016x}" for number in itertools.count(start, _ID_STEP))
 
 
 class _Facts(msgspec.Struct, omit_defaults=True, gc=False):

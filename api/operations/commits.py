@@ -1,6 +1,7 @@
 """Reads and commits of one call, and the retries of a commit whose data was stored before it."""
 
 from collections.abc import Callable
+from dataclasses import replace
 
 from api.access.call import Call
 from api.data.writer import Stored
@@ -65,7 +66,7 @@ class Commits:
 
     def renewed(self, call: Call) -> Call:
         """The same call with at least `commit_s` left, however long the transfer of the body has taken."""
-        return call.until(max(call.deadline, self._clock() + self._commit_s))
+        return replace(call, deadline=max(call.deadline, self._clock() + self._commit_s))
 
     def is_over(self, call: Call) -> bool:
         """There is no time left for another attempt."""

@@ -41,19 +41,17 @@ class Unframed:
     def __init__(self, signed: bytes | None = None) -> None:
         self.trailers: dict[str, str] = {}
         self._signed = signed
-        self._sha256 = None if signed is None else new_sha256()
+        self._sha256 = new_sha256()
 
     def feed(self, data: bytes) -> list[bytes]:
         """The bytes themselves."""
-        if self._sha256 is not None:
+        if self._signed is not None:
             self._sha256.update(data)
         return [data]
 
     def end(self) -> None:
         """Raises Refused (XAmzContentSHA256Mismatch)."""
-        if self._sha256 is None or self._signed is None:
-            return
-        if self._signed != (computed := self._sha256.digest()):
+        if self._signed is not None and self._signed != (computed := self._sha256.digest()):
             raise Refused(
                 "XAmzContentSHA256Mismatch",
                 "The provided 'x-amz-content-sha256' header does not match what was computed.",
