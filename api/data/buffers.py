@@ -103,6 +103,10 @@ class _Kind:
         self.unused = 0  # the first so many of `spare` were not needed since the last trim
         self.waiting: OrderedDict[trio.lowlevel.Task, None] = OrderedDict()
 
+    def take_spare(self) -> mmap.mmap:
+        self.unused = min(self.unused, len(self.spare) - 1)
+        return self.spare.pop()
+
 
 class BufferPool:
     """The pool of one process, for one trio run. Raises Refused (BadConfig) if the limit is too small.
@@ -167,29 +171,30 @@ class BufferPool:
         kind = self._kinds[size]
         return self._lend(kind) if not kind.waiting and self._has_room(kind) else None
 
-    def trim(self) -> None:
+    async def trim(self) -> None:
         """Return the mappings to the system that were not needed since the last call."""
+        unused: list[mmap.mmap] = []
         for kind in self._kinds.values():
+            unused += kind.spare[: kind.unused]
             del kind.spare[: kind.unused]
             kind.unused = len(kind.spare)
+        if unused:  # up to the whole pool, page by page
+            await trio.to_thread.run_sync(unused.clear)
 
     def _has_room(self, kind: _Kind) -> bool:
         return kind.lent + kind.size <= kind.bytes_max and self.lent_bytes + kind.size <= self.bytes_max
 
     def _lend(self, kind: _Kind) -> Buffer:
         kind.lent += kind.size
-        over = self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) - self.bytes_max
-        for each in self._kinds.values() if over > 0 else ():
-            while len(each.spare) > (each is kind) and over > 0:
-                over -= len(each.spare.pop(0))
-                each.unused = max(0, each.unused - 1)
+        for each in self._kinds.values():
+            while each.spare and self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) > self.bytes_max:
+                each.take_spare()
         return Buffer(self, kind.size)
 
     def _map(self, size: int) -> mmap.mmap:
         kind = self._kinds[size]
         if kind.spare:
-            kind.unused = min(kind.unused, len(kind.spare) - 1)
-            return kind.spare.pop()
+            return kind.take_spare()
         if size == CHUNK_BYTES:
             with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
                 return SharedMemory(size)

@@ -171,7 +171,7 @@ class Writer:
     async def _trim_buffers(self) -> None:
         while True:
             await trio.sleep(TRIM_S)
-            self._buffers.trim()
+            await self._buffers.trim()
 
     def _free_memory(self) -> None:
         """An upload waits for a buffer: drop the oldest straggler, or end a chunk whose buffer is held for long."""

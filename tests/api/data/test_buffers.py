@@ -154,7 +154,7 @@ async def test_memory_that_was_not_needed_between_two_trims_is_returned() -> Non
 
     for count, kept in ((3, 3), (1, 1), (2, 2), (0, 0)):
         await use(count)
-        pool.trim()
+        await pool.trim()
         assert pool._spare_bytes() == kept * CHUNK_BYTES
 
 
