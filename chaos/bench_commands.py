@@ -51,6 +51,7 @@ def _steps_option[F: Callable[..., None]](name: str, item: click.ParamType[int],
 @reports_errors
 def bench(seconds: float, against: str | None, folder: Path | None, json_file: Path | None) -> None:
     """Measure throughput and latency, compared with the machine's limits or with another S3 store."""
+    quiet()
     report: object
     if against is None:
         report = run_benchmark(folder, functools.partial(against_limits.run, seconds=seconds, say=click.echo))
