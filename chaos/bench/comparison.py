@@ -20,6 +20,7 @@ from urllib.parse import urlsplit
 import trio
 
 from chaos.bench.throughput import (
+    SMALL_BYTES,
     Figure,
     MakeClient,
     Operation,
@@ -77,8 +78,8 @@ def _get(store: Store, size: int) -> MakeClient:
     return getter(store, store.stored[size], size)
 
 
-def _head(store: Store, size: int) -> MakeClient:
-    return getter(store, store.stored[size], size, "HEAD")
+def _head(store: Store, _size: int) -> MakeClient:
+    return getter(store, store.stored[SMALL_BYTES], SMALL_BYTES, "HEAD")
 
 
 def _mixed(store: Store, size: int) -> MakeClient:
@@ -98,11 +99,11 @@ def _repeated(operation: Callable[[Store, Connection, int], Awaitable[None]]) ->
     return lambda store, size: lambda _client: partial(operation, store, store.connection(), size)
 
 
-async def _delete(store: Store, connection: Connection, size: int) -> None:
-    """Delete an object that an earlier workload has stored. Raises UsedUp."""
-    if not store.stored[size]:
+async def _delete(store: Store, connection: Connection, _size: int) -> None:
+    """Delete a small object that an earlier workload has stored. Raises UsedUp."""
+    if not (stored := store.stored[SMALL_BYTES]):
         raise UsedUp
-    await send(connection, "DELETE", store.path(store.stored[size].pop()))
+    await send(connection, "DELETE", store.path(stored.pop()))
 
 
 async def _replace(store: Store, connection: Connection, size: int) -> None:
@@ -148,11 +149,11 @@ async def _keys(connection: Connection, store: Store, prefix: str) -> list[str]:
 
 
 WORKLOADS: tuple[tuple[str, int, int, Workload], ...] = (
-    *(("PUT 4 KiB", clients, 4 * KIB, _put) for clients in (1, 16, 64)),
-    *(("GET 4 KiB", clients, 4 * KIB, _get) for clients in (1, 16, 64)),
-    ("HEAD", 16, 4 * KIB, _head),
-    ("DELETE", 16, 4 * KIB, _repeated(_delete)),
-    ("PUT and DELETE 4 KiB", 16, 4 * KIB, _repeated(_replace)),
+    *(("PUT 4 KiB", clients, SMALL_BYTES, _put) for clients in (1, 16, 64)),
+    *(("GET 4 KiB", clients, SMALL_BYTES, _get) for clients in (1, 16, 64)),
+    ("HEAD", 16, 0, _head),
+    ("DELETE", 16, 0, _repeated(_delete)),
+    ("PUT and DELETE 4 KiB", 16, SMALL_BYTES, _repeated(_replace)),
     ("mixed 64 KiB", 16, 64 * KIB, _mixed),
     *(("PUT 8 MiB", clients, 8 * MIB, _put) for clients in (1, 8)),
     *(("GET 8 MiB", clients, 8 * MIB, _get) for clients in (1, 8)),
@@ -160,7 +161,7 @@ WORKLOADS: tuple[tuple[str, int, int, Workload], ...] = (
     ("GET 64 MiB", 4, 64 * MIB, _get),
     (f"list {LISTED:,} keys", 4, 0, _repeated(_list)),
 )
-"""Name, number of clients and size of the objects. A workload may read or delete what an earlier one has stored."""
+"""Name, number of clients and bytes that an operation moves. A workload may use what an earlier one has stored."""
 
 
 async def store_listed(store: Store) -> None:

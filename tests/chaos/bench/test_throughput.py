@@ -62,6 +62,7 @@ async def test_each_workload_has_cpu_time_and_its_limit(tmp_path: Path, monkeypa
     assert [figure.name for figure in report.figures[: len(small)]] == [f"S3 {name}" for name, *_ in small]
     assert all(figure.operations and figure.cpu_ms is not None for figure in report.figures)
     assert any(figure.cpu_ms for figure in report.figures)
+    assert [figure.mb_s for figure in report.figures if figure.name in ("S3 HEAD", "S3 DELETE")] == [0, 0]
     ratios = {figure.name: figure.ratio for figure in report.figures}
     for limit, names in {
         "per fdatasync time": ("S3 PUT 4 KiB", "S3 DELETE", "PUT 4 KiB", "commit 200 B"),
