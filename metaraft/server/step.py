@@ -31,7 +31,7 @@ ENTRIES_IN_FLIGHT_MAX = 2
 batch, and a batch costs far more than a command in it (chosen)."""
 
 SECOND_BATCH_MIN = 8
-"""Fewer commands wait for the batch before them: a tenth more requests under mixed load (measured)."""
+"""Fewer commands wait for the batch before them, so that they share their syncs with those that follow (chosen)."""
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 

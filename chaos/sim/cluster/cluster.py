@@ -12,6 +12,7 @@ from chaos.sim.oracle.invariants import InvariantChecker, Violation
 from chaos.sim.oracle.model import ROWS_MAX
 from cluster.limits import KIB, MIB, Limits, Timings
 from metaraft.raft.membership import Membership, SlotAssignment
+from metaraft.server.step import SECOND_BATCH_MIN
 
 LEADER_S = 5.0
 """Time limit, once healed, for one leader that all members follow."""
@@ -67,6 +68,8 @@ class Cluster:
         tail_bytes = (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(TAILS) else (TAIL_BYTES_MAX,)
         self.tail_bytes = {slot: draw.choice(tail_bytes) for slot in self.slots}
         """How much log each member keeps for members that lag."""
+        self.second_batch_min = draw.choice((1, SECOND_BATCH_MIN))
+        """With the product's value alone, so few clients would hardly ever have two batches in flight."""
         self.short_of_space = False
         self.checker = InvariantChecker(self.slots)
         self.network = Network(world, self.count)

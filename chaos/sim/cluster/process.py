@@ -90,7 +90,7 @@ class Process(HostedProcess):
             timings=cluster.timings,
             limits=cluster.limits,
         )
-        self.logic = MemberLogic(self.core, self.journal, self.database, cluster.limits)
+        self.logic = MemberLogic(self.core, self.journal, self.database, cluster.limits, None, cluster.second_batch_min)
         self.snapshots = Snapshots(self)
         self.syncing = False
         self._inbox: list[tuple[int, str, Message]] = []
