@@ -50,12 +50,6 @@ _CODE = "AuthorizationHeaderMalformed"
 _MALFORMED = "The authorization header is malformed; "
 _PARTS = ("Credential", "SignedHeaders", "Signature")
 
-_NEED_NO_SIGNATURE = frozenset(
-    {"accept", "accept-encoding", "amz-sdk-invocation-id", "amz-sdk-request", "authorization", "connection"}
-    | {"content-length", "content-type", "expect", "transfer-encoding", "user-agent"}
-)
-"""Headers that clients often leave unsigned, and that need no closer look."""
-
 _USUAL = re.compile(r"Credential=([!-+\--~]+), ?SignedHeaders=([!-+\--~]+), ?Signature=([0-9a-f]+)")
 
 _keys = SigningKeys()
@@ -207,13 +201,11 @@ def _check_coverage(claim: ClaimV4, request: Request) -> None:
     x-amz-content-sha256 also counts as signed if its value is the last line of the canonical request.
     """
     headers, signed = request.headers, frozenset(claim.signed_headers)
-    if "host" in signed and _NEED_NO_SIGNATURE.issuperset(headers.keys() - signed):
-        return
     unsigned = [
         name
         for name in ("host", *headers)
-        if (name == "host" or name.startswith("x-amz-") or (name == "content-md5" and claim.expires_s is not None))
-        and name not in signed
+        if name not in signed
+        and (name == "host" or name.startswith("x-amz-") or (name == "content-md5" and claim.expires_s is not None))
         and not (name == PAYLOAD_HEADER and headers[name] == claim.payload_hash)
     ]
     if unsigned:

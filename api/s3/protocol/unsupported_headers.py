@@ -30,14 +30,6 @@ _NO_EFFECT: Mapping[str, str] = {
 """Values (in lower case) that request nothing, by header: clients send them to switch a feature off, or they describe
 the only behaviour there is."""
 
-_USUAL = frozenset(
-    {"accept", "accept-encoding", "amz-sdk-invocation-id", "amz-sdk-request", "authorization", "content-encoding"}
-    | {"content-length", "content-md5", "content-type", "expect", "host", "range", "user-agent", "x-amz-checksum-crc32"}
-    | {"x-amz-checksum-mode", "x-amz-content-sha256", "x-amz-date", "x-amz-decoded-content-length"}
-    | {"x-amz-sdk-checksum-algorithm", "x-amz-security-token", "x-amz-trailer"}
-)
-"""Headers that are never refused; most requests have no others."""
-
 STORAGE_CLASS = "STANDARD"
 
 
@@ -52,8 +44,6 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
         raise not_implemented(operation.name)
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
-    if _USUAL.issuperset(request.headers):
-        return
     for name, value in request.headers.items():
         if name.startswith("x-amz-"):
             refuse_header(name, value)
