@@ -282,7 +282,7 @@ def test_an_access_key_may_contain_slashes() -> None:
     assert (claim.access_key, claim.scope) == ("a/b", Scope("20130524", "us-east-1"))
 
 
-def test_the_cache_evicts_the_least_recently_used_key() -> None:
+def test_the_cache_evicts_the_oldest_key() -> None:
     keys = SigningKeys(2)
     scopes = [Scope("20130524", region) for region in "abc"]
     for scope in scopes[:2]:
