@@ -144,9 +144,9 @@ def _(_: Any, self: Member, node: Node, message: AppendResponse) -> None:
 
 
 @mutant("forgets the hint", Peer, "answered", "library #5")
-def _(original: Any, self: Peer, answer: AppendResponse, log: Log) -> bool:
+def _(original: Any, self: Peer, answer: AppendResponse, log: Log, now: float) -> bool:
     """refusals of pipelined appends overwrite the index where the logs may match"""
-    counts: bool = original(self, answer, log)
+    counts: bool = original(self, answer, log, now)
     if not answer.accepted:
         self._probe(log.last_index + 1)
     return counts
