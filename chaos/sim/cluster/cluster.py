@@ -68,7 +68,7 @@ class Cluster:
         tail_bytes = (TAIL_BYTES, TAIL_BYTES_MAX) if self.scripted or world.chance(TAILS) else (TAIL_BYTES_MAX,)
         self.tail_bytes = {slot: draw.choice(tail_bytes) for slot in self.slots}
         """How much log each member keeps for members that lag."""
-        self.second_batch_min = draw.choice((1, SECOND_BATCH_MIN))
+        self.second_batch_min = SECOND_BATCH_MIN if world.seed % 2 else 1
         """With the product's value alone, so few clients would hardly ever have two batches in flight."""
         self.short_of_space = False
         self.checker = InvariantChecker(self.slots)

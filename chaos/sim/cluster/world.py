@@ -22,6 +22,7 @@ class World:
     """The event queue. The members share its monotonic clock; each has its own wall clock."""
 
     def __init__(self, seed: int, transcript: Transcript) -> None:
+        self.seed = seed
         self.random = random.Random(seed)
         self.now = START_S
         self.transcript = transcript
