@@ -11,7 +11,7 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any, Self
@@ -152,6 +152,10 @@ class Roles:
     def wait_cluster_ready(self, *, timeout_s: float = 60.0) -> None:
         """Wait until the default bucket and all roles are up: the API serves earlier, but then writes have fewer
         replicas."""
+        self.wait_for_status(lambda status: status["ready"] and status["state"] == "ok", timeout_s=timeout_s)
+
+    def wait_for_status(self, accept: Callable[[dict[str, Any]], object], *, timeout_s: float = 60.0) -> None:
+        """Wait until the first API has a status that is accepted. Raises TimeoutError."""
         deadline = time.monotonic() + timeout_s
         with Client(self.access(operator=True)) as client:
             while True:
@@ -159,7 +163,7 @@ class Roles:
                     status = decode(client.call("GET", "/status", repeatable=False), dict[str, Any])
                 except Unavailable:
                     status = {}
-                if status.get("ready") and status.get("state") == "ok":
+                if status and accept(status):
                     return
                 if time.monotonic() > deadline:
                     raise TimeoutError(f"the cluster is not ready after {timeout_s} s: {status}")

@@ -10,7 +10,7 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Set
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -111,8 +111,8 @@ def test_a_second_process_of_a_node_and_a_key_readable_by_others_are_refused(rol
     (roles.folder / "tls" / "meta-2.key").chmod(0o600)
 
 
-def chunk_files(roles: Roles, node: str) -> set[Path]:
-    return set((roles.folder / node).glob("space-1/??/*"))
+def chunk_files(roles: Roles, node: str, chunk_ids: Set[str]) -> set[Path]:
+    return {file for file in (roles.folder / node).glob("space-1/??/*") if file.name[-64:] in chunk_ids}
 
 
 def flip_bit(file: Path) -> None:
@@ -131,12 +131,12 @@ def truncate(file: Path) -> None:
 def test_corrupt_replicas_are_skipped_and_never_served(
     roles: Roles, http_to: Http, corrupt: Callable[[Path], None]
 ) -> None:
+    roles.stop("steward-1")  # it would count the loss, and the cluster would be degraded until its next count
     body = os.urandom(10_000_000)
     nodes = [node.name for node in roles.config.chunkd]
-    others = {node: chunk_files(roles, node) for node in nodes}
     assert http_to("PUT", "/objects/x", body).status in (200, 201)
-    trio.run(wait_for_replicas, roles.config, "x", 3)
-    files = {node: chunk_files(roles, node) - others[node] for node in nodes}
+    chunk_ids = trio.run(wait_for_replicas, roles.config, "x", 3)
+    files = {node: chunk_files(roles, node, chunk_ids) for node in nodes}
     assert [len(files[node]) for node in nodes] == [2, 2, 2]
     *first, last = nodes
     for node in first:
@@ -146,12 +146,11 @@ def test_corrupt_replicas_are_skipped_and_never_served(
             reply = http_to("GET", "/objects/x")
             assert reply.status == 200
             assert reply.body == body
-    roles.stop("steward-1")  # it would count the loss, and the cluster would be degraded until its next count
     # while they are stopped, no daemon copies a good replica back
     for node in nodes:
         roles.stop(node)
     for node in first:
-        for file in chunk_files(roles, node) - others[node]:
+        for file in chunk_files(roles, node, chunk_ids):
             file.unlink()
     for file in files[last]:
         corrupt(file)
@@ -161,13 +160,14 @@ def test_corrupt_replicas_are_skipped_and_never_served(
     # refused, or aborted before the first corrupt byte
     assert status in (500, 503) or (len(received) < len(body) and body.startswith(received))
     assert reported_replicas(roles) & {(file.name[-64:], last) for file in files[last]}
-    roles.wait_cluster_ready()
+    # Not for the state `ok`: the steward may have left a count of the previous test's chunks, which only it can clear.
+    roles.wait_for_status(lambda found: all(chunkd["up"] for chunkd in found["chunkds"]))
     assert http_to("PUT", "/objects/x", body).status in (200, 201)
     assert http_to("GET", "/objects/x").body == body
 
 
-async def wait_for_replicas(config: Config, key: str, count: int) -> None:
-    """Wait until the metadata knows `count` holders of each chunk: a PUT is acknowledged with two."""
+async def wait_for_replicas(config: Config, key: str, count: int) -> set[str]:
+    """The ids of an object's chunks, once the metadata knows `count` holders of each: a PUT waits for two."""
     client = MetaClient(config, load_identity(config, config.api[0].name))
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
@@ -178,6 +178,7 @@ async def wait_for_replicas(config: Config, key: str, count: int) -> None:
                 if all(len(holders) >= count for holders in found.holders.values()):
                     break
         nursery.cancel_scope.cancel()
+    return {chunk_id.hex() for chunk_id in found.holders}
 
 
 def reported_replicas(roles: Roles) -> set[tuple[str, str]]:
