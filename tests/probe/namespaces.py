@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -50,6 +51,17 @@ def connected_hosts(count: int) -> Iterator[None]:
     finally:
         for name in made:
             ip("netns", "delete", name)
+
+
+@contextmanager
+def entered(host: int) -> Iterator[None]:
+    """This thread, and the threads and processes that it starts, use the network of a host."""
+    with Path("/proc/thread-self/ns/net").open("rb") as own, Path("/run/netns", name_of(host)).open("rb") as other:
+        os.setns(other, os.CLONE_NEWNET)
+        try:
+            yield
+        finally:
+            os.setns(own, os.CLONE_NEWNET)
 
 
 def command_line(host: int, *arguments: str) -> list[str]:

@@ -1,13 +1,14 @@
 """A cluster on three hosts is upgraded from the first release, one host after the other, and its feature level is
 raised, while clients use it.
 
-The hosts are groups of processes with loopback TCP between them. Clients retry as S3 clients do behind a load balancer,
+Each host is a network namespace, and so is that of the clients. They retry as S3 clients do behind a load balancer,
 with each attempt at the next API.
 """
 
 import http.client
 import json
 import os
+import re
 import subprocess
 import sys
 import tarfile
@@ -22,15 +23,16 @@ import pytest
 
 from chaos.harness.processes import Roles
 from cluster.config import FILE_NAME
-from cluster.ports import free_ports
 from metaraft.rows.schema import LEVEL
 from tests.probe.conftest import Http
+from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
 
-pytestmark = pytest.mark.probe
+pytestmark = [pytest.mark.probe, NEEDED]
 
 FIRST_RELEASE = "4288a60"
 HERE = Path(__file__).resolve().parents[2]
 HOSTS = (1, 2, 3)
+CLIENT_HOST = 4
 CLIENTS = 4
 ATTEMPTS = 5
 """The default of rclone is 10, of the AWS SDKs 3 to 5."""
@@ -47,7 +49,7 @@ def nodes_of(host: int) -> list[str]:
 def start(roles: Roles, host: int, source: Path) -> None:
     """Start a host's nodes from the source of a release."""
     for name in nodes_of(host):
-        roles.start(name, wait=False, wrap=["env", f"PYTHONPATH={source}"])
+        roles.start(name, wait=False, wrap=["ip", "netns", "exec", name_of(host), "env", f"PYTHONPATH={source}"])
 
 
 class Load:
@@ -138,20 +140,25 @@ def roles(short_folder: Path, first_release: Path) -> Iterator[Roles]:
     init = ("init", str(short_folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
     line = [sys.executable, "-P", "-m", "cluster.cli.main", *init]
     subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(first_release)}, capture_output=True)
-    file, ports = short_folder / FILE_NAME, iter(free_ports(2 * len(HOSTS)))
-    text = file.read_text()
-    for _ in HOSTS:
-        text = text.replace('"127.0.0.1:9000"', f'"127.0.0.1:{next(ports)}"', 1)
-        text = text.replace('"127.0.0.1:9001"', f'"127.0.0.1:{next(ports)}"', 1)
-    file.write_text(text)
+    file = short_folder / FILE_NAME
+    file.write_text("\n\n".join(map(on_its_host, file.read_text().split("\n\n"))))
     made = Roles(short_folder)
-    try:
-        for host in HOSTS:
-            start(made, host, first_release)
-        made.wait_cluster_ready()
-        yield made
-    finally:
-        made.end()
+    with connected_hosts(CLIENT_HOST), entered(CLIENT_HOST):
+        try:
+            for host in HOSTS:
+                start(made, host, first_release)
+            made.wait_cluster_ready()
+            yield made
+        finally:
+            made.end()
+
+
+def on_its_host(section: str) -> str:
+    """A section of the configuration; that of a node gets the address of the host with the node's number."""
+    if (node := re.search(r'^name = "[a-z]+-(\d)"', section, re.MULTILINE)) is None:
+        return section
+    moved = re.sub(r"127\.0\.0\.1|localhost", address_of(int(node[1])), section)
+    return moved.replace("insecure_listen = false", "insecure_listen = true")
 
 
 def levels(roles: Roles) -> tuple[int, int]:
