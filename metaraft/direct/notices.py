@@ -1,10 +1,9 @@
 """Notices: what a member shows the processes of its host in shared memory, in place of the messages of ReadIndex.
 
-A member renews its notice in each step, before it sends a message or answers a command. So while its process lives, the
-notice has the highest term in which it has done either. If the leader of a term and a majority show that term after a
-read has arrived, no later leader had been elected by then: all acknowledged writes are of earlier terms, or were
-answered by this leader. It answers before its transaction ends, so it shows the keys that its database may lack
-meanwhile, as a set of hashes. No clock is needed for any of that.
+A member renews its notice in each step, before it sends a message. So while its process lives, the notice has the
+highest term in which it has sent one. If the leader of a term and a majority show that term after a read has arrived,
+no later leader had been elected by then: all committed writes are of earlier terms, or were proposed by this leader. It
+shows the keys of those that its database lacks, as a set of hashes. No clock is needed for any of that.
 """
 
 import struct
@@ -59,7 +58,7 @@ def encode_keys(keys: int) -> bytes:
 
 
 def _may_lack(notice: Notice, key: str) -> bool:
-    """Whether a write to this key, of any bucket, may have been answered and not be in the database."""
+    """Whether a write to this key, of any bucket, may be committed and not be in the database."""
     byte, bit = divmod(_position(key), 8)
     return bool(notice.lacking[byte] >> bit & 1)
 
@@ -79,7 +78,7 @@ def decode_notice(data: Buffer) -> Notice | None:
 
 
 def confirmed_leader(notices: Sequence[Notice | None], key: str, majority: int, not_before: float) -> int | None:
-    """The position of the member whose database has all acknowledged writes to a key, if the notices of different slots
+    """The position of the member whose database has all committed writes to a key, if the notices of different slots
     show one. Those from before `not_before` do not count: a member that hangs should fail reads, like writes."""
     voters = {
         position: notice

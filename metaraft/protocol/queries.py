@@ -55,8 +55,8 @@ class BucketsFound(msgspec.Struct, frozen=True, tag="buckets_found"):
 
 
 class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
-    """`holders` maps chunk id to the disks that hold it. `parts`: the requested ones of an `Assembled` version.
-    `current`: no newer version of the key exists."""
+    """`holders` maps chunk id to the disks that hold it; one that was just added may be missing (`GetHolders` has
+    all). `parts`: the requested ones of an `Assembled` version. `current`: no newer version of the key exists."""
 
     bucket: Bucket
     version: Version

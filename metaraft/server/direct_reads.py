@@ -53,8 +53,8 @@ class DirectReads:
         with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
             self._notice = SharedMemory(NOTICE_BYTES)
 
-    def publish(self, status: CoreStatus, applied: int, uncommitted_keys: int) -> None:
-        """Renew the notice: before anything is sent or answered, and when more is applied."""
+    def publish(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:
+        """Renew the notice: before anything is sent, and when more is applied."""
         if self._notice is None:
             return
         membership, now = status.membership, time.monotonic()
@@ -64,7 +64,7 @@ class DirectReads:
             self._led_term, self._inherited = status.term, status.commit
         readable = status.may_read and applied >= self._inherited and offered
         index = membership.index if votes else NO_VOTE
-        self._notice[:] = encode_notice(Notice(status.term, index, readable, now, encode_keys(uncommitted_keys)))
+        self._notice[:] = encode_notice(Notice(status.term, index, readable, now, encode_keys(unapplied_keys)))
 
     async def serve(self, request: Request, stream: TransferStream) -> None:
         """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""

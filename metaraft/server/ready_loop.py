@@ -21,6 +21,7 @@ import trio
 
 from cluster.limits import Limits
 from cluster.log import get_logger
+from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES
@@ -91,7 +92,7 @@ class ReadyLoop:
         publish: Callable[[CoreStatus, int, int], None] = lambda _status, _applied, _keys: None,
     ) -> None:
         """`on_membership` gets the slot assignments in force when they have changed. `publish` gets the status, the
-        applied index and `Applier.uncommitted_keys` when one may have changed, before anything is sent or answered."""
+        applied index and `UnappliedKeys.keys` when one may have changed, before anything is sent."""
         self._logic = MemberLogic(core, journal, database, limits, StateClock(asleep_s), SECOND_BATCH_MIN)
         self.commits = self._logic.commits
         self.reads = self._logic.reads
@@ -111,6 +112,7 @@ class ReadyLoop:
         self._wall_ms = wall_ms
         self._on_membership = on_membership
         self._publish_to = publish
+        self._unapplied = UnappliedKeys()
         self._wake = WakeEvent()
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
@@ -234,6 +236,8 @@ class ReadyLoop:
         """All of a step that comes before its sync."""
         before = self.status
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
+        for index, _ in filter(None, ready.proposed):
+            self._unapplied.note_proposed(index, self._journal.entry(index).data)
         self._publish()
         self._note(before, ready)
         for slot, message in ready.appends:
@@ -318,10 +322,9 @@ class ReadyLoop:
     # ---- executed and applied
 
     def _publish(self) -> None:
-        self._publish_to(self.status, self.applier.applied, self.applier.uncommitted_keys)
+        self._publish_to(self.status, self.applier.applied, self._unapplied.keys)
 
     def _on_executed(self, done: Iterable[Executed]) -> None:
-        self._publish()
         self._logic.executed(done)
         if not self.commits.pending:
             self._answered.set()
@@ -329,6 +332,7 @@ class ReadyLoop:
             self._wake.ring()
 
     def _on_applied(self) -> None:
+        self._unapplied.note_applied(self.applier.applied)
         self._publish()
         self._answer_ready_reads()
 

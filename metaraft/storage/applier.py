@@ -24,7 +24,6 @@ import trio
 from cluster.disk import FULL
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.log import get_logger
-from metaraft.direct.notices import ALL_KEYS, key_bit
 from metaraft.journal.journal import Journal
 from metaraft.protocol.commands import HEAVY, AddHolders, DeleteObject, PutObject, PutPart
 from metaraft.protocol.envelope import Batch, Envelope
@@ -103,24 +102,23 @@ class _Work(Enum):
     """Light, and only queries see the effect: unlike a new level or member, it need not be committed at once."""
 
 
-def _work_of(entries: Sequence[Entry], size: int) -> tuple[_Work, int]:
-    """The kind of work, and the keys whose reads it may change. What cannot be decoded is left to the state machine,
-    which raises UnknownMeaning. (Decoding costs less than a tenth of applying: 7 of 89 us for an object, measured.)"""
+def _work_of(entries: Sequence[Entry], size: int) -> _Work:
+    """What cannot be decoded is left to the state machine, which raises UnknownMeaning. (Decoding costs less than a
+    tenth of applying: 7 of 89 us for an object, measured.)"""
     if size > INLINE_BYTES_MAX + CONTENT_BYTES_MAX:
-        return _Work.HEAVY, ALL_KEYS
+        return _Work.HEAVY
     try:
         batches = [_decode_batch(entry.data).envelopes for entry in entries if is_batch(entry.data)]
         commands = [_decode_envelope(raw).command for envelopes in batches for raw in envelopes]
     except UNDECODABLE:
-        return _Work.LIGHT if size <= INLINE_BYTES_MAX else _Work.HEAVY, ALL_KEYS
+        return _Work.LIGHT if size <= INLINE_BYTES_MAX else _Work.HEAVY
     contents = (one.size for one in commands if isinstance(one, PutObject) and isinstance(one.body, Inline))
     if size > INLINE_BYTES_MAX and size - sum(contents) > INLINE_BYTES_MAX:
-        return _Work.HEAVY, ALL_KEYS
+        return _Work.HEAVY
     kinds = set(map(type, commands))
     if len(batches) == len(entries) and kinds.issubset(_OBJECT_WRITES):
-        bits = {key_bit(one.key) for one in commands if isinstance(one, PutObject | DeleteObject)}
-        return _Work.OBJECT_WRITES, sum(bits)
-    return _Work.LIGHT if kinds.isdisjoint(HEAVY) else _Work.HEAVY, ALL_KEYS
+        return _Work.OBJECT_WRITES
+    return _Work.LIGHT if kinds.isdisjoint(HEAVY) else _Work.HEAVY
 
 
 class Applier:
@@ -157,9 +155,6 @@ class Applier:
         """Highest index that may be applied."""
         self.applied = database.applied
         """Highest index whose transaction has ended."""
-        self.uncommitted_keys = 0
-        """The keys (`metaraft.direct.notices`) of entries beyond that whose results may have been reported."""
-        self._executed_to = 0
 
     def commit_to(self, index: int) -> None:
         if index > self.commit:
@@ -215,8 +210,7 @@ class Applier:
     async def _apply_slice(self) -> None:
         entries, size = self._entries_after(self.applied)
         last, slices = entries[-1].index, 1
-        work, keys = _work_of(entries, size)
-        self.uncommitted_keys |= keys
+        work = _work_of(entries, size)
         if work is _Work.HEAVY or not self._latency.quick:
             on_loop = trio.lowlevel.current_trio_token().run_sync_soon
             await trio.to_thread.run_sync(self._apply_in_thread, entries, on_loop, limiter=self._thread)
@@ -227,8 +221,6 @@ class Applier:
             await trio.lowlevel.cancel_shielded_checkpoint()  # lets the responses be sent
             self._latency.timed(self._database.commit, min(slices, _SHARES_MAX))
         self.applied = last
-        if last >= self._executed_to:  # else a full disk has undone more
-            self.uncommitted_keys = 0
         self._is_read = False
         self._entries_max = min(2 * self._entries_max, SLICE_ENTRIES_MAX)
         if self._disk_full:
@@ -259,10 +251,8 @@ class Applier:
                     await self._committed.wait()
                     continue
                 entries, added = self._entries_after(last)
-                work, keys = _work_of(entries, added)
-                if work is not _Work.OBJECT_WRITES:
+                if _work_of(entries, added) is not _Work.OBJECT_WRITES:
                     break
-                self.uncommitted_keys |= keys
                 self._executed(entries, self._database.execute(entries))
                 last, size, slices = entries[-1].index, size + added, slices + 1
         return last, slices
@@ -274,5 +264,4 @@ class Applier:
 
     def _executed(self, entries: Sequence[Entry], results: list[list[bytes]]) -> None:
         assert len(entries) == len(results), "each entry has its results"
-        self._executed_to = max(self._executed_to, entries[-1].index)
         self._on_executed(Executed(entry.index, entry.term, each) for entry, each in zip(entries, results, strict=True))

@@ -16,6 +16,7 @@ import trio.lowlevel
 
 from cluster.errors import Refused
 from cluster.limits import Limits
+from metaraft.direct.notices import decode_notice, encode_keys, key_bit
 from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands import CreateBucket, DeleteObject
@@ -111,6 +112,19 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
                     await trio.lowlevel.checkpoint()
             assert msgspec.msgpack.decode(found[0], type=ObjectFound).version.body == Inline(b"%d" % number)
             world.processes.start(slot)
+
+
+async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -> None:
+    """Followers may apply the write, and show it, before the leader has executed it."""
+    async with running() as world, trio.open_nursery() as nursery:
+        await world.wait_direct()
+        followers = {1, 2, 3} - {world.writer.leader}
+        world.processes.signal(signal.SIGSTOP, *followers)
+        nursery.start_soon(world.write, b"second")
+        await world.wait_direct(direct=False)
+        notices = [decode_notice(member.notice[:]) for member in world.reader._members]
+        world.processes.signal(signal.SIGCONT, *followers)
+        assert any(notice is not None and notice.lacking == encode_keys(key_bit("k")) for notice in notices)
 
 
 async def test_the_database_of_a_paused_leader_is_not_read_once_another_one_leads() -> None:

@@ -1,6 +1,5 @@
 """Which entries are applied on the event loop, and which in a thread."""
 
-import errno
 import threading
 from collections.abc import Sequence
 
@@ -8,7 +7,6 @@ import pytest
 import trio
 import trio.testing
 
-from metaraft.direct.notices import ALL_KEYS, key_bit
 from metaraft.protocol.commands import Command, CompleteUpload, CopyObject, DeleteObject, Dereference, RaiseLevel, Touch
 from metaraft.raft.log import Entry
 from metaraft.storage.applier import INLINE_BYTES_MAX, LINGER_S, SLICE_ENTRIES_MAX, Applier
@@ -167,29 +165,3 @@ async def test_a_transaction_stays_open_while_objects_are_only_written(
     mock_clock.jump(LINGER_S)
     await trio.testing.wait_all_tasks_blocked()
     assert (database.committed, applier.applied) == (expected, 3)
-
-
-async def test_keys_are_named_from_before_their_results_until_they_are_committed_also_on_a_full_disk(
-    nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(LatencyEstimate, "quick", True)
-    database = Transactions([put("a"), DeleteObject("b", "b"), RaiseLevel(2)])
-    commit, seen = database.commit, []
-
-    def commit_single_entries() -> None:
-        if len(database.open) > 1:
-            database.open = []
-            raise OSError(errno.ENOSPC, "full")
-        commit()
-
-    def note(*_done: object) -> None:
-        seen.append((applier.applied, applier.uncommitted_keys))
-
-    monkeypatch.setattr(database, "commit", commit_single_entries)
-    applier = Applier(database, database, on_executed=note, on_applied=note, linger_s=0.0)
-    nursery.start_soon(applier.run)
-    for index in (2, 3):
-        applier.commit_to(index)
-        await trio.testing.wait_all_tasks_blocked()
-    both = key_bit("a") | key_bit("b")
-    assert list(dict.fromkeys(seen)) == [(0, both), (1, both), (2, 0), (2, ALL_KEYS), (3, 0)]

@@ -1,0 +1,29 @@
+"""Which keys a leader leaves out of direct reads, and for how long."""
+
+from metaraft.direct.notices import ALL_KEYS, key_bit
+from metaraft.direct.unapplied_keys import UnappliedKeys
+from metaraft.protocol.commands import AddHolders, DeleteObject, RaiseLevel
+from metaraft.protocol.model import Replicated
+from tests.metaraft.metadata import START_MS, batch, envelope, key_of, put
+
+
+def batch_of(*commands) -> bytes:
+    return batch(START_MS, [envelope(command, key_of(1), START_MS) for command in commands])
+
+
+def test_a_key_is_named_until_its_last_write_is_applied() -> None:
+    unapplied = UnappliedKeys()
+    unapplied.note_proposed(5, batch_of(put("a"), put("a"), DeleteObject("b", "b")))
+    unapplied.note_proposed(6, batch_of(put("a"), AddHolders(Replicated(3), ())))
+    named = [unapplied.keys]
+    for applied in (4, 5, 6):
+        unapplied.note_applied(applied)
+        named.append(unapplied.keys)
+    both = key_bit("a") | key_bit("b")
+    assert named == [both, both, key_bit("a"), 0]
+
+
+def test_any_other_command_names_all_keys() -> None:
+    unapplied = UnappliedKeys()
+    unapplied.note_proposed(5, batch_of(put("a"), RaiseLevel(2)))
+    assert unapplied.keys == ALL_KEYS
