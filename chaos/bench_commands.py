@@ -158,7 +158,8 @@ def measure_stalls(
     """Measure the latency of small requests during background work.
 
     16 clients alternate PUT and GET of 4 KiB in each scenario (default: all), from the start of its work to the end.
-    The longest gap is the longest time in which no request ended. Fails unless all the work is done in that period.
+    The longest gap is the longest time in which no request ended; the disk's stall is the slowest sync of a plain
+    writer meanwhile. Fails unless all the work is done in that period.
     """
     report: list[stalls.Stall] = []
 
@@ -166,13 +167,13 @@ def measure_stalls(
         report.append(stall)
         figure = stall.figure
         numbers = (figure.p50_ms, figure.p99_ms, figure.p99_ms / figure.p50_ms, stall.put_p99_ms, stall.get_p99_ms)
-        cells = (f"{number:,.1f}" for number in (*numbers, stall.slowest_ms, stall.gap_ms, stall.work_s))
+        cells = (f"{number:,.1f}" for number in (*numbers, stall.slowest_ms, stall.gap_ms, stall.disk_ms, stall.work_s))
         _print_row(figure.name, f"{figure.per_s:,.0f}", *cells, f"{stall.amount:,} {stall.unit}" if stall.unit else "-")
         _save(report, json_file)
 
     quiet()
     latencies = ("p50 ms", "p99 ms", "p99/p50", "PUT p99 ms", "GET p99 ms", "slowest ms", "longest gap ms")
-    _print_head("scenario", "requests/s", *latencies, "seconds", "work")
+    _print_head("scenario", "requests/s", *latencies, "disk's stall ms", "seconds", "work")
     sizes = stalls.Sizes(seconds, objects, database_mib * MIB, repair_mib * MIB)
     run_benchmark(folder, lambda parent: stalls.run(parent, scenarios or list(stalls.SCENARIOS), sizes, done))
 

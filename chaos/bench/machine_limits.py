@@ -5,6 +5,7 @@ import os
 import socket
 import statistics
 import tempfile
+import threading
 import time
 import timeit
 from collections.abc import Callable
@@ -15,6 +16,9 @@ import msgspec
 from blake3 import blake3
 
 from cluster.limits import KIB, MIB
+
+SYNC_PAUSE_S = 0.01
+"""Between the writes of `slowest_sync_s` (chosen): they add little load, and miss little of a stall."""
 
 
 class Machine(msgspec.Struct, kw_only=True):
@@ -51,6 +55,19 @@ def measure(folder: Path) -> Machine:
         loopback_mb_s=round(loopback_exchanges_per_s(8 * MIB, count=128) * 8 * MIB / 1e6, 1),
         loopback_round_trips_per_s=round(loopback_exchanges_per_s(4 * KIB, count=10_000), 1),
     )
+
+
+def slowest_sync_s(folder: Path, stop: threading.Event) -> float:
+    """The longest that the disk of `folder` keeps a writer of 4 KiB waiting, until `stop`. It writes at least once."""
+    slowest_s = 0.0
+    with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
+        while True:
+            began = time.perf_counter()
+            os.pwrite(file.fileno(), bytes(4 * KIB), 0)
+            os.fdatasync(file.fileno())
+            slowest_s = max(slowest_s, time.perf_counter() - began)
+            if stop.wait(SYNC_PAUSE_S):
+                return slowest_s
 
 
 def loopback_exchanges_per_s(size: int, *, count: int) -> float:

@@ -8,7 +8,9 @@ work to its end is evaluated.
 import shutil
 import signal
 import subprocess
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing
 from dataclasses import dataclass
 from functools import partial
@@ -24,6 +26,7 @@ from api.check.session import connected
 from api.data.nodes import Nodes
 from chaos.bench.bulk_load import BulkLoad
 from chaos.bench.large_database import SnapshotReader, leader_slot
+from chaos.bench.machine_limits import slowest_sync_s
 from chaos.bench.throughput import SMALL_BYTES, Figure, Target, content, for_each, getter, putter, send
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
@@ -72,13 +75,15 @@ class Work(NamedTuple):
 
 
 class Stall(msgspec.Struct, kw_only=True):
-    """The requests during one kind of work. `gap_ms`: the longest time in which none ended."""
+    """The requests during one kind of work. `gap_ms`: the longest time in which none ended. `disk_ms`: the
+    longest that a plain writer on the same disk waited meanwhile."""
 
     figure: Figure
     put_p99_ms: float
     get_p99_ms: float
     slowest_ms: float
     gap_ms: float
+    disk_ms: float
     work_s: float
     amount: int
     unit: str
@@ -96,10 +101,10 @@ async def run(folder: Path, names: Sequence[str], sizes: Sizes, done: Callable[[
             roles = Roles(Path(own), Shape())
             async with SCENARIOS[name](roles, sizes) as do_work:
                 with closing(Target(roles.access(), s3=True)) as target:
-                    done(evaluate(name, *await _under_load(target, do_work, sizes.seconds / 4)))
+                    done(evaluate(name, *await _under_load(target, do_work, roles.folder, sizes.seconds / 4)))
 
 
-def evaluate(name: str, requests: Sequence[Request], work: Work) -> Stall:
+def evaluate(name: str, requests: Sequence[Request], work: Work, disk_s: float) -> Stall:
     """Latencies are those of all requests that overlap the work. Raises RuntimeError unless the clients ran from its
     start to its end."""
     during = [one for one in requests if one.ended > work.began and one.began < work.ended]
@@ -118,13 +123,17 @@ def evaluate(name: str, requests: Sequence[Request], work: Work) -> Stall:
         get_p99_ms=figure_of("GET").p99_ms,
         slowest_ms=round(max(one.ended - one.began for one in during) * 1e3, 2),
         gap_ms=round(max(later - earlier for earlier, later in pairwise([work.began, *ends, work.ended])) * 1e3, 2),
+        disk_ms=round(disk_s * 1e3, 2),
         work_s=round(took_s, 2),
         amount=work.amount,
         unit=work.unit,
     )
 
 
-async def _under_load(target: Target, do_work: DoWork, warm_up_s: float) -> tuple[list[Request], Work]:
+async def _under_load(
+    target: Target, do_work: DoWork, folder: Path, warm_up_s: float
+) -> tuple[list[Request], Work, float]:
+    """The requests, the work, and the slowest sync of a plain writer in `folder` during it."""
     requests: list[Request] = []
     stored: list[str] = []
     work: Work | None = None
@@ -141,12 +150,16 @@ async def _under_load(target: Target, do_work: DoWork, warm_up_s: float) -> tupl
         for number in range(CLIENTS):
             nursery.start_soon(client, number)
         await trio.sleep(warm_up_s)
-        with trio.move_on_after(WORK_S_MAX):
-            work = await do_work()
+        with ThreadPoolExecutor(1) as pool, trio.move_on_after(WORK_S_MAX):
+            disk_s = pool.submit(slowest_sync_s, folder, stop := threading.Event())
+            try:
+                work = await do_work()
+            finally:
+                stop.set()
         if work is None:
             raise RuntimeError(f"the background work has not ended after {WORK_S_MAX:.0f} s")
     assert work is not None
-    return requests, work
+    return requests, work, disk_s.result()
 
 
 # ---- scenarios

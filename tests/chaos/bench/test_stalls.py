@@ -13,15 +13,15 @@ REQUESTS = [Request("PUT", 0, 9), Request("GET", 9, 11), Request("PUT", 11, 12),
 
 
 def test_requests_that_overlap_the_work_count_with_their_whole_latency() -> None:
-    stall = evaluate("work", REQUESTS, Work(10, 16, 1, "thing"))
+    stall = evaluate("work", REQUESTS, Work(10, 16, 1, "thing"), 0.5)
     assert (stall.figure.operations, stall.slowest_ms, stall.gap_ms) == (3, 5000, 4000)
-    assert (stall.put_p99_ms, stall.get_p99_ms, stall.work_s) == (1000, 5000, 6)
+    assert (stall.put_p99_ms, stall.get_p99_ms, stall.work_s, stall.disk_ms) == (1000, 5000, 6, 500)
 
 
 @pytest.mark.parametrize(("began", "ended"), [(-1, 5), (10, 18), (20, 30)])
 def test_work_that_the_requests_do_not_cover_is_an_error(began: float, ended: float) -> None:
     with pytest.raises(RuntimeError, match="do not cover"):
-        evaluate("work", REQUESTS, Work(began, ended, 1, "thing"))
+        evaluate("work", REQUESTS, Work(began, ended, 1, "thing"), 0.5)
 
 
 @pytest.mark.probe
@@ -35,5 +35,5 @@ def test_the_work_is_done_while_clients_run(tmp_path: Path, scenario: str, amoun
     (stall,) = json.loads(file.read_text())
     assert stall["amount"] >= amount_min
     assert stall["figure"]["operations"] > 0
-    assert [line.count("|") for line in done.stdout.splitlines()] == [12] * 3
+    assert [line.count("|") for line in done.stdout.splitlines()] == [13] * 3
     assert list(tmp_path.iterdir()) == [file]
