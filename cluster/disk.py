@@ -28,6 +28,7 @@ _INODES_MIN = 1000
 """Left for uploads in progress and for other users of the disk (chosen)."""
 
 _SYNC_FILE_RANGE_WRITE = 2  # linux/fs.h
+_RWF_NOWAIT = 8
 
 type Bytes = bytes | memoryview
 type StrPath = str | Path
@@ -145,13 +146,12 @@ class Disk:
     def read_nowait(self, fd: int, view: memoryview, offset: int) -> int:
         """Read from the page cache; may return less than is there.
 
-        Raises BlockingIOError if the disk would have to be read, or if Python was built without preadv2(2), as uv's
-        may be.
+        Raises BlockingIOError if the disk would have to be read, and always unless `READS_CACHE`.
         """
         try:
-            return os.preadv(fd, [view], offset, os.RWF_NOWAIT)
-        except (AttributeError, NotImplementedError):
-            raise BlockingIOError(errno.EAGAIN, "this Python has no preadv2") from None
+            return os.preadv(fd, [view], offset, _RWF_NOWAIT)
+        except NotImplementedError:  # a Python that was built for old systems, as conda's is
+            return _read_nowait_by_libc(fd, view, offset)
 
     def write(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
         """Write buffers one after another; may write less than all. See `write_all`."""
@@ -313,5 +313,20 @@ def is_named(path: Path, fd: int) -> bool:
         return False
 
 
+def _read_nowait_by_libc(fd: int, view: memoryview, offset: int) -> int:
+    if _preadv2 is None:
+        raise BlockingIOError(errno.EAGAIN, "the C library has no preadv2")
+    memory = (ctypes.c_char * 0).from_buffer(view)
+    vector = (ctypes.c_size_t * 2)(ctypes.addressof(memory), view.nbytes)
+    if (count := int(_preadv2(fd, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT))) < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return count
+
+
 _libc = ctypes.CDLL(None, use_errno=True)
 _sync_file_range = getattr(_libc, "sync_file_range", None)
+_preadv2 = getattr(_libc, "preadv64v2", None)
+
+READS_CACHE = hasattr(os, "RWF_NOWAIT") or _preadv2 is not None
+"""Whether this system can read from the page cache only."""

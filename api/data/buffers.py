@@ -196,7 +196,7 @@ class BufferPool:
         if kind.spare:
             return kind.take_spare()
         if size == CHUNK_BYTES:
-            with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
+            with suppress(OSError):  # a sandbox may not allow it, nor an old C library have it
                 return SharedMemory(size)
         return mmap.mmap(-1, size)
 

@@ -19,6 +19,8 @@ _UNSENT_BYTES_MAX = 256 * KIB
 """Bytes that the kernel buffers for a client that does not read. The default of up to 4 MiB is no faster (measured),
 and too much with thousands of such clients."""
 
+_TCP_NOTSENT_LOWAT = 25  # linux/tcp.h; a Python that was built for old systems, as conda's is, lacks it
+
 
 def bind(listen: str, *, shared: bool) -> socket.socket:
     """A listening socket. `shared`: other processes of this cluster listen on the same port.
@@ -35,9 +37,7 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
         bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if shared:
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        bound.setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX
-        )  # inherited by accepted sockets
+        bound.setsockopt(socket.IPPROTO_TCP, _TCP_NOTSENT_LOWAT, _UNSENT_BYTES_MAX)  # inherited by accepted sockets
         bound.bind(address)
         bound.listen(BACKLOG)
         bound.setblocking(False)

@@ -5,7 +5,6 @@ next range transfers only its blocks. Chunks are content-addressed, so every cal
 raised as Unavailable.
 """
 
-import os
 from collections import OrderedDict
 from collections.abc import AsyncGenerator, Buffer, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
@@ -19,6 +18,7 @@ from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
 from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
+from cluster.disk import READS_CACHE
 from cluster.errors import UNDECODABLE, Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB, MIB
@@ -31,9 +31,6 @@ HASH_LISTS_BYTES_MAX = 16 * MIB
 
 AS_FILE_BYTES_MIN = 256 * KIB
 """For shorter ranges the daemon's open file costs more than the bytes (measured)."""
-
-_READS_CACHE = hasattr(os, "RWF_NOWAIT")
-"""Whether this Python can read from the page cache only."""
 
 type Bools = list[bool]
 
@@ -288,7 +285,7 @@ class ChunkClient:
                 return SentBytes((await request(messages.GetRequest(chunk_id, start, end - start, False)))[0])
 
             known = self._hash_lists.get(chunk_id)
-            as_file = _READS_CACHE and (length is None or length > AS_FILE_BYTES_MIN)
+            as_file = READS_CACHE and (length is None or length > AS_FILE_BYTES_MIN)
             stream, found = await request(messages.GetRequest(chunk_id, offset, length, known is None, as_file))
             source: Source = SentBytes(stream)
             if found.as_file:

@@ -5,6 +5,7 @@ MADV_COLLAPSE in madvise(2).
 """
 
 import ctypes
+import errno
 import fcntl
 import mmap
 import os
@@ -16,6 +17,10 @@ from cluster.limits import MIB
 _HUGE_PAGE_BYTES = 2 * MIB
 _MAP_FIXED, _MADV_COLLAPSE = 0x10, 25  # linux/mman.h; Python has neither
 
+# linux/memfd.h and linux/fcntl.h; a Python that was built for old systems, as conda's is, lacks these and the call
+_MFD_CLOEXEC, _MFD_ALLOW_SEALING = 1, 2
+_F_ADD_SEALS, _F_GET_SEALS, _F_SEAL_SHRINK = 1033, 1034, 2
+
 
 class SharedMemory(mmap.mmap):
     """Zeros at first. `file` is its descriptor, open as long as this object lives."""
@@ -24,10 +29,10 @@ class SharedMemory(mmap.mmap):
 
     def __new__(cls, size: int) -> Self:
         """Raises OSError, also where the system does not allow such files."""
-        file = os.memfd_create("trilith", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        file = create_memory_file()
         try:
             os.ftruncate(file, size)
-            fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_SHRINK)
+            fcntl.fcntl(file, _F_ADD_SEALS, _F_SEAL_SHRINK)
             made = super().__new__(cls, file, size, trackfd=False)
         except BaseException:
             os.close(file)
@@ -61,17 +66,27 @@ class SharedMemory(mmap.mmap):
         os.close(self.file)
 
 
+def create_memory_file() -> int:
+    """An empty file in memory that can be sealed. Raises OSError."""
+    if not hasattr(_libc, "memfd_create"):
+        raise OSError(errno.ENOSYS, "the C library has no memfd_create")
+    if (file := int(_libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))) < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return file
+
+
 def map_passed_file(fd: int, size: int) -> mmap.mmap:
     """The first bytes of the shared memory with this descriptor, to read. Raises Refused (BadMemory)."""
     try:
-        if not fcntl.fcntl(fd, fcntl.F_GET_SEALS) & fcntl.F_SEAL_SHRINK:
+        if not fcntl.fcntl(fd, _F_GET_SEALS) & _F_SEAL_SHRINK:
             raise Refused("BadMemory", "the passed memory could shrink while it is read")
         return mmap.mmap(fd, size, mmap.MAP_SHARED | mmap.MAP_POPULATE, mmap.PROT_READ, trackfd=False)
     except (OSError, ValueError) as error:  # not such a file, or shorter
         raise Refused("BadMemory", f"the passed file is no shared memory of {size} bytes: {error}") from error
 
 
-_libc = ctypes.CDLL(None)
+_libc = ctypes.CDLL(None, use_errno=True)
 _libc.mmap.restype = ctypes.c_size_t
 _libc.mmap.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_long
 _libc.madvise.argtypes = ctypes.c_size_t, ctypes.c_size_t, ctypes.c_int

@@ -50,7 +50,7 @@ class DirectReads:
         self._led_term = 0
         self._inherited = 0  # covers the entries of all terms before that one
         self._notice: SharedMemory | None = None
-        with suppress(OSError, AttributeError):  # a sandbox may not allow it, nor an old C library have it
+        with suppress(OSError):  # a sandbox may not allow it, nor an old C library have it
             self._notice = SharedMemory(NOTICE_BYTES)
 
     def publish(self, status: CoreStatus, applied: int, unapplied_keys: int) -> None:

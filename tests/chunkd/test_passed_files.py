@@ -16,7 +16,7 @@ from cluster.disk import Disk
 from cluster.errors import Corrupt, Refused
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Timings
 from cluster.rpc.server import TransferStream
-from cluster.rpc.shared_memory import SharedMemory
+from cluster.rpc.shared_memory import SharedMemory, create_memory_file
 from tests.chunkd.chunk_files import flip
 from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
@@ -150,7 +150,7 @@ async def test_memory_with_other_bytes_is_refused(tmp_path: Path) -> None:
 
 
 async def test_a_file_that_could_shrink_or_is_too_short_is_refused(tmp_path: Path) -> None:
-    plain = os.memfd_create("plain")
+    plain = create_memory_file()
     os.ftruncate(plain, CHUNK_BYTES)
     short = SharedMemory(PIECE_BYTES)
     async with daemon(make_config(tmp_path)) as (client, store):

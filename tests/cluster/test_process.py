@@ -120,7 +120,7 @@ def test_children_end_with_a_parent_that_is_killed() -> None:
     )
     with subprocess.Popen([sys.executable, "-P", "-c", program], stdout=subprocess.PIPE, text=True) as parent:
         assert parent.stdout is not None
-        child = os.pidfd_open(int(parent.stdout.readline()))
+        child = open_pidfd(int(parent.stdout.readline()))
         try:
             parent.kill()
             assert select.select([child], [], [], 60)[0] == [child]
