@@ -5,6 +5,7 @@ clients then start, and alternate PUT and GET: a stall of either stops them all.
 work to its end is evaluated.
 """
 
+import gc
 import shutil
 import signal
 import subprocess
@@ -149,6 +150,7 @@ async def _under_load(
     async with trio.open_nursery() as nursery:
         for number in range(CLIENTS):
             nursery.start_soon(client, number)
+        gc.freeze()  # a full collection in this process would be a gap of 50 to 80 ms (measured)
         await trio.sleep(warm_up_s)
         with ThreadPoolExecutor(1) as pool, trio.move_on_after(WORK_S_MAX):
             disk_s = pool.submit(slowest_sync_s, folder, stop := threading.Event())
@@ -156,6 +158,7 @@ async def _under_load(
                 work = await do_work()
             finally:
                 stop.set()
+                gc.unfreeze()
         if work is None:
             raise RuntimeError(f"the background work has not ended after {WORK_S_MAX:.0f} s")
     assert work is not None
