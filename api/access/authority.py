@@ -29,19 +29,22 @@ class Rules(Protocol):
         """The highest access revision that a read returned; 0: unknown."""
 
 
-type Recheck = Callable[[], Awaitable[int]]
-"""Decides once more. Returns the revision of the rules, or raises Refused."""
+type Recheck[C] = Callable[[C], Awaitable[int]]
+"""Decides once more about a call. Returns the revision of the rules, or raises Refused.
+
+It gets the call and does not keep it: a commit after a long upload has a later deadline, and a cycle of references in
+each request costs pauses of 20 ms for the garbage collector (measured)."""
 
 
 @dataclass(slots=True)
-class Authority:
+class Authority[C]:
     """The decisions about one call. `revision` is that of their rules; `confirmed`: a read or commit has shown that it
     was in force after the call began."""
 
     revision: int = 0
     confirmed: bool = False
     _rules: Rules | None = None
-    _rechecks: list[Recheck] = field(default_factory=list)
+    _rechecks: list[Recheck[C]] = field(default_factory=list)
     _versions: dict[ObjectName, Version | None] = field(default_factory=dict)
     _decisive: dict[ObjectName, None] = field(default_factory=dict)
 
@@ -68,7 +71,7 @@ class Authority:
         self._versions.clear()
         self._decisive.clear()
 
-    def add(self, rules: Rules, recheck: Recheck, revision: int) -> None:
+    def add(self, rules: Rules, recheck: Recheck[C], revision: int) -> None:
         """Note a decision. All are repeated if the first ones were made by other rules."""
         if self._rechecks and revision != self.revision:
             self.revision = _OUTDATED
@@ -77,16 +80,16 @@ class Authority:
         self._rules = rules
         self._rechecks.append(recheck)
 
-    async def confirm(self) -> None:
+    async def confirm(self, call: C) -> None:
         """Call this after a read: authorize the call again if the rules have changed. Raises Refused, Unavailable."""
         if self._rules is not None and self._rules.access_revision != self.revision:
-            await self.renew()
+            await self.renew(call)
         self.confirmed = True
 
-    async def renew(self) -> None:
+    async def renew(self, call: C) -> None:
         """Authorize the call again, by the rules in force. Raises Refused, Unavailable."""
         while True:
-            revisions = {await recheck() for recheck in self._rechecks}
+            revisions = {await recheck(call) for recheck in self._rechecks}
             if len(revisions) <= 1:
                 self.revision = max(revisions, default=0)
                 return

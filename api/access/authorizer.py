@@ -101,11 +101,8 @@ class Authorizer:
         """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket) if the caller may not do it;
         Unavailable."""
         check = Check(action, bucket, key, context, version, new)
-
-        async def decide_again() -> int:
-            return await self._require(check, call)
-
-        call.authority.add(self._meta, decide_again, await self._require(check, call))
+        decide_for = partial(self._require, check)
+        call.authority.add(self._meta, decide_for, await decide_for(call))
 
     async def require_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
         """Raises Refused as `require` if the caller may do none of the actions on any object of the bucket, or (without
@@ -144,7 +141,7 @@ class Authorizer:
         """The rules of a bucket, unless `accept` refuses them by an error. It is called again if they change before the
         call's next read or commit. Raises Refused (NoSuchBucket), Unavailable."""
 
-        async def accept_again() -> int:
+        async def accept_again(call: Call) -> int:
             return (await self._accepted(bucket, call, accept)).revision
 
         known = await self._accepted(bucket, call, accept)

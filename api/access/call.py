@@ -41,7 +41,7 @@ class Call:
     idempotency: str | None = None
     admitted: dict[str, int] = field(default_factory=dict, compare=False)
     owners: dict[str, str] = field(default_factory=dict, compare=False)
-    authority: Authority = field(default_factory=Authority, compare=False)
+    authority: "Authority[Call]" = field(default_factory=Authority, compare=False)
     notes: Notes = field(default_factory=Notes, compare=False)
 
     def __post_init__(self) -> None:

@@ -20,11 +20,11 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     try:
         found = await meta.read(query, deadline=call.deadline, trace_id=call.trace_id)
     except Refused:
-        await call.authority.confirm()  # only the authorized may learn what is missing
+        await call.authority.confirm(call)  # only the authorized may learn what is missing
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
         call.authority.note_found(ObjectName(query.bucket, query.key, query.which), found.version)
-    await call.authority.confirm()
+    await call.authority.confirm(call)
     if isinstance(bucket := getattr(found, "bucket", None), Bucket):
         call.check(bucket)
     return found
@@ -50,7 +50,7 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
                 raise
             await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # any read brings the revision
             authority.forget_objects()
-            await authority.renew()
+            await authority.renew(call)
         else:
             authority.confirmed = True
             return done

@@ -45,7 +45,7 @@ class Gate:
     async def require(self, action: str, find: FindResource, call: Call, facts: Facts) -> None:
         """Raises Refused (AccessDenied, InvalidCredentials, and what `find` raises), Unavailable."""
 
-        async def decide_again() -> int:
+        async def decide_again(call: Call) -> int:
             while True:
                 revision = self._meta.access_revision
                 caller = (await self.caller(call)).caller
@@ -54,7 +54,7 @@ class Gate:
                     _require(caller, action, resource, facts, call)
                     return revision
 
-        revision = await decide_again()
+        revision = await decide_again(call)
         call.authority.add(self._meta, decide_again, revision)
 
     async def caller(self, call: Call) -> Principal:

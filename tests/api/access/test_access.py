@@ -1,6 +1,7 @@
 """Who a request is from, and who may do what."""
 
 import base64
+import sys
 from collections.abc import Callable
 
 import msgspec
@@ -14,7 +15,7 @@ from api.access.bearer import Authenticator
 from api.access.call import Call
 from api.access.keyring import CACHE_MAX, CACHE_S, Keyring, KnownKey
 from api.access.principal import ANONYMOUS, Context, Principal
-from api.operations.commits import commit, read
+from api.operations.commits import Commits, commit, read
 from api.operations.names import may_exist
 from api.operations.users import NewKey, NewUser, Users
 from cluster.errors import Corrupt, Refused, Unavailable
@@ -389,6 +390,32 @@ async def test_a_change_between_decision_and_commit_voids_the_commit() -> None:
     gated.share("s3:PutObject")
     await commit(gated.meta, SetVersioning("anns", "enabled"), ann)
     assert ann.authority.confirmed
+
+
+async def test_a_change_during_a_long_upload_is_decided_within_the_deadline_of_its_commit(
+    mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    gated = Gated()
+
+    async def read_in_time(query, *, deadline, trace_id="", read=gated.meta.read):
+        assert deadline > trio.current_time()
+        return await read(query, deadline=deadline, trace_id=trace_id)
+
+    monkeypatch.setattr(gated.meta, "read", read_in_time)
+    ann = call_of(ANN)
+    await gated.authorizer.require("s3:PutBucketVersioning", "anns", "", ann, HERE)
+    mock_clock.jump(3600)
+    gated.share("s3:PutObject")
+    commits = Commits(gated.meta, trio.current_time, 5)
+    await commits.commit(SetVersioning("anns", "enabled"), commits.renewed(ann), None)
+    assert ann.authority.confirmed
+
+
+async def test_an_authorized_call_is_not_left_to_the_garbage_collector() -> None:
+    ann = call_of(ANN)
+    before = sys.getrefcount(ann)
+    await Gated().authorizer.require("s3:GetObject", "anns", "k", ann, HERE)
+    assert sys.getrefcount(ann) == before
 
 
 async def test_a_change_between_decision_and_read_refuses_the_response() -> None:
