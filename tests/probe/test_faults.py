@@ -131,11 +131,11 @@ def truncate(file: Path) -> None:
 def test_corrupt_replicas_are_skipped_and_never_served(
     roles: Roles, http_to: Http, corrupt: Callable[[Path], None]
 ) -> None:
-    roles.stop("steward-1")  # it would count the loss, and the cluster would be degraded until its next count
     body = os.urandom(10_000_000)
     nodes = [node.name for node in roles.config.chunkd]
     assert http_to("PUT", "/objects/x", body).status in (200, 201)
     chunk_ids = trio.run(wait_for_replicas, roles.config, "x", 3)
+    roles.stop("steward-1")  # it would restore the replicas
     files = {node: chunk_files(roles, node, chunk_ids) for node in nodes}
     assert [len(files[node]) for node in nodes] == [2, 2, 2]
     *first, last = nodes
@@ -160,7 +160,7 @@ def test_corrupt_replicas_are_skipped_and_never_served(
     # refused, or aborted before the first corrupt byte
     assert status in (500, 503) or (len(received) < len(body) and body.startswith(received))
     assert reported_replicas(roles) & {(file.name[-64:], last) for file in files[last]}
-    # Not for the state `ok`: the steward may have left a count of the previous test's chunks, which only it can clear.
+    # Not for the state `ok`: the steward may have left a count of under-replicated chunks, which only it can clear.
     roles.wait_for_status(lambda found: all(chunkd["up"] for chunkd in found["chunkds"]))
     assert http_to("PUT", "/objects/x", body).status in (200, 201)
     assert http_to("GET", "/objects/x").body == body

@@ -1,6 +1,8 @@
 """A cluster runs on a Python that was built for old systems, which lacks calls and constants that the kernel has."""
 
+import errno
 import os
+import re
 import sys
 from pathlib import Path
 from subprocess import run
@@ -37,7 +39,12 @@ os.preadv = preadv
 
 READ = """
 import os, sys
-from cluster.disk import Disk
+from cluster.disk import READS_CACHE, Disk
+assert READS_CACHE
+try:
+    Disk().read_nowait(-1, memoryview(bytearray(1)), 0)
+except OSError as error:
+    print(error.errno)
 view = memoryview(bytearray(b"......"))
 print(hasattr(os, "RWF_NOWAIT"), Disk().read_nowait(os.open(sys.argv[1], os.O_RDONLY), view[1:], 2), bytes(view))
 """
@@ -56,7 +63,8 @@ def test_objects_are_stored_through_shared_memory_and_read(folder: Path) -> None
         http = Http(cluster.access())
         assert http("PUT", "/objects/large", body).status == 201
         assert http("GET", "/objects/large").body == body
-        assert "/memfd:trilith" in Path(f"/proc/{cluster.pid('api-1')}/maps").read_text()
+        maps = Path(f"/proc/{cluster.pid('api-1')}/maps").read_text()
+        assert re.search(r" rw-s .* /memfd:trilith", maps)  # the notices of members are mapped too, to read
 
 
 def test_the_page_cache_is_read_without_a_thread() -> None:
@@ -67,4 +75,4 @@ def test_the_page_cache_is_read_without_a_thread() -> None:
         except OSError as error:
             pytest.skip(f"this file system cannot: {error}")
     done = run([sys.executable, "-c", READ, __file__], capture_output=True, text=True, check=True)
-    assert done.stdout == f"False 5 {b'.' + start!r}\n"
+    assert done.stdout == f"{errno.EBADF}\nFalse 5 {b'.' + start!r}\n"

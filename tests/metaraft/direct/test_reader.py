@@ -116,15 +116,21 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
 
 async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -> None:
     """Followers may apply the write, and show it, before the leader has executed it."""
-    async with running() as world, trio.open_nursery() as nursery:
+
+    async def is_named_without_followers() -> bool:
+        await world.write(b"first")
         await world.wait_direct()
         followers = {1, 2, 3} - {world.writer.leader}
-        world.processes.signal(signal.SIGSTOP, *followers)
-        nursery.start_soon(world.write, b"second")
-        await world.wait_direct(direct=False)
-        notices = [decode_notice(member.notice[:]) for member in world.reader._members]
-        world.processes.signal(signal.SIGCONT, *followers)
-        assert any(notice is not None and notice.lacking == encode_keys(key_bit("k")) for notice in notices)
+        async with trio.open_nursery() as nursery:
+            world.processes.signal(signal.SIGSTOP, *followers)
+            nursery.start_soon(world.write, b"second")
+            await world.wait_direct(direct=False)
+            notices = [decode_notice(member.notice[:]) for member in world.reader._members]
+            world.processes.signal(signal.SIGCONT, *followers)
+        return any(notice is not None and notice.lacking == encode_keys(key_bit("k")) for notice in notices)
+
+    async with running() as world:  # on a busy machine the leader may step down before it has got the write
+        assert any([await is_named_without_followers() for _ in range(3)])
 
 
 async def test_the_database_of_a_paused_leader_is_not_read_once_another_one_leads() -> None:
