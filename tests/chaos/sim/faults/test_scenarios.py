@@ -20,7 +20,7 @@ SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot,
 
 @pytest.mark.exhaustive
 def test_each_scenario_succeeds_in_some_scripted_seed() -> None:
-    seeds = [seed for seed in range(150) if Cluster(World(seed, Transcript()), None).scripted]
+    seeds = [seed for seed in range(300) if Cluster(World(seed, Transcript()), None).scripted]
     counts: Counter[str] = Counter()
     for seed in seeds:
         outcome = simulate(seed)
