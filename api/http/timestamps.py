@@ -12,7 +12,7 @@ def iso_time(time_ms: int) -> str:
 
 
 def iso_second(time_ms: int) -> str:
-    """The same rounded down to the second, as S3 shows all times: clients compare those of a listing with Last-Modified
+    """The same rounded down to the second, as S3 shows times: clients compare those of a listing with Last-Modified
     (`aws s3 sync --exact-timestamps`)."""
     return f"{_second(time_ms // 1000)}.000Z"
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache, partial
 
 from api.access.principal import Principal
-from api.http.timestamps import iso_second
+from api.http.timestamps import iso_second, iso_time
 from api.http.version_ids import version_id
 from api.operations.listings import Page
 from api.operations.values import upload_id
@@ -161,9 +161,10 @@ def _objects(parameters: ListParameters, objects: Sequence[ListedObject], owner:
 
 
 def _version(parameters: ListParameters, listed: ListedVersion, owner: str) -> str:
+    """Its time has milliseconds: rclone names versions by it, and confuses those with the same."""
     common = (
         f"<Key>{parameters.text(listed.key)}</Key><VersionId>{version_id(listed.revision, listed.null)}</VersionId>"
-        f"{xml.flag('IsLatest', listed.latest)}<LastModified>{iso_second(listed.created_ms)}</LastModified>"
+        f"{xml.flag('IsLatest', listed.latest)}<LastModified>{iso_time(listed.created_ms)}</LastModified>"
     )
     if listed.delete_marker:
         return f"<DeleteMarker>{common}{owner}</DeleteMarker>"

@@ -7,6 +7,7 @@ from pathlib import Path
 from tests.api.s3.local_dialect import LocalDialect, md5, running_dialect
 
 RETURNED = "2023-11-14T22:13:20.000Z"
+OF_VERSION = "2023-11-14T22:13:20.789Z"
 _TIME = re.compile(r">([0-9]{4}-[0-9]{2}-[0-9]{2}T[^<]*)<")
 
 
@@ -17,7 +18,7 @@ async def returned_times(s3: LocalDialect, method: str, target: str, **headers: 
     return _TIME.findall(answer.body.decode())
 
 
-async def test_all_times_are_the_whole_second_of_last_modified(tmp_path: Path) -> None:
+async def test_all_times_but_those_of_versions_are_the_whole_second_of_last_modified(tmp_path: Path) -> None:
     async with running_dialect(tmp_path) as s3:
         s3.do.meta.state.now_ms += 789
         assert (await s3.call("PUT", "/later")).status == 200
@@ -35,14 +36,14 @@ async def test_all_times_are_the_whole_second_of_last_modified(tmp_path: Path) -
         assert await returned_times(s3, "GET", "/bucket?uploads") == [RETURNED]
         assert await returned_times(s3, "GET", "/bucket") == [RETURNED] * 2
         assert await returned_times(s3, "GET", "/bucket?list-type=2") == [RETURNED] * 2
-        assert await returned_times(s3, "GET", "/bucket?versions") == [RETURNED] * 3
+        assert await returned_times(s3, "GET", "/bucket?versions") == [OF_VERSION] * 3
 
 
 async def test_a_returned_time_can_be_a_condition_of_a_delete(tmp_path: Path) -> None:
     async with running_dialect(tmp_path, disks=False) as s3:
         s3.do.meta.state.now_ms += 789
         name = "x-amz-if-match-last-modified-time"
-        for key in "abcd":
+        for key in "abcde":
             await s3.put(key, key)
         http = (await s3.head("a")).headers["last-modified"]
         assert (await s3.delete("a", {name: "2023-11-14T22:13:21.000Z"})).status == 412
@@ -50,8 +51,8 @@ async def test_a_returned_time_can_be_a_condition_of_a_delete(tmp_path: Path) ->
         assert (await s3.delete("b", {name: http})).status == 204
         times = "".join(
             f"<Object><Key>{key}</Key><LastModifiedTime>{last_modified}</LastModifiedTime></Object>"
-            for key, last_modified in (("c", RETURNED), ("d", http))
+            for key, last_modified in (("c", RETURNED), ("d", http), ("e", OF_VERSION))
         )
         body = f"<Delete>{times}</Delete>"
         found = await s3.call("POST", "/bucket?delete", body, {"content-md5": md5(body.encode())})
-        assert found.texts("Deleted") == ["c", "d"]
+        assert found.texts("Deleted") == ["c", "d", "e"]
