@@ -313,15 +313,20 @@ def is_named(path: Path, fd: int) -> bool:
         return False
 
 
+def checked(result: int) -> int:
+    """The result of a function of the C library, loaded with `use_errno`. Raises its OSError if it is negative."""
+    if result < 0:
+        code = ctypes.get_errno()
+        raise OSError(code, os.strerror(code))
+    return result
+
+
 def _read_nowait_by_libc(fd: int, view: memoryview, offset: int) -> int:
     if _preadv2 is None:
         raise BlockingIOError(errno.EAGAIN, "the C library has no preadv2")
     memory = (ctypes.c_char * 0).from_buffer(view)
     vector = (ctypes.c_size_t * 2)(ctypes.addressof(memory), view.nbytes)
-    if (count := int(_preadv2(fd, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT))) < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
-    return count
+    return checked(_preadv2(fd, vector, 1, ctypes.c_int64(offset), _RWF_NOWAIT))
 
 
 _libc = ctypes.CDLL(None, use_errno=True)

@@ -11,6 +11,7 @@ import mmap
 import os
 from typing import Self
 
+from cluster.disk import checked
 from cluster.errors import Refused
 from cluster.limits import MIB
 
@@ -70,10 +71,7 @@ def create_memory_file() -> int:
     """An empty file in memory that can be sealed. Raises OSError."""
     if not hasattr(_libc, "memfd_create"):
         raise OSError(errno.ENOSYS, "the C library has no memfd_create")
-    if (file := int(_libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))) < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
-    return file
+    return checked(_libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
 
 
 def map_passed_file(fd: int, size: int) -> mmap.mmap:
