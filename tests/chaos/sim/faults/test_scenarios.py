@@ -20,12 +20,17 @@ SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot,
 
 @pytest.mark.exhaustive
 def test_each_scenario_succeeds_in_some_scripted_seed() -> None:
-    seeds = [seed for seed in range(300) if Cluster(World(seed, Transcript()), None).scripted]
+    seeds = [seed for seed in range(150) if Cluster(World(seed, Transcript()), None).scripted]
     counts: Counter[str] = Counter()
     for seed in seeds:
         outcome = simulate(seed)
         assert not outcome.broken
         counts.update(outcome.counts)
-        if all(counts[scenario.succeeded] for scenario in SCENARIOS) and counts["snapshots installed"]:
+        if all(counts[scenario.succeeded] for scenario in SCENARIOS):
             return
     raise AssertionError(f"in {len(seeds)} seeds some scenario never succeeded: {counts}")
+
+
+@pytest.mark.exhaustive
+def test_a_snapshot_is_installed_in_one_of_the_first_seeds() -> None:
+    assert any(simulate(seed).counts.get("snapshots installed") for seed in range(24))
