@@ -1,8 +1,8 @@
 """A cluster on three hosts is upgraded from the first release, one host after the other, and its feature level is
 raised, while clients use it.
 
-Each host is a network namespace, and so is that of the clients. They retry as S3 clients do behind a load balancer,
-with each attempt at the next API.
+The hosts are groups of processes with loopback TCP between them, or (as root) network namespaces, with one more for the
+clients. Clients retry as S3 clients do behind a load balancer, with each attempt at the next API.
 """
 
 import http.client
@@ -15,7 +15,7 @@ import tarfile
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from random import Random
 
@@ -23,11 +23,12 @@ import pytest
 
 from chaos.harness.processes import Roles
 from cluster.config import FILE_NAME
+from cluster.ports import free_ports
 from metaraft.rows.schema import LEVEL
 from tests.probe.conftest import Http
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
 
-pytestmark = [pytest.mark.probe, NEEDED]
+pytestmark = pytest.mark.probe
 
 FIRST_RELEASE = "4288a60"
 HERE = Path(__file__).resolve().parents[2]
@@ -48,8 +49,10 @@ def nodes_of(host: int) -> list[str]:
 
 def start(roles: Roles, host: int, source: Path) -> None:
     """Start a host's nodes from the source of a release."""
+    apart = roles.config.member[host - 1].host == address_of(host)
+    inside = ["ip", "netns", "exec", name_of(host)] if apart else []
     for name in nodes_of(host):
-        roles.start(name, wait=False, wrap=["ip", "netns", "exec", name_of(host), "env", f"PYTHONPATH={source}"])
+        roles.start(name, wait=False, wrap=[*inside, "env", f"PYTHONPATH={source}"])
 
 
 class Load:
@@ -122,11 +125,11 @@ class Load:
 
 
 @pytest.fixture
-def first_release(short_folder: Path) -> Path:
+def first_release(folder: Path) -> Path:
     """The source of the first release. Skips the test in a clone without history."""
     if subprocess.run(["git", "cat-file", "-e", FIRST_RELEASE], cwd=HERE, capture_output=True, check=False).returncode:
         pytest.skip(f"this clone does not have {FIRST_RELEASE}")
-    source = short_folder.with_name("first-release")
+    source = folder.with_name("first-release")
     with subprocess.Popen(["git", "archive", FIRST_RELEASE], cwd=HERE, stdout=subprocess.PIPE) as archive:
         assert archive.stdout is not None
         with tarfile.open(fileobj=archive.stdout, mode="r|") as files:
@@ -134,23 +137,26 @@ def first_release(short_folder: Path) -> Path:
     return source
 
 
-@pytest.fixture
-def roles(short_folder: Path, first_release: Path) -> Iterator[Roles]:
+@pytest.fixture(params=["loopback", pytest.param("namespaces", marks=NEEDED)])
+def roles(request: pytest.FixtureRequest, folder: Path, first_release: Path) -> Iterator[Roles]:
     """Three hosts with the first release."""
-    init = ("init", str(short_folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
+    init = ("init", str(folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
     line = [sys.executable, "-P", "-m", "cluster.cli.main", *init]
     subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(first_release)}, capture_output=True)
-    file = short_folder / FILE_NAME
-    file.write_text("\n\n".join(map(on_its_host, file.read_text().split("\n\n"))))
-    made = Roles(short_folder)
-    with connected_hosts(CLIENT_HOST), entered(CLIENT_HOST):
-        try:
-            for host in HOSTS:
-                start(made, host, first_release)
-            made.wait_cluster_ready()
-            yield made
-        finally:
-            made.end()
+    file, ports = folder / FILE_NAME, iter(free_ports(2 * len(HOSTS)))
+    text = re.sub(r'(?<=127\.0\.0\.1:)900[01](?=")', lambda _: str(next(ports)), file.read_text())
+    with ExitStack() as held:
+        if request.param == "namespaces":
+            text = "\n\n".join(map(on_its_host, text.split("\n\n")))
+            held.enter_context(connected_hosts(CLIENT_HOST))
+            held.enter_context(entered(CLIENT_HOST))
+        file.write_text(text)
+        made = Roles(folder)
+        held.callback(made.end)
+        for host in HOSTS:
+            start(made, host, first_release)
+        made.wait_cluster_ready()
+        yield made
 
 
 def on_its_host(section: str) -> str:
