@@ -17,6 +17,6 @@ def main() -> None:
         sys.path.insert(0, str(_LIB))
         inherited = os.environ.get("PYTHONPATH")
         os.environ["PYTHONPATH"] = f"{_LIB}{os.pathsep}{inherited}" if inherited else str(_LIB)
-    from cluster.cli.main import main as command
+    from api.cli.main import main as command
 
     command()

@@ -1,1 +1,1 @@
-"""One API process: composition, ports, choice of the dialect."""
+"""All that clients and operators use: the API process, the steward and the `trilith` command."""

@@ -9,8 +9,8 @@ import sys
 import msgspec
 import trio
 
-from api.edge.connection_limits import tls_context
 from api.process import open_ports, run_role, tune_process
+from api.server.connection_limits import tls_context
 from cluster.config import ApiConfig, Config, load
 from cluster.errors import Refused
 from cluster.exit_codes import RoleExit

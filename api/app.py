@@ -1,6 +1,6 @@
 """Composes one API process: operations over the data path, dialects over the operations, and two ASGI apps.
 
-Health checks are Quart routes. All other requests bypass Quart (`api.edge.asgi`), because it buffers request bodies
+Health checks are Quart routes. All other requests bypass Quart (`api.server.asgi`), because it buffers request bodies
 without a limit and its response timeout cuts long downloads.
 """
 
@@ -20,7 +20,6 @@ from api.access.authorizer import Authorizer
 from api.access.bearer import Authenticator
 from api.access.key_uses import KeyUses
 from api.access.keyring import Keyring
-from api.audit_log import AuditLog
 from api.console.console import Console, compose_console, console_errors
 from api.console.gate import Apis
 from api.console.traffic import Traffic, TrafficHandler
@@ -29,43 +28,44 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.space import METADATA_SHARE
 from api.data.writer import Writer
-from api.edge.asgi import ObjectPort
-from api.edge.connection_limits import Connections
-from api.edge.request_log import RequestLog, request_ids
-from api.failed_logins import FailedLogins
-from api.forwarded import TrustedProxies
 from api.http.counters import RequestCounters
 from api.http.messages import NO_BODY, Request, Response, parse_headers
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
-from api.metrics import metrics_reader
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response
-from api.operations.access.accounts import Accounts
-from api.operations.access.bucket_access import BucketAccess
 from api.operations.names import may_exist
 from api.operations.operations import Operations
+from api.operations.permissions.accounts import Accounts
+from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.users import Users
 from api.operator import status
 from api.operator.access import AccessHandlers
-from api.operator.events import Events, EventsHandler
 from api.operator.health import HealthHandlers
+from api.operator.history import Events, EventsHandler
 from api.operator.metrics.handler import PATH as METRICS
 from api.operator.metrics.handler import MetricsHandler
+from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
 from api.operator.routes import OperatorRoutes
 from api.operator.status import Process, StatusHandler
 from api.operator.users import UserHandlers
-from api.request_limit import RequestLimit
 from api.router import Router
 from api.s3.composition import S3, compose_s3
 from api.s3.formats.regions import Regions
+from api.server.asgi import ObjectPort
+from api.server.audit_log import AuditLog
+from api.server.connection_limits import Connections
+from api.server.failed_logins import FailedLogins
+from api.server.forwarded import TrustedProxies
+from api.server.request_limit import RequestLimit
+from api.server.request_log import RequestLog, request_ids
 from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.identity import Credentials, NodeIdentity
-from cluster.rpc.tracing import open_exporter
 from cluster.sealing import Sealer
+from cluster.tracing.spans import open_exporter
 from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated

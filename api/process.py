@@ -17,11 +17,11 @@ from quart_trio import QuartTrio
 from api.access.call import Call
 from api.access.principal import Principal
 from api.app import Apps, compose
-from api.edge.certificates import Certificate
-from api.edge.connection_limits import Connections, Listener
-from api.edge.server import Server, serve
-from api.edge.sockets import BatchListener, address_of, bind
 from api.operations.buckets import Buckets
+from api.server.certificates import Certificate
+from api.server.connection_limits import Connections, Listener
+from api.server.server import Server, serve
+from api.server.sockets import BatchListener, address_of, bind
 from cluster.config import ApiConfig, Config
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import RoleExit

@@ -7,12 +7,12 @@ from pathlib import Path
 import click
 import msgspec
 
+from api.cli.options import Size
+from api.cli.output import command as reports_errors
+from api.cli.output import human_bytes
 from chaos.bench import against_limits, comparison, stalls
 from chaos.bench.scaling import Row, Scaling
 from chaos.storage_commands import disks_option, results_option, run_benchmark
-from cluster.cli.options import Size
-from cluster.cli.output import command as reports_errors
-from cluster.cli.output import human_bytes
 from cluster.limits import MIB, Limits
 from cluster.log import quiet
 

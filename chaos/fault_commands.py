@@ -16,6 +16,7 @@ import msgspec
 import structlog
 import trio
 
+from api.cli.output import unwrap_interrupt
 from chaos.combined import run as combined
 from chaos.faults import clocks, disk_errors, full_disks, kills, partitions, pauses
 from chaos.faults.disk_errors import Fault
@@ -23,7 +24,6 @@ from chaos.faults.schedule import Extent, RunOptions
 from chaos.harness.termination import Terminated, unless_terminated
 from chaos.load import run_log
 from chaos.load.run_log import Run
-from cluster.cli.output import unwrap_interrupt
 
 DEFAULT_FAULTS = 20
 

@@ -12,12 +12,12 @@ import click
 import msgspec
 import trio
 
+from api.cli.output import unwrap_interrupt
 from chaos.fuzz.frames import FrameFuzzer
 from chaos.fuzz.requests import RequestFuzzer
 from chaos.fuzz.run import DEADLINE_S, Fuzzer, run
 from chaos.fuzz.servers import RoleServers
 from chaos.harness.processes import Roles
-from cluster.cli.output import unwrap_interrupt
 from cluster.local.create import Shape
 
 CONNECTIONS = 8

@@ -11,9 +11,9 @@ import click
 import msgspec
 import trio
 
+from api.cli.output import unwrap_interrupt
 from chaos.bench import large_database
 from chaos.crash.search import Recording, search
-from cluster.cli.output import unwrap_interrupt
 
 _say = functools.partial(click.echo, err=True)
 

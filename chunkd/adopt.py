@@ -17,9 +17,9 @@ from pathlib import Path
 import click
 import msgspec
 
+from api.cli.output import command, print_json
 from chunkd.store import layout as folder
 from chunkd.store.layout import Layout
-from cluster.cli.output import command, print_json
 from cluster.disk import Disk, lock_folder
 from cluster.errors import Refused
 

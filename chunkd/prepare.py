@@ -10,8 +10,8 @@ from pathlib import Path
 import click
 import msgspec
 
+from api.cli.output import command, print_json
 from chunkd.store import layout
-from cluster.cli.output import command, print_json
 from cluster.errors import Refused
 
 DISK_ID_BYTES = 16

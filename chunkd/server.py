@@ -25,7 +25,7 @@ from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Request, Service, serve
-from cluster.rpc.tracing import open_exporter, traced
+from cluster.tracing.spans import open_exporter, traced
 
 WATCH_S = 1.0
 """Interval of the check that the disk is still mounted."""

@@ -18,7 +18,7 @@ from api.s3.dialect import S3Dialect
 from api.s3.protocol.address import resolve
 from api.s3.protocol.operation import Operation, Target
 from api.s3.protocol.operations import OPERATIONS
-from api.s3.routing import route
+from api.s3.protocol.routing import route
 from cluster.errors import TrilithError
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "compatibility.md"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.cli.monitoring.commands import ALERTS
+from api.cli.monitoring.commands import ALERTS
 from cluster.config import (
     ApiConfig,
     ChunkdConfig,

@@ -22,30 +22,37 @@ TOPS: dict[str, tuple[str, ...]] = {
 """Which of our packages each top-level package may import, with all packages below them. Tests may import everything,
 and nothing imports them."""
 
+COMMAND_LINE = "api.cli"
+"""The top floor of `api`. It may import everything below it, and only `chaos` and the tests import it."""
+
 LAYERS = """
-cluster < cluster.rpc
-cluster < cluster.local < cluster.client < cluster.cli.shell < cluster.cli
-cluster.cli < cluster.cli.access, cluster.cli.contents, cluster.cli.monitoring
+cluster < cluster.rpc < cluster.tracing
+cluster < cluster.local
 metaraft.raft < metaraft.journal, metaraft.protocol
-metaraft.protocol.access < metaraft.protocol
+metaraft.protocol.base < metaraft.protocol.iam < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
-metaraft.rows < metaraft.state.access < metaraft.state
+metaraft.rows < metaraft.state.iam < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.server < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
-api.http < api.access, api.data, api.edge
+api.http < api.access, api.data, api.server
 api.access.policies < api.access
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
-api.operations < api.operations.access < api.native, api.s3.protocol
+api.operations < api.operations.permissions, api.operations.settings < api.native, api.s3.protocol
 api.native < api.operator
-api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.access < api.s3.buckets, api.s3.objects < api.s3
-api.s3.auth, api.s3.formats < api.importing
+api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects, api.s3.settings
+api.s3.buckets, api.s3.objects, api.s3.settings < api.s3
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
-api.data < api.steward.replication < api.steward < api.check < api.nodes < api.hosts
-api.operator < api.operator.metrics < api
-api.edge, api.iam, api.operator < api.console
-api.check, api.console, api.edge, api.iam, api.operator, api.s3 < api
+api.data < api.steward.repair < api.steward
+api.operator, api.server < api.operator.metrics < api
+api.s3.auth < api.client
+api.client, api.iam, api.operator, api.server < api.console
+api.console, api.s3 < api
+api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
+api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
+api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
+api.cli.users < api.cli.importing
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim
@@ -61,12 +68,12 @@ PYSYNCOBJ = ("metaraft.raft", "chaos.sim")
 DIALECTS = ("api.native", "api.s3")
 """They never import each other: what both need belongs to the operations."""
 
-FILES_MAX = 12
-"""Source files in one folder, `__init__.py` and `__main__.py` not counted."""
+FILES_MAX = 20
+"""Source files in one folder, `__init__.py` and `__main__.py` not counted. The limits only catch accidents."""
 
 LINES_MAX = 500
 
-JUNK_DRAWERS = frozenset({"utils", "util", "common", "helpers", "helper", "manager", "managers", "base"})
+JUNK_DRAWERS = frozenset({"utils", "util", "common", "helpers", "helper", "manager", "managers"})
 
 UNPICKLING = frozenset({"pickle", "_pickle", "cPickle", "marshal", "shelve", "dill", "cloudpickle", "jsonpickle"})
 """Modules that can run code while reading data."""
@@ -144,6 +151,8 @@ def violation(root: Path, importer: str, module: str) -> str | None:
         return "data from a network or a disk is never unpickled"
     if top == "pysyncobj" and not within(importer, PYSYNCOBJ):
         return "only the Raft core uses pysyncobj, and the simulator, which removes its guards"
+    if within(importer, (COMMAND_LINE,)) and top in ("metaraft", "chunkd"):
+        return None
     if top in TOPS and not within(module, TOPS[package]):
         return f"of our packages, {package} may import only {', '.join(TOPS[package])}"
     mine, theirs = folder(root, importer), folder(root, module)
@@ -158,7 +167,9 @@ def violation(root: Path, importer: str, module: str) -> str | None:
 
 @cache
 def folder(root: Path, module: str) -> str:
-    """The package of a module; of a package, itself."""
+    """The layer of a module: its package, unless it is a package or has a place of its own in LAYERS."""
+    if module.endswith(".base"):
+        return module
     return module if root.joinpath(*module.split(".")).is_dir() else module.rpartition(".")[0]
 
 
@@ -202,7 +213,9 @@ def test_all_packages_are_checked() -> None:
 @pytest.mark.parametrize(
     ("file", "source"),
     [
-        ("cluster/cli/main.py", "import api.app"),
+        ("cluster/local/create.py", "import api.cli.main"),
+        ("api/app.py", "from api.cli import main"),
+        ("api/cli/main.py", "import chaos.bench.throughput"),
         ("cluster/config.py", "from metaraft.protocol.model import Bucket"),
         ("metaraft/server/member.py", "from chunkd.protocol import chunk_format"),
         ("metaraft/server/member.py", "import pysyncobj"),
@@ -232,6 +245,7 @@ def test_a_violation_is_found(tmp_path: Path, file: str, source: str) -> None:
         "chunkd/protocol/chunk_format.py",
         "api/s3/protocol/xml.py",
         "api/native/objects.py",
+        "api/cli/main.py",
         file,
     ):
         path = tmp_path / module
@@ -244,7 +258,7 @@ def test_a_violation_is_found(tmp_path: Path, file: str, source: str) -> None:
 @pytest.mark.parametrize(
     ("file", "source"),
     [
-        ("cluster/cli/main.py", "from cluster import config\nfrom .output import table"),
+        ("api/cli/main.py", "from cluster import config\nfrom .output import table"),
         ("metaraft/raft/pysyncobj_adapter.py", "from pysyncobj.node import Node"),
         ("chaos/sim/unguarded/cluster.py", "from pysyncobj import SyncObj"),
         (

@@ -16,8 +16,8 @@ import click
 import msgspec
 import pytest
 
+from api.cli.main import main
 from api.s3.protocol.operations import OPERATIONS
-from cluster.cli.main import main
 from cluster.config import Config
 from cluster.exit_codes import CommandExit, RoleExit
 from cluster.limits import RENAMED

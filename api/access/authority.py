@@ -1,7 +1,7 @@
 """What a call was authorized for. Each of its reads and commits finds out whether that is still true.
 
 A decision is made by rules that this process has cached, together with the access revision that they were read at
-(`metaraft.protocol.access`). Each response to a read carries the one in force: if it is another one, the call is
+(`metaraft.protocol.iam`). Each response to a read carries the one in force: if it is another one, the call is
 authorized again, by new rules, before anything is returned. A commit carries the revision of the decision, and has no
 effect if the rules have changed. So each request is decided by rules that were in force after it arrived, and usually
 needs no query for them.

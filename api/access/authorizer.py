@@ -23,9 +23,9 @@ from api.access.principal import Context, account_id, denied, tag_facts
 from api.http.records import record
 from api.http.version_ids import which_id
 from cluster.errors import Refused, TrilithError
-from metaraft.protocol.access.model import ALL_USERS, AUTHENTICATED_USERS
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS
 from metaraft.protocol.model import Bucket, Version, Which
 from metaraft.protocol.queries import GetBucket, GetBucketAccess, GetObject
 

@@ -15,7 +15,7 @@ from api.access.principal import Principal, account_id
 from api.access.sessions import Session
 from api.http.timestamps import iso_second
 from cluster.errors import Corrupt, Refused
-from metaraft.protocol.access.model import (
+from metaraft.protocol.iam.model import (
     BUCKET_ACL,
     BUCKET_OWNERSHIP,
     BUCKET_POLICY,
@@ -27,7 +27,7 @@ from metaraft.protocol.access.model import (
     Role,
     User,
 )
-from metaraft.protocol.access.queries import AppliedPolicy, IdentityFound, RoleIdentityFound
+from metaraft.protocol.iam.queries import AppliedPolicy, IdentityFound, RoleIdentityFound
 from metaraft.protocol.queries import BucketAccessFound
 
 DEFAULT_BLOCK = PublicAccessBlock()

@@ -9,9 +9,9 @@ import trio
 
 from cluster.errors import TrilithError
 from cluster.log import get_logger
-from metaraft.protocol.access.commands import ReportKeyUse
-from metaraft.protocol.access.model import KeyUse
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.commands import ReportKeyUse
+from metaraft.protocol.iam.model import KeyUse
 
 REPORT_S = 60.0
 KEYS_MAX = 1000

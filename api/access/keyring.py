@@ -19,9 +19,9 @@ from cluster.errors import Corrupt, Refused
 from cluster.identity import Credentials, random_credentials
 from cluster.log import get_logger
 from cluster.sealing import Sealer
-from metaraft.protocol.access.model import AccessKey
-from metaraft.protocol.access.queries import GetIdentity, GetRoleIdentity
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.model import AccessKey
+from metaraft.protocol.iam.queries import GetIdentity, GetRoleIdentity
 from metaraft.protocol.queries import GetAccessKey
 
 CACHE_S = 5.0

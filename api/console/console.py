@@ -17,9 +17,9 @@ from api.console.gate import Apis, Gate, Handler
 from api.console.links import Links
 from api.console.sessions import Sessions
 from api.console.traffic import Traffic
-from api.edge.connection_limits import ErrorResponse
 from api.http.messages import Headers, Request, Response
 from api.native.errors import error_response
+from api.server.connection_limits import ErrorResponse
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.sealing import Sealer

@@ -8,11 +8,11 @@ from urllib.parse import quote
 
 import msgspec
 
+from api.client.endpoint import Access
+from api.client.names import Name
+from api.client.presigned import EXPIRES_S_MAX, presign
 from api.http.messages import Request, Response
 from api.native.bodies import json_response, read_json
-from cluster.client.access import Access
-from cluster.client.names import Name
-from cluster.client.presigned import EXPIRES_S_MAX, presign
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.limits import KIB

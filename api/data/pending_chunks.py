@@ -7,7 +7,7 @@ a disk is nearly full, or its daemon does not respond, they are renewed `RENEWAL
 
 import trio
 
-from api.data.replication import NamedChunk, Replication, Resources
+from api.data.chunk_upload import NamedChunk, Replication, Resources
 from api.data.space import METADATA_SHARE
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, Unavailable

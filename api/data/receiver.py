@@ -14,8 +14,8 @@ from math import inf
 import trio
 
 from api.data.buffers import SMALL_BYTES, Buffer
+from api.data.chunk_upload import NamedChunk, Resources
 from api.data.pending_chunks import PendingChunks
-from api.data.replication import NamedChunk, Resources
 from api.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.http.records import record
 from chunkd.protocol.chunk_format import name_chunk

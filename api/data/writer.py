@@ -18,10 +18,10 @@ from contextlib import asynccontextmanager
 import trio
 
 from api.data.buffers import TRIM_S, BufferPool
+from api.data.chunk_upload import LateAcks, Replication, Resources, ShortReports
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import BodyReceiver, Packet, Received, check_size
-from api.data.replication import LateAcks, Replication, Resources, ShortReports
 from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable

@@ -11,9 +11,9 @@ from api.native.cursors import Cursors
 from api.native.headers import page_limit
 from api.native.listings import marker
 from api.native.request import NativeRequest
-from api.operations.access.access_modes import AccessMode
-from api.operations.access.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operations.buckets import Buckets
+from api.operations.permissions.access_modes import AccessMode
+from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX, Limits
 from metaraft.protocol.model import COPIES_MAX, Replicated

@@ -28,9 +28,9 @@ from api.native.objects import ObjectHandlers
 from api.native.request import NativeRequest
 from api.native.routes import PREFIXES, Target, match_path
 from api.native.uploads import UploadHandlers
-from api.operations.access.bucket_access import BucketAccess
 from api.operations.names import decode_key
 from api.operations.operations import Operations
+from api.operations.permissions.bucket_access import BucketAccess
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 

@@ -24,7 +24,8 @@ from api.operations.names import may_exist
 from cluster.errors import Refused
 from cluster.identity import Credentials, random_credentials
 from cluster.sealing import Sealer
-from metaraft.protocol.access.commands import (
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AddUser,
     ChangeAccessKey,
@@ -32,9 +33,8 @@ from metaraft.protocol.access.commands import (
     RemoveUser,
     SetInlinePolicy,
 )
-from metaraft.protocol.access.model import INLINE_CHARACTERS_MAX, POLICY_CHARACTERS_MAX, AccessKey, Entity, User
-from metaraft.protocol.access.queries import GetEntity, GetIdentity
-from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.model import INLINE_CHARACTERS_MAX, POLICY_CHARACTERS_MAX, AccessKey, Entity, User
+from metaraft.protocol.iam.queries import GetEntity, GetIdentity
 from metaraft.protocol.queries import GetBucket, ListUsers, UsersFound
 
 DISPLAY_NAME_CHARS_MAX = 64

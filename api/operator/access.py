@@ -25,11 +25,12 @@ from api.http.messages import Request, Response, parse_query
 from api.native.bodies import json_response, read_whole
 from api.native.errors import no_route
 from api.native.headers import known_parameters
-from api.operations.access.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operations.commits import read
+from api.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from cluster.errors import Refused
-from metaraft.protocol.access.model import AccessKey, Entity, ManagedPolicy
-from metaraft.protocol.access.queries import (
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.iam.model import AccessKey, Entity, ManagedPolicy
+from metaraft.protocol.iam.queries import (
     AccessKeysFound,
     AppliedPolicy,
     EntityFound,
@@ -39,7 +40,6 @@ from metaraft.protocol.access.queries import (
     IdentityFound,
     ListAccessKeys,
 )
-from metaraft.protocol.client import Metadata
 
 PREFIX = b"/access/"
 """Prefix of all paths of this module."""

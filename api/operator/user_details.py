@@ -7,9 +7,9 @@ from api.access.rights import rights_in
 from api.http.timestamps import iso_time
 from api.operations.commits import read
 from cluster.errors import Refused
-from metaraft.protocol.access.model import AccessKey, User
-from metaraft.protocol.access.queries import AppliedPolicy, GetIdentity
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.model import AccessKey, User
+from metaraft.protocol.iam.queries import AppliedPolicy, GetIdentity
 from metaraft.protocol.queries import GetAccessKey
 
 KEYS_MAX = 200

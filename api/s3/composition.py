@@ -7,16 +7,10 @@ from dataclasses import dataclass
 from blake3 import blake3
 
 from api.access.keyring import Keyring
-from api.operations.access.bucket_access import BucketAccess
 from api.operations.operations import Operations
-from api.s3.access.acls import Acls
-from api.s3.access.bucket_rules import BucketRuleHandlers
-from api.s3.access.new_buckets import NewBuckets
-from api.s3.access.new_objects import NewObjects
+from api.operations.permissions.bucket_access import BucketAccess
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.buckets import BucketHandlers
-from api.s3.buckets.configurations import ConfigurationHandlers
-from api.s3.buckets.cors import CorsHandlers
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
@@ -29,8 +23,14 @@ from api.s3.objects.post import FormPosts
 from api.s3.objects.put import ObjectHandlers
 from api.s3.objects.tagging import ObjectSettingHandlers
 from api.s3.objects.uploads import UploadHandlers
+from api.s3.permissions.acls import Acls
+from api.s3.permissions.bucket_rules import BucketRuleHandlers
+from api.s3.permissions.new_buckets import NewBuckets
+from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.request import Handler
+from api.s3.settings.configurations import ConfigurationHandlers
+from api.s3.settings.cors import CorsHandlers
 from cluster.config import Config
 from cluster.limits import Limits
 

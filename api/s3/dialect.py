@@ -19,20 +19,20 @@ from api.http.messages import Request, Response, parse_query
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
-from api.s3.access.condition_keys import request_facts
 from api.s3.auth.authentication import SignatureAuthentication
-from api.s3.buckets.cors import CorsHandlers
 from api.s3.formats.multipart_form import is_form
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.regions import Regions
 from api.s3.minio_admin import is_admin_call, no_admin_api
 from api.s3.objects.post import FormPosts
+from api.s3.permissions.condition_keys import request_facts
 from api.s3.protocol.address import Address, resolve
 from api.s3.protocol.errors import error_response
 from api.s3.protocol.operation import Operation, Target
 from api.s3.protocol.request import Handler, S3Request
+from api.s3.protocol.routing import methods, route, unknown_parameter
 from api.s3.protocol.unsupported_headers import not_implemented, refuse_unsupported
-from api.s3.routing import methods, route, unknown_parameter
+from api.s3.settings.cors import CorsHandlers
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.model import Which
 

@@ -1,7 +1,7 @@
 """Converts what a bucket contains after its number of copies was changed.
 
 Each command of the metadata moves a bounded number of references to the bucket's new scheme, and notes how far it is,
-so another steward continues there. No data moves here: afterwards `api.steward.replication.re_replication` makes the
+so another steward continues there. No data moves here: afterwards `api.steward.repair.re_replication` makes the
 missing replicas and drops the surplus ones.
 """
 
@@ -10,7 +10,7 @@ from collections.abc import Callable
 import trio
 
 from api.data.nodes import Nodes
-from api.steward.replication.throttle import throttled
+from api.steward.repair.throttle import throttled
 from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger

@@ -1,6 +1,6 @@
 """Notes in the metadata since when the daemon of a disk is down.
 
-After `timings.absent_after_s` its replicas are made elsewhere (`api.steward.replication.replica_plan`). The time is in
+After `timings.absent_after_s` its replicas are made elsewhere (`api.steward.repair.replica_plan`). The time is in
 the metadata, so it does not begin again with another steward. A daemon that has returned counts as up once it is
 reliable again (`chunkd.protocol.failure_detector`). One that reports a failed disk, or is on another disk, counts as
 down.

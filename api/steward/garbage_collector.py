@@ -34,7 +34,7 @@ import trio
 
 from api.data.nodes import Nodes
 from api.steward.horizon import Horizon, period_s
-from api.steward.replication.throttle import throttled
+from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings

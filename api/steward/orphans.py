@@ -5,7 +5,7 @@ to report them. A garbage chunk that was referenced again without one of its dis
 chunks of each daemon, and queries the metadata for each.
 
 An orphan of a referenced chunk is kept while too few holders have the chunk: the steward adds it to the row then
-(`api.steward.replication.replicas`). So it is after the restore of an older backup, whose rows name the disks of that
+(`api.steward.repair.replicas`). So it is after the restore of an older backup, whose rows name the disks of that
 time.
 
 Why no replica is deleted that a row names, or will name: the metadata reads that no row names the disk for the chunk
@@ -25,8 +25,8 @@ import trio
 
 from api.data.nodes import Nodes
 from api.steward.horizon import full_s
-from api.steward.replication.replicas import find_replicas
-from api.steward.replication.throttle import throttled
+from api.steward.repair.replicas import find_replicas
+from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
 from cluster.limits import Timings

@@ -12,7 +12,7 @@ from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
 from api.steward.lease import StewardLease
 from api.steward.orphans import OrphanSweep
-from api.steward.replication.re_replication import ReReplication
+from api.steward.repair.re_replication import ReReplication
 from cluster.config import Config, StewardConfig
 from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity

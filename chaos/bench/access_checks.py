@@ -9,16 +9,16 @@ from pathlib import Path
 import msgspec
 import trio
 
-from api.check.session import connected
+from api.cli.session import connected
+from api.client.endpoint import Access
 from api.operations.users import POLICY_NAME
 from chaos.bench.servers import Servers
 from chaos.bench.throughput import Operation, Target, content, getter, send, timed
 from chaos.harness.local_cluster import LocalCluster
-from cluster.client.access import Access
 from cluster.limits import KIB
-from metaraft.protocol.access.commands import SetInlinePolicy
-from metaraft.protocol.access.model import Entity
-from metaraft.protocol.access.queries import GetIdentity
+from metaraft.protocol.iam.commands import SetInlinePolicy
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import GetIdentity
 
 CLIENTS = 8
 STATEMENTS = 20

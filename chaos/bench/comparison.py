@@ -19,6 +19,7 @@ from urllib.parse import urlsplit
 
 import trio
 
+from api.client.endpoint import Access, with_environment_keys
 from chaos.bench.throughput import (
     SMALL_BYTES,
     Figure,
@@ -35,7 +36,6 @@ from chaos.bench.throughput import (
 )
 from chaos.harness.http_client import Connection
 from chaos.harness.local_cluster import LocalCluster
-from cluster.client.access import Access, with_environment_keys
 from cluster.errors import Refused
 from cluster.limits import KIB, MIB
 

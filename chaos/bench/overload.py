@@ -12,12 +12,12 @@ from pathlib import Path
 import msgspec
 import trio
 
+from api.client.endpoint import Access
+from api.client.names import Name
+from api.client.paths import object_path
 from chaos.bench.throughput import SMALL_BYTES, Operation, timed
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.harness.local_cluster import LocalCluster
-from cluster.client.access import Access
-from cluster.client.names import Name
-from cluster.client.paths import object_path
 
 CLIENTS = 64
 """The usual number: more do not raise the throughput (`docs/internals/benchmarks.md`)."""

@@ -17,6 +17,8 @@ from urllib.parse import quote
 import msgspec
 import trio
 
+from api.cli.output import human_bytes
+from api.client.paths import bucket_path
 from chaos.bench.bulk_load import OBJECT_BYTES, BulkLoad, loaded_key
 from chaos.bench.comparison import upload_in_parts
 from chaos.bench.servers import Servers
@@ -36,8 +38,6 @@ from chaos.bench.throughput import (
 )
 from chaos.harness.http_client import Connection
 from chaos.harness.processes import Roles
-from cluster.cli.output import human_bytes
-from cluster.client.paths import bucket_path
 from cluster.limits import GIB, LIST_LIMIT_MAX, MIB, Limits
 from cluster.local.create import Shape
 

@@ -15,11 +15,11 @@ from typing import Self
 import msgspec
 import trio
 
+from api.client.endpoint import Access
+from api.client.names import Name
+from api.client.paths import object_path
 from chaos.bench.servers import Servers
 from chaos.harness.http_client import Connection, Response
-from cluster.client.access import Access
-from cluster.client.names import Name
-from cluster.client.paths import object_path
 from cluster.config import Config
 from cluster.identity import load_identity
 from cluster.limits import MIB

@@ -5,15 +5,15 @@ from typing import Any
 import msgspec
 import trio
 
+from api.client.endpoint import Access
+from api.client.listings import Page
+from api.client.paths import bucket_path
 from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed
-from cluster.client.access import Access
-from cluster.client.listings import Page
-from cluster.client.paths import bucket_path
 
 RECOVERED_S_MAX = 300.0
 """How long the cluster may take to repair everything: several rounds of the steward
-(`api.steward.replication.re_replication`)."""
+(`api.steward.repair.re_replication`)."""
 
 _ATTEMPTS = 20
 

@@ -12,9 +12,9 @@ from random import Random
 
 import trio
 
-from api.check.consistency import ConsistencyCheck
-from api.check.session import silent
-from api.steward.replication.replicas import find_replicas
+from api.cli.check.consistency import ConsistencyCheck
+from api.cli.session import silent
+from api.steward.repair.replicas import find_replicas
 from chaos.combined.site import Site, poll
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.store.layout import Layout, parse_chunk, read_format

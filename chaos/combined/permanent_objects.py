@@ -8,13 +8,13 @@ from random import Random
 
 import trio
 
+from api.client.names import Name
+from api.client.paths import bucket_path, object_path
 from api.data.space import disks_in_use
 from chaos.combined.checks import RECOVERED_S_MAX
 from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chunkd.protocol.chunk_format import name_chunk
-from cluster.client.names import Name
-from cluster.client.paths import bucket_path, object_path
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries import GetHolders
 

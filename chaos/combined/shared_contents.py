@@ -12,12 +12,12 @@ from random import Random
 
 import trio
 
+from api.client.names import Name
+from api.client.paths import bucket_path, copy_headers, object_path
 from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed, Response
 from chaos.load.load import next_tick
 from chunkd.protocol.chunk_format import name_chunk
-from cluster.client.names import Name
-from cluster.client.paths import bucket_path, copy_headers, object_path
 from cluster.limits import CHUNK_BYTES
 
 SIZES = (5_000,) * 8 + (65_536, 70_000) * 2 + (200_000, 200_000, 1_000_000, CHUNK_BYTES + 5_000)

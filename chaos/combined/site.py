@@ -18,7 +18,7 @@ from typing import Self, Unpack
 import msgspec
 import trio
 
-from api.check.session import connected
+from api.cli.session import connected
 from api.data.nodes import Nodes
 from chaos.faults.schedule import FaultContext, RunOptions
 from chaos.harness.clock_offset import Offset, command
@@ -208,7 +208,7 @@ class Site:
 
     async def run_command(self, *arguments: str) -> tuple[int, bytes]:
         """Run `trilith ...`. Returns its exit code and output."""
-        line = [sys.executable, "-P", "-m", "cluster.cli.main", *arguments]
+        line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
         done = await trio.run_process(line, capture_stdout=True, capture_stderr=True, check=False)
         return done.returncode, done.stdout + done.stderr
 

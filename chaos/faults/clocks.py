@@ -14,13 +14,13 @@ from typing import Unpack
 import msgspec
 import trio
 
+from api.client.endpoint import Access
 from chaos.faults.schedule import Extent, FaultContext, RunOptions, run_rounds
 from chaos.harness.clock_offset import Offset, command
 from chaos.harness.http_client import Connection
 from chaos.harness.members import Members, led_by
 from chaos.harness.processes import Roles
 from chaos.load.run_log import Run
-from cluster.client.access import Access
 from cluster.local.create import Shape
 from metaraft.protocol.messages import MemberStatus
 

@@ -23,15 +23,15 @@ import msgspec
 import structlog
 import trio
 
+from api.cli.output import unwrap_interrupt
+from api.client.names import Name
+from api.client.paths import object_path
 from chaos.faults.schedule import Extent, FaultContext, run_rounds
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chaos.harness.members import Members
 from chaos.harness.processes import Roles
 from chaos.harness.termination import Terminated, unless_terminated
 from chaos.load.run_log import Run
-from cluster.cli.output import unwrap_interrupt
-from cluster.client.names import Name
-from cluster.client.paths import object_path
 from cluster.limits import MIB
 from metaraft.storage.filesystem import write_in_place
 

@@ -11,11 +11,11 @@ from typing import NotRequired, TypedDict
 
 import trio
 
+from api.client.endpoint import Access
 from chaos.harness.members import Members
 from chaos.load import run_log, verdict
 from chaos.load.load import MIX, Load
 from chaos.load.run_log import Run
-from cluster.client.access import Access
 
 MISSED_MAX = 20
 """After so many misses in a row the run fails."""

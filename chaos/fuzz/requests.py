@@ -16,6 +16,7 @@ from urllib.parse import quote_from_bytes, urlsplit
 
 import trio
 
+from api.client.endpoint import Access
 from api.http.messages import parse_headers
 from api.s3.auth.signing_key import iso
 from chaos.fuzz.damage import cut, damage, shorter
@@ -23,7 +24,6 @@ from chaos.fuzz.examples import Example, document_example, encoded_policy, form_
 from chaos.fuzz.run import ANSWER_S, BATCH, Sent
 from chaos.fuzz.signing import CHUNKED, CHUNKED_WITH_TRAILER, UNSIGNED_CHUNKED, Signature
 from chaos.harness.http_client import Connection
-from cluster.client.access import Access
 from cluster.errors import Refused
 
 INTENDED = frozenset({("501", "NotImplemented"), ("501", ""), ("503", "SlowDown")})

@@ -8,6 +8,7 @@ import time
 from collections.abc import Mapping
 from functools import lru_cache
 
+from api.client.endpoint import Access
 from api.s3.auth.canonical_request import canonical_headers, canonical_paths, canonical_queries
 from api.s3.auth.signing_key import (
     ALGORITHM,
@@ -18,7 +19,6 @@ from api.s3.auth.signing_key import (
     signing_key,
     string_to_sign,
 )
-from cluster.client.access import Access
 
 CHUNKED = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD"
 CHUNKED_WITH_TRAILER = f"{CHUNKED}-TRAILER"

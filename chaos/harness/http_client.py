@@ -10,8 +10,8 @@ from urllib.parse import urlsplit
 import httptools
 import trio
 
+from api.client.endpoint import Access
 from chaos.harness.signing import Signer
-from cluster.client.access import Access
 
 _READ_BYTES = 256 * 1024
 

@@ -17,9 +17,9 @@ from typing import Any, Self
 import msgspec
 import trio
 
+from api.client.endpoint import Access, find
+from api.client.http import Client, decode
 from chaos.harness.members import RECOVERY_S_MAX
-from cluster.client.access import Access, find
-from cluster.client.http import Client, decode
 from cluster.config import FILE_NAME, Config, dump, load
 from cluster.errors import TrilithError
 from cluster.local.create import default_apis
@@ -61,7 +61,7 @@ class LocalCluster:
 
     def command(self, *arguments: str, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
         """Run `trilith ...` and return its output."""
-        line = [sys.executable, "-P", "-m", "cluster.cli.main", *arguments]
+        line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
         return subprocess.run(line, capture_output=True, text=True, check=check, **options)  # noqa: S603 - ourselves
 
     def up(self) -> None:

@@ -18,9 +18,9 @@ from typing import Any, Self
 
 import trio
 
+from api.client.endpoint import Access
+from api.client.http import Client, decode
 from cluster import identity
-from cluster.client.access import Access
-from cluster.client.http import Client, decode
 from cluster.config import FILE_NAME, Config, dump, load, role_of
 from cluster.errors import Unavailable
 from cluster.local.create import Shape, create

@@ -14,14 +14,14 @@ from urllib.parse import quote
 import msgspec
 import trio
 
+from api.client.endpoint import Access
+from api.client.listings import Page
+from api.client.names import Name
+from api.client.paths import bucket_path, copy_headers, object_path, part_path, upload_path, uploads_path
 from chaos.harness.http_client import Connection, ConnectionFailed, NotSent, Response
 from chaos.load.contents import Contents
 from chaos.load.history import ABSENT, History, Operation
 from chaos.load.recovery_time import Progress
-from cluster.client.access import Access
-from cluster.client.listings import Page
-from cluster.client.names import Name
-from cluster.client.paths import bucket_path, copy_headers, object_path, part_path, upload_path, uploads_path
 from cluster.errors import TrilithError
 
 OPS_PER_KEY_MAX = 60

@@ -6,7 +6,7 @@ from typing import Any
 import msgspec
 
 from api.data.pending_chunks import PendingChunks
-from api.steward.replication.repair import Repair
+from api.steward.repair.repair import Repair
 from chaos.sim import simulate as metadata
 from chaos.sim.mutants import MUTANTS, mutant
 from chaos.sim.simulate_chunks import simulate

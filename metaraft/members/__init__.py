@@ -1,1 +1,1 @@
-"""Operator commands: list, replace, move the leader, upgrade."""
+"""Changes of the members: replacing one, and moving the leadership."""

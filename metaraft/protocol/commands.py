@@ -2,7 +2,7 @@
 decoded, and nothing is unpickled.
 
 Results are in `metaraft.protocol.results`, queries in `metaraft.protocol.queries`. Fields that are added later must be
-listed in `metaraft.protocol.command_levels`, too.
+listed in `metaraft.protocol.levels`, too.
 
 A command is proposed in an `Envelope`, which makes it exactly-once: `key` is its idempotency key. The state machine
 refuses the command after `not_after_ms` of state time, and keeps its result for another minute. `version` of the
@@ -13,13 +13,13 @@ from typing import Literal
 
 import msgspec
 
-from metaraft.protocol.access.call import Command as Command
-from metaraft.protocol.access.commands import AccessCommand, ReplaceSealedSecrets, ReportKeyUse
-from metaraft.protocol.access.commands import AddAccessKey as AddAccessKey
-from metaraft.protocol.access.commands import AddUser as AddUser
-from metaraft.protocol.access.commands import RemoveAccessKey as RemoveAccessKey
-from metaraft.protocol.access.commands import RemoveUser as RemoveUser
-from metaraft.protocol.access.model import Acl
+from metaraft.protocol.base import Command as Command
+from metaraft.protocol.iam.commands import AccessCommand, ReplaceSealedSecrets, ReportKeyUse
+from metaraft.protocol.iam.commands import AddAccessKey as AddAccessKey
+from metaraft.protocol.iam.commands import AddUser as AddUser
+from metaraft.protocol.iam.commands import RemoveAccessKey as RemoveAccessKey
+from metaraft.protocol.iam.commands import RemoveUser as RemoveUser
+from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import (
     Body,
     Checksum,

@@ -2,8 +2,8 @@
 
 import msgspec
 
-from metaraft.protocol.access.model import Acl
 from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import Version, Which
 
 

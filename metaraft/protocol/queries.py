@@ -6,8 +6,8 @@ most `limit` entries, read a bounded number of rows, and say where to continue.
 
 import msgspec
 
-from metaraft.protocol.access.call import Query as Query
-from metaraft.protocol.access.queries import AccessQuery, AccessQueryResult
+from metaraft.protocol.base import Query as Query
+from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
 from metaraft.protocol.model import (
     AccessKey,
     Bucket,

@@ -27,9 +27,9 @@ from typing import NamedTuple, Protocol, cast
 import msgspec
 
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from metaraft.protocol.command_levels import version_needed
 from metaraft.protocol.commands import AnyCommand, Command
 from metaraft.protocol.envelope import Envelope, Objects
+from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import (
     MemberStatus,
     Method,

@@ -10,7 +10,7 @@ import msgspec
 from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol import queries
-from metaraft.protocol.access import queries as access
+from metaraft.protocol.iam import queries as access
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, refused

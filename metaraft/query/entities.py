@@ -3,8 +3,8 @@
 import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.access.model import Entity, Group, ManagedPolicy, Role, User
-from metaraft.protocol.access.queries import (
+from metaraft.protocol.iam.model import Entity, Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.queries import (
     AccessKeysFound,
     EntitiesFound,
     EntityFound,

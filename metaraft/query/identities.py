@@ -5,8 +5,8 @@ An identity has at most 10 groups, and each of these 11 at most 10 attached poli
 
 from collections.abc import Iterator
 
-from metaraft.protocol.access.model import ACCESS_SETTINGS, Role, User
-from metaraft.protocol.access.queries import (
+from metaraft.protocol.iam.model import ACCESS_SETTINGS, Role, User
+from metaraft.protocol.iam.queries import (
     AppliedPolicy,
     GetIdentity,
     GetRoleIdentity,

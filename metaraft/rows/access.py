@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from metaraft.protocol.access.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
 from metaraft.rows.schema import Kind, Reader, successor, user_id_key, user_key
 
 NAME_BYTES_MAX = 255

@@ -26,7 +26,7 @@ from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.server import Channel, Reply, Request, Service, serve
-from cluster.rpc.tracing import open_exporter, traced
+from cluster.tracing.spans import open_exporter, traced
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
 from metaraft.protocol.addresses import dial_address, listen_address

@@ -20,10 +20,10 @@ import msgspec
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol import commands
-from metaraft.protocol.access import commands as access
-from metaraft.protocol.command_levels import version_needed
 from metaraft.protocol.commands import AnyCommand, RaiseLevel, SetBucketSetting
 from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.iam import commands as access
+from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
 from metaraft.storage.applier import Executed
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from metaraft.protocol.access.model import Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import Group, ManagedPolicy, Role, User
 from metaraft.rows.access import (
     AccountCounts,
     AnyEntity,

@@ -17,8 +17,8 @@ from itertools import islice
 import msgspec
 
 from cluster.limits import KIB
-from metaraft.protocol.access.model import ACCESS_SETTINGS
 from metaraft.protocol.commands import Convert, CreateBucket, DeleteBucket, SetBucketSetting, SetScheme, SetVersioning
+from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Assembled, Bucket, ChunkRef, Part, Parts, Replicated, Scheme, Version
 from metaraft.protocol.results import BucketDone, Converted, Done, Failed, Result, refused
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head

@@ -4,7 +4,7 @@ The result depends only on the rows and the entry: no clock, random source or fl
 batch carries, and it never decreases. Invalid commands get a `Failed` result, which is equal on all members. An entry
 that this code cannot apply (undecodable, or of an unknown version or level) raises `UnknownMeaning`, and the member
 stops rather than diverge. Members with different program versions may run side by side, and results are rows, so the
-message of a refusal may change only with a new level, like all other meaning (`metaraft.protocol.command_levels`).
+message of a refusal may change only with a new level, like all other meaning (`metaraft.protocol.levels`).
 
 Commands are applied exactly once (Ongaro's dissertation, 6.3). A result is kept under its idempotency key until a
 minute after the command's `not_after`; a command with a known key gets that result and has no second effect.
@@ -23,9 +23,9 @@ import msgspec
 
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
-from metaraft.protocol.access import commands as access
-from metaraft.protocol.command_levels import version_needed
 from metaraft.protocol.envelope import Batch, Envelope
+from metaraft.protocol.iam import commands as access
+from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
 from metaraft.protocol.results import Done, Failed, Result, refused
 from metaraft.raft.log import BrokenInvariant
@@ -45,8 +45,8 @@ from metaraft.rows.schema import (
     successor,
 )
 from metaraft.state import buckets, chunks, disks, lease, objects, parts, trash, uploads
-from metaraft.state.access import access_keys, entities, policies, users
 from metaraft.state.counters import Counters, encode, encode_result, encode_state, no_such_bucket
+from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.lease import fenced
 
 RESULT_KEPT_MS = 60_000

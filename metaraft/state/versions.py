@@ -16,9 +16,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from metaraft.protocol.access.model import GRANTS_MAX, Acl
 from metaraft.protocol.commands import CopyObject, CreateUpload, PutObject
 from metaraft.protocol.conditions import Present
+from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.rows.schema import (

@@ -6,10 +6,10 @@ import trio
 
 from api.access.authorizer import Authorizer
 from api.access.keyring import Keyring
-from api.operations.access.accounts import Accounts
-from api.operations.access.bucket_access import BucketAccess
 from api.operations.buckets import Buckets
 from api.operations.names import may_exist
+from api.operations.permissions.accounts import Accounts
+from api.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer

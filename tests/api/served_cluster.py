@@ -6,9 +6,9 @@ from functools import partial
 
 import trio
 
-from api.edge.server import serve
-from api.edge.sockets import bind
-from cluster.client.access import Access
+from api.client.endpoint import Access
+from api.server.server import serve
+from api.server.sockets import bind
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
 
 

@@ -11,10 +11,10 @@ import pytest
 import trio
 from click.testing import CliRunner
 
-from api import cluster_key
 from api.access.keyring import Keyring
 from api.access.sessions import Session, new_credentials, seal_session
-from api.cluster_key import _require_level, encrypt_again
+from api.cli.users import cluster_key
+from api.cli.users.cluster_key import _require_level, encrypt_again
 from api.key_files import KeyUpdates
 from api.native.cursors import Cursors
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, dump
@@ -30,8 +30,8 @@ from cluster.identity import (
 )
 from cluster.local import key_files
 from cluster.sealing import ClusterKeys, FormerKey, Sealer
-from metaraft.protocol.access.commands import AddUser
-from metaraft.protocol.access.model import AccessKey, User
+from metaraft.protocol.iam.commands import AddUser
+from metaraft.protocol.iam.model import AccessKey, User
 from tests.api.local_metadata import FakeMetadata
 
 OLD, NEW = b"o" * 32, b"n" * 32

@@ -7,18 +7,18 @@ import msgspec
 import pytest
 import trio
 
-from api.edge.server import Server
 from api.http.messages import Request, Response
 from api.router import Router
 from api.s3.protocol import xml
+from api.server.server import Server
 from cluster.errors import TrilithError
 from metaraft.protocol.commands import CreateBucket
 from metaraft.protocol.model import Replicated
-from tests.api.edge_server import BOTH, edge, read_answer
 from tests.api.s3.browser_forms import CONTENT_TYPE, body, signed
 from tests.api.s3.messages import message
 from tests.api.s3.signed_client import HOST, Client
 from tests.api.served_cluster import served
+from tests.api.server.local_server import BOTH, edge, read_answer
 from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, WholeCluster, running_cluster
 
 FORM = "application/x-www-form-urlencoded"

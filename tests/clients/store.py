@@ -13,10 +13,10 @@ from typing import Any
 
 import msgspec
 
+from api.client.endpoint import Access
+from api.client.http import Client, decode
 from chaos.harness.processes import Roles
 from cluster import identity
-from cluster.client.access import Access
-from cluster.client.http import Client, decode
 from cluster.config import FILE_NAME, ApiConfig, dump, load
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.ports import free_ports

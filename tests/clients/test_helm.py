@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from api.hosts.host import host, read_hosts
+from api.cli.hosts.host import host, read_hosts
 from tests.clients.environments import environment
 
 pytestmark = [pytest.mark.clients, pytest.mark.quick]

@@ -16,10 +16,10 @@ from urllib.parse import urlsplit
 
 import pytest
 
+from api.cli.monitoring.commands import ALERTS
 from chaos.harness import clock_offset
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
-from cluster.cli.monitoring.commands import ALERTS
 from cluster.limits import CHUNK_BYTES
 from cluster.process import read_pid
 from tests.clients.environments import program

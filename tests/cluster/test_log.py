@@ -125,7 +125,7 @@ def test_a_process_without_standard_error_runs_without_a_log() -> None:
         ("api.steward.process", {"rich", "asyncio", "cryptography.x509"}),
         ("chunkd.__main__", {"rich", "asyncio", "cryptography.x509"}),
         ("metaraft.__main__", {"rich", "asyncio", "cryptography.x509", "cryptography.fernet"}),
-        ("cluster.cli.lifecycle", {"rich", "asyncio", "cryptography.x509"}),
+        ("api.cli.local.up", {"rich", "asyncio", "cryptography.x509"}),
     ],
 )
 def test_no_process_imports_what_it_does_not_use(modules: str, unused: set[str]) -> None:

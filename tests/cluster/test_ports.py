@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from api.edge.sockets import bind
+from api.server.sockets import bind
 from cluster.config import ApiConfig, TcpAddress, UnixAddress
 from cluster.errors import Refused
 from cluster.ports import (

@@ -5,9 +5,9 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from metaraft.protocol.command_levels import version_needed
 from metaraft.protocol.commands import Ack, Command, Condition, CreateBucket, PutObject, RegisterDisk, StoredChunk
 from metaraft.protocol.envelope import Batch, Envelope, Objects
+from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Disk, Inline, Part, Parts, Replicated
 from metaraft.protocol.queries import Query, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result

@@ -10,10 +10,10 @@ from urllib.parse import urlsplit
 import msgspec
 import pytest
 
+from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from chaos.harness.signing import Signer
-from cluster.client.access import Access
 from tests import folders
 
 

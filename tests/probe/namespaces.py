@@ -66,7 +66,7 @@ def entered(host: int) -> Iterator[None]:
 
 def command_line(host: int, *arguments: str) -> list[str]:
     """`trilith ...` on one of the hosts."""
-    return ["ip", "netns", "exec", name_of(host), sys.executable, "-P", "-m", "cluster.cli.main", *arguments]
+    return ["ip", "netns", "exec", name_of(host), sys.executable, "-P", "-m", "api.cli.main", *arguments]
 
 
 def trilith(

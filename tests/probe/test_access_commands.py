@@ -15,7 +15,7 @@ from tests.probe.test_users import as_user
 pytestmark = pytest.mark.probe
 
 PAGE = (Path(__file__).parents[2] / "docs" / "users.md").read_text(encoding="utf-8")
-TRILITH = f'trilith() {{ "{sys.executable}" -P -m cluster.cli.main "$@"; }}\n'
+TRILITH = f'trilith() {{ "{sys.executable}" -P -m api.cli.main "$@"; }}\n'
 
 
 def shell(cluster: LocalCluster, folder: Path, script: str) -> str:

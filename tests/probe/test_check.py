@@ -15,9 +15,9 @@ from typing import Any
 import msgspec
 import pytest
 
+from api.client.http import Client, decode
 from chaos.harness.processes import Roles
 from chunkd.protocol.chunk_format import DATA_OFFSET
-from cluster.client.http import Client, decode
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import CommandExit
 from tests.probe.conftest import Http
@@ -40,7 +40,7 @@ def running(folder: Path) -> Iterator[Roles]:
 
 def check(folder: Path, *options: str) -> subprocess.CompletedProcess[str]:
     """Run `trilith check`."""
-    line = [sys.executable, "-P", "-m", "cluster.cli.main", "check", str(folder), *options]
+    line = [sys.executable, "-P", "-m", "api.cli.main", "check", str(folder), *options]
     return subprocess.run(line, capture_output=True, text=True, check=False, stdin=subprocess.DEVNULL)
 
 

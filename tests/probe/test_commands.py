@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from api.cli.main import main
 from chaos.harness.local_cluster import LocalCluster
-from cluster.cli.main import main
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -167,7 +167,7 @@ def test_versions_are_kept_listed_and_restored(cluster: LocalCluster, tmp_path: 
 def test_pipes_contain_only_the_object(cluster: LocalCluster) -> None:
     data = bytes(range(256)) * 20_000
     where = ["--dir", str(cluster.folder)]
-    program = [sys.executable, "-P", "-m", "cluster.cli.main"]
+    program = [sys.executable, "-P", "-m", "api.cli.main"]
     put = subprocess.run([*program, "put", "-", "default/piped", *where], input=data, capture_output=True, check=True)
     assert put.stderr == b""  # no progress in a pipe
     got = subprocess.run([*program, "get", "default/piped", "-", *where], capture_output=True, check=True)

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from api.importing.client import S3Client
-from api.importing.listing import keys
-from api.importing.s3_command import JOBS_DEFAULT
-from api.importing.settings import set_versioning
+from api.cli.importing.listing import keys
+from api.cli.importing.s3_command import JOBS_DEFAULT
+from api.cli.importing.settings import set_versioning
+from api.client.s3 import S3Client
 from chaos.harness.local_cluster import LocalCluster
 from tests import folders
-from tests.api.importing.buckets import content, put, put_parts
+from tests.api.cli.importing.buckets import content, put, put_parts
 
 pytestmark = pytest.mark.probe
 
@@ -54,7 +54,7 @@ def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
             sys.executable,
             "-P",
             "-m",
-            "cluster.cli.main",
+            "api.cli.main",
             "import",
             "s3",
             source.endpoint,

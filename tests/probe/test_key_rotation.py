@@ -13,8 +13,8 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
+from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from cluster.client.access import Access
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe

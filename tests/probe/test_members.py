@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from cluster.client.access import Access
 from cluster.ports import free_ports
 from tests.probe.conftest import Http
 

@@ -179,7 +179,7 @@ def raise_level(roles: Roles) -> None:
     while (found := levels(roles)) != (1, LEVEL):  # the leader needs a report of each member
         assert time.monotonic() < deadline, found
         time.sleep(0.1)
-    line = [sys.executable, "-P", "-m", "cluster.cli.main", "level", "--raise", "--dir", str(roles.folder)]
+    line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--raise", "--dir", str(roles.folder)]
     for level in range(2, LEVEL + 1):
         done = subprocess.run(line, capture_output=True, text=True, check=False)
         assert done.stdout.startswith(f"level {level}\n"), done.stdout + done.stderr

@@ -12,7 +12,7 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
 from chaos.harness.local_cluster import LocalCluster
-from cluster.rpc.tracing import VARIABLES
+from cluster.tracing.spans import VARIABLES
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe

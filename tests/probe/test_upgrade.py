@@ -8,8 +8,8 @@ from urllib.parse import quote
 
 import pytest
 
+from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from cluster.client.access import Access
 from cluster.exit_codes import CommandExit
 from tests.probe.conftest import Http
 from tests.stored import make, unpack

@@ -41,7 +41,7 @@ def resume_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 def put_command(cluster: LocalCluster, file: Path, key: str, *words: str) -> list[str]:
     """The command that stores the file."""
     put = ["put", str(file), f"default/{key}", "--part-size", "8M", "--json", "--dir", str(cluster.folder)]
-    return [sys.executable, "-P", "-m", "cluster.cli.main", *put, *words]
+    return [sys.executable, "-P", "-m", "api.cli.main", *put, *words]
 
 
 @contextmanager

@@ -47,7 +47,7 @@ class Sent:
         """Each request that differs in one signed byte."""
         if self.signed:
             yield from (replace(self, method=each) for each in flipped(self.method))
-            # `api.edge.http1`, which these requests do not pass, refuses a target without its first slash.
+            # `api.server.http1`, which these requests do not pass, refuses a target without its first slash.
             yield from (replace(self, target=f"/{each}") for each in flipped(self.target[1:]))
         yield from (replace(self, headers=each) for each in flipped_items(self.headers))
         yield from (replace(self, body=each) for each in flipped(self.body))

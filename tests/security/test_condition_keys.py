@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from api.edge.asgi import AsgiBody
+from api.server.asgi import AsgiBody
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users

@@ -13,7 +13,7 @@ import pytest
 import trio
 
 from api.access.policies.decision import decide
-from api.failed_logins import FailedLogins
+from api.server.failed_logins import FailedLogins
 from cluster.config import S3Config
 from tests.api.access import requests
 from tests.api.iam.local_iam import LocalIam, Signer

@@ -115,7 +115,7 @@ UNPACKING = re.compile(
 )
 
 
-UNPACKING_NOTHING_OF_CLIENTS = ["api/console/files.py", "api/importing/iam_export.py"]
+UNPACKING_NOTHING_OF_CLIENTS = ["api/console/files.py", "api/cli/importing/iam_export.py"]
 """Files of the product itself, and a file that the operator names, up to a limit."""
 
 

@@ -18,8 +18,8 @@ from api.access.sessions import Session, open_session, seal_session
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
-from metaraft.protocol.access.commands import ChangeAccessKey
-from metaraft.protocol.access.queries import GetIdentity
+from metaraft.protocol.iam.commands import ChangeAccessKey
+from metaraft.protocol.iam.queries import GetIdentity
 from tests.api.iam.local_iam import ROOT, LocalIam, Signer
 from tests.api.iam.sdk import document, trust
 from tests.api.operations.test_users import ANN_SECRET, operator

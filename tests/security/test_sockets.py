@@ -9,10 +9,10 @@ import pytest
 import trio
 import trio.testing
 
-from api.edge.connection_limits import HEAD_S, LINGER_S
+from api.server.connection_limits import HEAD_S, LINGER_S
 from cluster.limits import Limits
 from cluster.process import allow_open_files
-from tests.api.edge_server import GET, Edge, edge, read_answer
+from tests.api.server.local_server import GET, Edge, edge, read_answer
 from tests.api.test_process import configuration, running, status
 from tests.polling import wait_while
 

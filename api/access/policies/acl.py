@@ -6,7 +6,7 @@ Source: S3 User Guide, 'Access control list (ACL) overview' ('Mapping of ACL per
 
 from typing import Literal
 
-from metaraft.protocol.access.model import (
+from metaraft.protocol.iam.model import (
     ALL_USERS,
     AUTHENTICATED_USERS,
     LOG_DELIVERY,

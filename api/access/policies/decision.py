@@ -30,7 +30,7 @@ from api.access.policies.patterns import Context
 from api.access.policies.principals import EVERYBODY, Names, Reach, bound_name
 from api.access.policies.public_access import effective_acl, is_public
 from api.access.policies.statements import Statement
-from metaraft.protocol.access.model import (
+from metaraft.protocol.iam.model import (
     ALL_USERS,
     AUTHENTICATED_USERS,
     Acl,

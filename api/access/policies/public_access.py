@@ -15,7 +15,7 @@ from api.access.policies.conditions import Condition
 from api.access.policies.document import Policy
 from api.access.policies.principals import EVERYBODY
 from api.access.policies.statements import Statement
-from metaraft.protocol.access.model import Acl, PublicAccessBlock
+from metaraft.protocol.iam.model import Acl, PublicAccessBlock
 
 _RESTRICTING = frozenset(
     {

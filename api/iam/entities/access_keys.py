@@ -18,9 +18,9 @@ from api.iam.protocol.responses import members, time
 from api.s3.protocol.xml import element, group
 from cluster.errors import Refused
 from cluster.identity import Credentials, random_credentials
-from metaraft.protocol.access.commands import AddAccessKey, ChangeAccessKey, RemoveAccessKey
-from metaraft.protocol.access.model import AccessKey, Entity
-from metaraft.protocol.access.queries import GetIdentity, ListAccessKeys
+from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey, RemoveAccessKey
+from metaraft.protocol.iam.model import AccessKey, Entity
+from metaraft.protocol.iam.queries import GetIdentity, ListAccessKeys
 
 
 def _owner(request: IamRequest) -> Entity:

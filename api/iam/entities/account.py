@@ -7,7 +7,7 @@ from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
 from api.s3.protocol.xml import element, group
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.access.model import (
+from metaraft.protocol.iam.model import (
     ACCOUNT_GROUPS_MAX,
     ACCOUNT_POLICIES_MAX,
     ACCOUNT_ROLES_MAX,
@@ -19,7 +19,7 @@ from metaraft.protocol.access.model import (
     USER_GROUPS_MAX,
     EntityKind,
 )
-from metaraft.protocol.access.queries import ListEntities
+from metaraft.protocol.iam.queries import ListEntities
 
 _QUOTAS = {
     "AssumeRolePolicySizeQuota": TRUST_POLICY_CHARACTERS_MAX,

@@ -10,9 +10,9 @@ from api.access.policies.document import Policy
 from api.iam.protocol.arns import parse_policy_arn
 from api.iam.protocol.request import IamRequest
 from cluster.errors import Refused
-from metaraft.protocol.access.commands import CreatePolicy
-from metaraft.protocol.access.model import AWS_ACCOUNT, Entity, ManagedPolicy, PolicyVersion
-from metaraft.protocol.access.queries import GetEntity, GetPolicyDocument
+from metaraft.protocol.iam.commands import CreatePolicy
+from metaraft.protocol.iam.model import AWS_ACCOUNT, Entity, ManagedPolicy, PolicyVersion
+from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
 
 _CREATED_MS = 1_767_225_600_000  # 2026-01-01: the day is only shown
 

@@ -14,9 +14,9 @@ from api.iam.protocol.responses import members, tags
 from api.iam.protocol.rights import denies
 from api.s3.protocol.xml import element, escape
 from cluster.errors import Refused
-from metaraft.protocol.access.commands import AttachPolicy, SetBoundary, SetInlinePolicy, TagEntity
-from metaraft.protocol.access.model import Entity, EntityKind, ManagedPolicy, Role, User
-from metaraft.protocol.access.queries import EntityFound, GetEntity, GetPolicyDocument
+from metaraft.protocol.iam.commands import AttachPolicy, SetBoundary, SetInlinePolicy, TagEntity
+from metaraft.protocol.iam.model import Entity, EntityKind, ManagedPolicy, Role, User
+from metaraft.protocol.iam.queries import EntityFound, GetEntity, GetPolicyDocument
 
 # ---- inline policies
 

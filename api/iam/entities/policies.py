@@ -14,9 +14,9 @@ from api.iam.protocol.responses import members
 from api.iam.protocol.rights import denies
 from api.s3.protocol.xml import element, group
 from cluster.errors import Refused
-from metaraft.protocol.access.commands import ChangePolicyVersion, CreatePolicy, CreatePolicyVersion, DeleteEntity
-from metaraft.protocol.access.model import AWS_ACCOUNT, Entity, ManagedPolicy
-from metaraft.protocol.access.queries import EntityFound, GetPolicyDocument, ListEntities, ListMembers
+from metaraft.protocol.iam.commands import ChangePolicyVersion, CreatePolicy, CreatePolicyVersion, DeleteEntity
+from metaraft.protocol.iam.model import AWS_ACCOUNT, Entity, ManagedPolicy
+from metaraft.protocol.iam.queries import EntityFound, GetPolicyDocument, ListEntities, ListMembers
 
 _VERSION = re.compile(r"v([1-9][0-9]{0,8})")
 _AWS_MARKER = ":"

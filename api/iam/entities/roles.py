@@ -11,11 +11,11 @@ from api.iam.entities import shown
 from api.iam.entities.users import creation_facts, delete, first_boundary, list_entities
 from api.iam.protocol.arns import arn, check_path, new_id
 from api.iam.protocol.request import IamRequest, Operations, operation
-from api.operations.access.accounts import Accounts
+from api.operations.permissions.accounts import Accounts
 from api.s3.protocol.xml import group
-from metaraft.protocol.access.commands import ChangeRole, CreateRole, SetBoundary
-from metaraft.protocol.access.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
-from metaraft.protocol.access.queries import EntityFound, GetEntity
+from metaraft.protocol.iam.commands import ChangeRole, CreateRole, SetBoundary
+from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
+from metaraft.protocol.iam.queries import EntityFound, GetEntity
 
 
 async def create_role(request: IamRequest) -> str:

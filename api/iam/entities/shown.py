@@ -6,7 +6,7 @@ from api.access.identities import document_of
 from api.iam.protocol.arns import arn_of
 from api.iam.protocol.responses import tags, time
 from api.s3.protocol.xml import element, group
-from metaraft.protocol.access.model import AWS_ACCOUNT, AccessKey, Group, ManagedPolicy, PolicyVersion, Role, User
+from metaraft.protocol.iam.model import AWS_ACCOUNT, AccessKey, Group, ManagedPolicy, PolicyVersion, Role, User
 
 
 def user(shown: User, boundary: ManagedPolicy | None = None) -> str:

@@ -12,7 +12,7 @@ from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
 from api.iam.protocol.rights import denies
 from api.s3.protocol.xml import element, group
-from metaraft.protocol.access.commands import (
+from metaraft.protocol.iam.commands import (
     CreateGroup,
     CreateUser,
     DeleteEntity,
@@ -20,8 +20,8 @@ from metaraft.protocol.access.commands import (
     SetBoundary,
     SetMembership,
 )
-from metaraft.protocol.access.model import Entity, EntityKind, Group, User
-from metaraft.protocol.access.queries import EntityFound, GetEntity, ListEntities, ListMembers
+from metaraft.protocol.iam.model import Entity, EntityKind, Group, User
+from metaraft.protocol.iam.queries import EntityFound, GetEntity, ListEntities, ListMembers
 
 # ---- users
 

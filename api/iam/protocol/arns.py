@@ -6,7 +6,7 @@ import secrets
 from api.access.identities import user_arn
 from api.access.principal import account_id
 from cluster.errors import Refused
-from metaraft.protocol.access.model import (
+from metaraft.protocol.iam.model import (
     AWS_ACCOUNT,
     NAME_CHARACTERS_MAX,
     PATH_CHARACTERS_MAX,

@@ -16,9 +16,9 @@ from api.access.policies.document import EVERYTHING, Policy
 from api.access.principal import Facts, Principal
 from api.iam.protocol.rights import exceeds
 from cluster.errors import Refused
-from metaraft.protocol.access.model import Entity
-from metaraft.protocol.access.queries import GetEntity, GetPolicyDocument
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.model import Entity
+from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
 
 
 @dataclass(frozen=True, slots=True)

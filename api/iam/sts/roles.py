@@ -16,8 +16,8 @@ from api.iam.sts.session_policies import session_policies
 from api.iam.sts.web_identity import Issuers
 from api.s3.protocol.xml import element, group
 from cluster.errors import Refused
-from metaraft.protocol.access.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
-from metaraft.protocol.access.queries import GetEntity
+from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
+from metaraft.protocol.iam.queries import GetEntity
 
 CHAINED_SESSION_S_MAX = 3600
 """Longest session of a role that another role assumes (STS: AssumeRole)."""

@@ -20,8 +20,8 @@ from api.http.messages import Request, Response
 from api.native.errors import error_response, no_route
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
+from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.status import StatusFacts, StatusHandler
-from cluster.cli.monitoring.token import PREFIX, derived_tokens
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token

@@ -62,7 +62,7 @@ def fold(value: str) -> str:
 
 
 def as_sent(raw: bytes) -> str:
-    """A path or query as the client wrote it. Only what is not visible ASCII is encoded, as `api.edge` does."""
+    """A path or query as the client wrote it. Only what is not visible ASCII is encoded, as `api.server` does."""
     return quote_from_bytes(raw, safe=_VISIBLE)
 
 

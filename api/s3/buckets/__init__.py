@@ -1,1 +1,1 @@
-"""Handlers for buckets: settings, configurations and listings."""
+"""Handlers that create, delete and list buckets, and list their contents."""

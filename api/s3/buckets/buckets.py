@@ -10,13 +10,13 @@ from api.access.call import Call
 from api.http.messages import Response
 from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
-from api.s3.access.new_buckets import NewBuckets
-from api.s3.formats.bucket_settings import Setting
+from api.operations.settings.setting import Setting
 from api.s3.formats.continuation_tokens import decode_token, encode_token
 from api.s3.formats.listing_parameters import parse_integer, parse_text
 from api.s3.formats.owners import owner_element
 from api.s3.formats.regions import US_EAST_1, Regions
 from api.s3.formats.tagging import BUCKET_TAGS_MAX, parse_tagging, write_tagging
+from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
 from api.s3.protocol.request import Handler, S3Request

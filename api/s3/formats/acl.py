@@ -1,8 +1,8 @@
 """Access control lists in requests and responses: `x-amz-acl`, `x-amz-grant-*`, and `AccessControlPolicy` documents.
 Pure.
 
-A grantee is a canonical id, an email address or the URI of a group; `api.s3.access.acls` finds whom it means. Source:
-S3, 'Access control list (ACL) overview', and the API reference of PutBucketAcl.
+A grantee is a canonical id, an email address or the URI of a group; `api.s3.permissions.acls` finds whom it means.
+Source: S3, 'Access control list (ACL) overview', and the API reference of PutBucketAcl.
 """
 
 import re
@@ -16,7 +16,7 @@ from api.s3.formats.owners import owner_element
 from api.s3.protocol import xml
 from api.s3.protocol.errors import invalid_argument
 from cluster.errors import Refused
-from metaraft.protocol.access.model import GRANTS_MAX, Acl, Permission
+from metaraft.protocol.iam.model import GRANTS_MAX, Acl, Permission
 
 CANNED = "x-amz-acl"
 GRANT = "x-amz-grant-"

@@ -17,11 +17,11 @@ from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
 from api.operations.objects import Objects
 from api.operations.values import Source
-from api.s3.access.new_objects import NewObjects
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
 from api.s3.formats.headers import REDIRECT, parse_description, redirect_location, refuse_version_id, version_headers
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.objects.lookup import no_such_key
+from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import elements_of, parse_algorithm
 from api.s3.protocol.errors import invalid_argument
@@ -30,8 +30,8 @@ from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
 from cluster.limits import Limits
-from metaraft.protocol.access.model import Acl
 from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.iam.model import Acl
 
 SOURCE_VERSION = "x-amz-copy-source-version-id"
 """Response header with the version that was copied."""

@@ -25,8 +25,6 @@ from api.operations.buckets import Buckets
 from api.operations.names import decode_key
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
-from api.s3.access.condition_keys import request_facts
-from api.s3.access.new_objects import NewObjects
 from api.s3.auth.authentication import Keys, match_key
 from api.s3.auth.post_policy import Policy, SizeRange, parse_policy
 from api.s3.auth.post_signature import PostClaim, parse_post, verify_post
@@ -36,6 +34,8 @@ from api.s3.formats.multipart_form import Event, FieldRead, FileBegan, FileData,
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.tagging import OBJECT_TAGS_MAX, parse_tagging
 from api.s3.objects.put import written_headers
+from api.s3.permissions.condition_keys import request_facts
+from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import checksums, xml
 from api.s3.protocol.address import object_url
 from api.s3.protocol.errors import invalid_argument

@@ -9,7 +9,6 @@ from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
-from api.s3.access.new_objects import NewObjects
 from api.s3.formats.headers import (
     parse_byte_count,
     parse_description,
@@ -20,6 +19,7 @@ from api.s3.formats.headers import (
 )
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.objects.lookup import delete_version, no_such_key
+from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of
 from api.s3.protocol.request import Payload, S3Request
 from api.s3.protocol.responses import empty_response, no_content

@@ -7,14 +7,14 @@ from api.access.policies.acl import canned_acl
 from api.access.policies.public_access import effective_acl
 from api.access.principal import tag_facts
 from api.http.messages import Response
-from api.operations.access.bucket_access import accept_acl
 from api.operations.objects import Objects
+from api.operations.permissions.bucket_access import accept_acl
 from api.operations.values import shown_version
-from api.s3.access.acls import ACL_BYTES_MAX, Acls, requested_acl
 from api.s3.formats.acl import acl_in_headers, write_acl
 from api.s3.formats.headers import requested_version, version_headers
 from api.s3.formats.tagging import OBJECT_TAGS_MAX, parse_tagging, write_tagging
 from api.s3.objects.lookup import find_version, s3_refusal
+from api.s3.permissions.acls import ACL_BYTES_MAX, Acls, requested_acl
 from api.s3.protocol.documents import read_body, read_document
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response

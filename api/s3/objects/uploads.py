@@ -12,13 +12,13 @@ from api.http.digests import DIGESTS
 from api.http.messages import Response
 from api.operations.uploads import Uploads
 from api.operations.values import NamedPart, parse_upload_id, upload_id
-from api.s3.access.new_objects import NewObjects
 from api.s3.formats.headers import parse_byte_count, parse_time_ms, version_headers
 from api.s3.formats.listing_parameters import parse_integer, parse_parameters
 from api.s3.formats.listing_xml import part_elements
 from api.s3.formats.owners import owner_element
 from api.s3.objects.lookup import no_such_key
 from api.s3.objects.put import describe
+from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import xml
 from api.s3.protocol.address import object_url
 from api.s3.protocol.checksums import ALGORITHMS, ELEMENTS, decode, elements_of, parse_algorithm, stated_for_upload

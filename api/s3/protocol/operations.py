@@ -1,5 +1,5 @@
-"""The table of S3 operations. Routing (`api.s3.routing`), access control and the compatibility page are derived from
-it. Source: Amazon S3 API reference, 'Actions'.
+"""The table of S3 operations. Routing (`api.s3.protocol.routing`), access control and the compatibility page are
+derived from it. Source: Amazon S3 API reference, 'Actions'.
 """
 
 from functools import partial

@@ -6,11 +6,11 @@ from typing import Any
 
 import trio
 
+from api.cli.nodes.add import register
+from api.cli.nodes.change import find_disk
+from api.cli.nodes.remove import DiskRemoval
+from api.cli.nodes.replace import make_plan, take_into_use
 from api.data.space import disks_in_use
-from api.nodes.add import register
-from api.nodes.change import find_disk
-from api.nodes.remove import DiskRemoval
-from api.nodes.replace import make_plan, take_into_use
 from chaos.sim.chunks.cluster import BUCKETS, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig

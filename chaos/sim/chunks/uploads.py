@@ -11,10 +11,10 @@ import trio
 from api.access.call import Call
 from api.access.principal import Principal
 from api.data.buffers import SMALL_BYTES, BufferPool
+from api.data.chunk_upload import LateAcks, NamedChunk, Replication, Resources, ShortReports
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import Received
-from api.data.replication import LateAcks, NamedChunk, Replication, Resources, ShortReports
 from api.data.writer import Stored
 from api.http.digests import ContentDigests, ExpectedDigests
 from api.operations.commits import Commits

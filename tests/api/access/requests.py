@@ -8,7 +8,7 @@ import json
 
 from api.access.policies import decision, document
 from cluster.errors import Refused
-from metaraft.protocol.access.model import Grant, PublicAccessBlock
+from metaraft.protocol.iam.model import Grant, PublicAccessBlock
 from tests.api.access import reference
 
 ACCOUNTS = {"a" * 64: "111111111111", "b" * 64: "222222222222"}

@@ -21,9 +21,6 @@ from api.operations.users import NewKey, NewUser, Users
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
-from metaraft.protocol.access.commands import AddAccessKey, ChangeAccessKey
-from metaraft.protocol.access.model import BUCKET_POLICY
-from metaraft.protocol.access.queries import GetIdentity
 from metaraft.protocol.commands import (
     AddUser,
     Command,
@@ -33,6 +30,9 @@ from metaraft.protocol.commands import (
     SetBucketSetting,
     SetVersioning,
 )
+from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey
+from metaraft.protocol.iam.model import BUCKET_POLICY
+from metaraft.protocol.iam.queries import GetIdentity
 from metaraft.protocol.model import AccessKey, Replicated, User
 from metaraft.protocol.queries import GetBucket, GetBucketAccess, GetObject, Query
 from metaraft.rows.schema import LEVEL

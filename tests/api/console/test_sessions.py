@@ -28,7 +28,7 @@ async def test_a_key_gives_a_cookie_that_scripts_and_other_sites_cannot_use() ->
 async def test_wrong_keys_are_refused_and_slowed_down(monkeypatch: pytest.MonkeyPatch) -> None:
     failures: list[str] = []
     monkeypatch.setattr(
-        "api.failed_logins.FailedLogins.failed", lambda _self, client, _now: failures.append(client) or 0
+        "api.server.failed_logins.FailedLogins.failed", lambda _self, client, _now: failures.append(client) or 0
     )
     async with running_cluster() as cluster:
         for access_key, secret_key in ((ACCESS, "wrong"), ("NOBODY", SECRET), ("", "")):

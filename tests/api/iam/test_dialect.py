@@ -4,7 +4,7 @@ import pytest
 
 from api.s3.auth.signature import parse
 from cluster.errors import OutcomeUnknown, Refused
-from metaraft.protocol.access.commands import AddAccessKey, CreateUser, ReportKeyUse
+from metaraft.protocol.iam.commands import AddAccessKey, CreateUser, ReportKeyUse
 from tests.api.iam.local_iam import ROOT, LocalIam, Signer, signed
 from tests.api.iam.sdk import document
 

@@ -13,7 +13,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from api.http.counters import DURATIONS_S, RequestCounters
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
-from cluster.cli.monitoring.token import PREFIX, derived_tokens
+from api.operator.metrics.token import PREFIX, derived_tokens
 from cluster.config import MetricsConfig
 from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
 from cluster.sealing import ClusterKeys

@@ -15,9 +15,9 @@ import trio
 from api.access.authorizer import Authorizer
 from api.access.keyring import Keyring
 from api.http.messages import Response
-from api.operations.access.accounts import Accounts
-from api.operations.access.bucket_access import BucketAccess
 from api.operations.names import may_exist
+from api.operations.permissions.accounts import Accounts
+from api.operations.permissions.bucket_access import BucketAccess
 from api.s3.composition import s3_components
 from api.s3.dialect import S3Dialect
 from api.s3.protocol.long_responses import LongResponses

@@ -9,20 +9,20 @@ from api.access.principal import ANONYMOUS, Principal
 from api.http.messages import Request, Response, parse_headers
 from api.operations.buckets import Buckets
 from api.operations.listings import Listing, UploadReads
-from api.s3.access.acls import Acls
-from api.s3.access.bucket_rules import BucketRuleHandlers
-from api.s3.access.new_buckets import NewBuckets
 from api.s3.auth.authentication import SignedPayload
 from api.s3.auth.payload import payload_of
 from api.s3.auth.signed_body import open_body
 from api.s3.buckets.buckets import BucketHandlers
-from api.s3.buckets.configurations import ConfigurationHandlers
-from api.s3.buckets.cors import CorsHandlers
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
+from api.s3.permissions.acls import Acls
+from api.s3.permissions.bucket_rules import BucketRuleHandlers
+from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol import xml
 from api.s3.protocol.request import Authenticated, Handler
+from api.s3.settings.configurations import ConfigurationHandlers
+from api.s3.settings.cors import CorsHandlers
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands import Command, CreateBucket
 from metaraft.protocol.model import Replicated

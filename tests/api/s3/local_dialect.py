@@ -13,16 +13,16 @@ import trio
 from api.access.principal import Principal
 from api.http.messages import Request, parse_headers
 from api.operations.operations import Operations
-from api.s3.access.acls import Acls
-from api.s3.access.bucket_rules import BucketRuleHandlers
-from api.s3.access.new_buckets import NewBuckets
 from api.s3.buckets.buckets import BucketHandlers
-from api.s3.buckets.cors import CorsHandlers
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.composition import object_handlers
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
+from api.s3.permissions.acls import Acls
+from api.s3.permissions.bucket_rules import BucketRuleHandlers
+from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol.long_responses import LongResponses
+from api.s3.settings.cors import CorsHandlers
 from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
 from tests.api.local_metadata import access_over

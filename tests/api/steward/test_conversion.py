@@ -9,8 +9,8 @@ import trio
 
 from api.steward import conversion
 from api.steward.conversion import BucketConversion
-from api.steward.replication import re_replication
-from api.steward.replication.re_replication import ReReplication
+from api.steward.repair import re_replication
+from api.steward.repair.re_replication import ReReplication
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands import Convert
 from metaraft.protocol.model import Replicated

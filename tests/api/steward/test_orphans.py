@@ -10,8 +10,8 @@ import trio
 
 from api.steward import orphans
 from api.steward.orphans import OrphanSweep
-from api.steward.replication import re_replication
-from api.steward.replication.re_replication import ReReplication
+from api.steward.repair import re_replication
+from api.steward.repair.re_replication import ReReplication
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity

@@ -8,12 +8,12 @@ from urllib.parse import parse_qs, unquote, urlsplit
 import pytest
 import trio
 
+from api.client.endpoint import Access
 from chaos.combined import account
 from chaos.harness.http_client import Response
 from chaos.load import load as load_module
 from chaos.load.load import FULL_MIX, Load
 from chaos.load.verdict import find_violations, lost
-from cluster.client.access import Access
 
 DEFECTS = ("lost write", "stale read", "resurrected key", "incomplete list", "wrong bytes", "wrong range")
 

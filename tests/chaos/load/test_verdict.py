@@ -1,9 +1,9 @@
 """Lost writes: the last acknowledged write of a key is no longer read."""
 
+from api.client.endpoint import Access
 from chaos.load.history import ABSENT, Operation
 from chaos.load.load import Load
 from chaos.load.verdict import find_violations, lost
-from cluster.client.access import Access
 
 
 def load_with(*operations: Operation) -> Load:

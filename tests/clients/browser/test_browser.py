@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from api.client.endpoint import Access
 from chaos.harness.processes import Roles
-from cluster.client.access import Access
 from tests.clients.environments import environment
 
 HERE = Path(__file__).parent
@@ -17,7 +17,7 @@ HERE = Path(__file__).parent
 
 def trilith(access: Access, *arguments: str) -> str:
     """Run a command; returns its output."""
-    line = [sys.executable, "-P", "-m", "cluster.cli.main", *arguments, "--endpoint", access.endpoint]
+    line = [sys.executable, "-P", "-m", "api.cli.main", *arguments, "--endpoint", access.endpoint]
     done = subprocess.run(line, env=keys(access), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     return done.stdout.strip()

@@ -16,7 +16,11 @@ from tests.metaraft.cluster import PATIENCE_S, cluster_folder
 @pytest.mark.probe
 @pytest.mark.parametrize(
     "command",
-    [["metaraft.snapshot", "save", "file"], ["metaraft.members", "replace", "meta-3"], ["metaraft.members.level"]],
+    [
+        ["api.cli.metadata.snapshot_files", "save", "file"],
+        ["api.cli.metadata.member", "replace", "meta-3"],
+        ["api.cli.metadata.level"],
+    ],
 )
 def test_an_interrupted_command_has_its_own_exit_code_and_leaves_no_file(command: list[str], tmp_path: Path) -> None:
     with cluster_folder() as config, socket.socket(socket.AF_UNIX) as silent:

@@ -25,7 +25,7 @@ from tests.metaraft.members.test_replace import Load
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
 MOVED = "meta-3"
-TRILITH = [sys.executable, "-P", "-m", "cluster.cli.main"]
+TRILITH = [sys.executable, "-P", "-m", "api.cli.main"]
 PRINTED = re.compile(r"on the new host: trilith (member prepare .+), then start it: python (.+)\n")
 
 

@@ -5,15 +5,15 @@ import pytest
 
 from cluster.errors import Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.access.commands import (
+from metaraft.protocol.commands import Command, CreateBucket, RaiseLevel, SetAcl, SetBucketSetting
+from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.iam.commands import (
     AttachPolicy,
     ChangeAccessKey,
     SetInlinePolicy,
     SetMembership,
 )
-from metaraft.protocol.access.model import Entity, Grant
-from metaraft.protocol.commands import Command, CreateBucket, RaiseLevel, SetAcl, SetBucketSetting
-from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.iam.model import Entity, Grant
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, decode_commit_response, encode
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.results import Done

@@ -1,10 +1,10 @@
 """Rows of access control that do not match the others are found."""
 
-from metaraft.protocol.access.commands import AttachPolicy, SetBoundary, SetInlinePolicy, SetMembership
+from metaraft.protocol.iam.commands import AttachPolicy, SetBoundary, SetInlinePolicy, SetMembership
 from metaraft.rows.schema import Kind
 from metaraft.snapshot.access_references import wrong_access_rows
 from tests.metaraft.metadata import Metadata
-from tests.metaraft.state.access.entities import ACCOUNT, done, entity, with_account
+from tests.metaraft.state.iam.entities import ACCOUNT, done, entity, with_account
 
 DERIVED = {
     Kind.USER_ID,

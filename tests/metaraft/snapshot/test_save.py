@@ -212,7 +212,15 @@ async def test_a_full_disk_leaves_no_partial_file(tmp_path: Path) -> None:
                 await saved(members, tmp_path / "nowhere" / "file")
             (tmp_path / "kept").write_text("kept")
             for name in ("file", "kept"):
-                command = [sys.executable, "-P", "-m", "metaraft.snapshot", "save", str(tmp_path / name), "--force"]
+                command = [
+                    sys.executable,
+                    "-P",
+                    "-m",
+                    "api.cli.metadata.snapshot_files",
+                    "save",
+                    str(tmp_path / name),
+                    "--force",
+                ]
                 done = await trio.run_process(
                     [*command, "--dir", config.base],
                     capture_stderr=True,

@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.access.model import Acl, Grant
 from metaraft.protocol.commands import (
     Command,
     CompleteUpload,
@@ -15,6 +14,7 @@ from metaraft.protocol.commands import (
     SetTags,
     SetVersioning,
 )
+from metaraft.protocol.iam.model import Acl, Grant
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries import GetObject, ObjectFound
 from metaraft.protocol.results import ObjectDone, UploadDone

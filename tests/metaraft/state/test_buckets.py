@@ -2,7 +2,6 @@
 
 import pytest
 
-from metaraft.protocol.access.model import BUCKET_POLICY
 from metaraft.protocol.commands import (
     AbortUpload,
     CreateBucket,
@@ -12,6 +11,7 @@ from metaraft.protocol.commands import (
     SetBucketSetting,
     SetVersioning,
 )
+from metaraft.protocol.iam.model import BUCKET_POLICY
 from metaraft.protocol.model import Bucket, Versioning, Which
 from metaraft.protocol.queries import BucketFound, BucketSettingFound, GetBucket, GetBucketSetting
 from metaraft.protocol.results import Done, Failed, ObjectDone, UploadDone

@@ -17,7 +17,7 @@ from api.access.policies.decision import (
     decide_assume_role,
 )
 from api.access.policies.document import Policy
-from metaraft.protocol.access.model import ALL_USERS, AUTHENTICATED_USERS, Grant, PublicAccessBlock
+from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, Grant, PublicAccessBlock
 from tests.api.access.policies.documents import policy
 
 HOME, AWAY = "111111111111", "222222222222"

@@ -4,7 +4,7 @@ import pytest
 
 from api.access.policies.acl import CANNED_ACLS, accepts_acl, canned_acl, owner_of_new_object, public_grants
 from api.access.policies.public_access import blocks_acl, blocks_policy, effective_acl, is_public
-from metaraft.protocol.access.model import ALL_USERS, AUTHENTICATED_USERS, LOG_DELIVERY, Grant, PublicAccessBlock
+from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, LOG_DELIVERY, Grant, PublicAccessBlock
 from tests.api.access.policies.documents import policy
 
 FULL = Grant("writer", "FULL_CONTROL")

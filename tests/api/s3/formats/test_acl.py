@@ -7,7 +7,7 @@ from api.access.principal import Principal
 from api.s3.formats.acl import NamedGrant, RequestedAcl, acl_in_headers, parse_acl, write_acl
 from api.s3.formats.owners import owner_element
 from cluster.errors import Refused
-from metaraft.protocol.access.model import GRANTS_MAX, Grant
+from metaraft.protocol.iam.model import GRANTS_MAX, Grant
 
 ALICE = Principal("a1", "user", "Alice & Co")
 GROUP = "http://acs.amazonaws.com/groups/global/AllUsers"

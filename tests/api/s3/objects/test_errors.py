@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from api.s3.access.acls import Acls
 from api.s3.composition import object_handlers
+from api.s3.permissions.acls import Acls
 from api.s3.protocol.errors import STATUS
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.operations import BY_NAME, Operation

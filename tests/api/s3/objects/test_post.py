@@ -16,9 +16,9 @@ from api.access.keyring import KnownKey
 from api.access.principal import Principal
 from api.http.messages import Request
 from api.http.ranges import Span
-from api.s3.access.acls import Acls
-from api.s3.access.new_objects import NewObjects
 from api.s3.objects.post import FormPosts
+from api.s3.permissions.acls import Acls
+from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.address import object_url
 from api.s3.protocol.errors import STATUS
 from cluster.errors import Refused

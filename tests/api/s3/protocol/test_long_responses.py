@@ -10,7 +10,6 @@ import trio.testing
 
 from api.access.call import Call
 from api.access.principal import ANONYMOUS
-from api.edge.server import Server
 from api.http.messages import Headers, Request, Response
 from api.s3.auth.authentication import SignedPayload
 from api.s3.auth.payload import payload_of
@@ -20,9 +19,10 @@ from api.s3.protocol.long_responses import BEGIN_S, HEAD_S, KEEPALIVE_S, LongRes
 from api.s3.protocol.operations import BY_NAME
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.xml import DECLARATION, document
+from api.server.server import Server
 from cluster.errors import OutcomeUnknown, Refused
-from tests.api.edge_server import edge
 from tests.api.s3.local_dialect import Pieces
+from tests.api.server.local_server import edge
 
 RESULT = Response(200, (("etag", '"x"'),), document("Result", ["done"]))
 

@@ -4,7 +4,7 @@ import pytest
 
 from api.s3.protocol.errors import STATUS
 from api.s3.protocol.operations import BY_NAME, OPERATIONS, Operation
-from api.s3.routing import route
+from api.s3.protocol.routing import route
 
 
 def named(operation: Operation) -> str:

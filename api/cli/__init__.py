@@ -1,0 +1,1 @@
+"""Every `trilith` command. `main.py` has the table of them."""

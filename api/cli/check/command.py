@@ -1,0 +1,210 @@
+"""`trilith check`: compares references, replicas and disks of a running cluster."""
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import click
+import msgspec
+
+from api.cli.check.comparison import Affected, Comparison, Counters, Report
+from api.cli.check.lost import delete_lost, require_all
+from api.cli.check.replicas import Fault
+from api.cli.options import directory_argument
+from api.cli.output import command, confirm, human_bytes, meter, print_json, say
+from api.cli.session import operate
+from api.client.endpoint import directory_of
+from api.client.progress import shown
+from api.data.nodes import Nodes
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import UNDECODABLE
+from cluster.exit_codes import CommandExit
+from metaraft.protocol.client import MetaClient
+
+_SHOWN_MAX = 1000
+"""Objects that are printed in lines; JSON has more."""
+
+_CHUNKS_SHOWN_MAX = 3
+"""Chunks of an object that are printed."""
+
+
+@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@directory_argument()
+@click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
+@click.option("--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks.")
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@command
+def main(directory: str | None, repair: bool, delete_lost: bool, yes: bool, as_json: bool) -> None:
+    """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
+
+    \b
+    Exit codes: 0 no differences; 5 a daemon did not respond, or something else could not be compared;
+    8 differences.
+    """
+    config = load(directory_of(directory) / FILE_NAME)
+    comparison = _compare(config, repair=repair)
+    report = comparison.report
+    if delete_lost and report.objects_lost:
+        require_all(report.silent)
+        accepted = [one for one in report.objects if one.lost]
+        if not yes:
+            for line in _objects(report, accepted):
+                say(line)
+            say(f"Versions and uploads with lost chunks, to be deleted for good: {len(accepted)}")
+            confirm("nothing was deleted")
+        deleted = _delete(config, comparison, accepted, as_json=as_json)
+        report = _compare(config, repair=False).report
+        report.deleted, report.made, report.added = deleted, comparison.report.made, comparison.report.added
+    if as_json:
+        print_json(report)
+    else:
+        _print(report)
+    if not report.complete:
+        sys.exit(CommandExit.UNAVAILABLE)
+    if not report.equal:
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+def _compare(config: Config, *, repair: bool) -> Comparison:
+    counters = _compare_counters(config)
+    with meter() as progress:
+        progress.start("chunks", None)
+
+        async def act(meta: MetaClient, nodes: Nodes) -> Comparison:
+            comparison = Comparison(meta, nodes, config.timings, counters, progress.add)
+            await comparison.run(repair=repair)
+            return comparison
+
+        return operate(config, act)
+
+
+def _compare_counters(config: Config) -> Counters | None:
+    """Run the program that can read a snapshot. None if it fails: it has printed why."""
+    done = subprocess.run(  # noqa: S603 - ourselves
+        [sys.executable, "-P", "-m", "api.cli.metadata.snapshot_files", "references", "--dir", str(Path(config.base))],
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        check=False,
+    )
+    try:
+        return msgspec.json.decode(done.stdout, type=Counters) if done.returncode == 0 else None
+    except UNDECODABLE:
+        return None
+
+
+def _delete(config: Config, comparison: Comparison, accepted: list[Affected], *, as_json: bool) -> list[Affected]:
+    deleted: list[Affected] = []
+
+    def on_deleted(one: Affected) -> None:
+        deleted.append(one)
+        (say if as_json else click.echo)(f"deleted {_name(one)}")
+
+    async def act(meta: MetaClient, nodes: Nodes) -> None:
+        await delete_lost(meta, nodes, config.timings, comparison.lost, accepted, on_deleted)
+
+    operate(config, act)
+    return deleted
+
+
+# ---- text
+
+
+def _print(report: Report) -> None:
+    for line in _objects(report, report.objects):
+        click.echo(line)
+    if report.objects_affected > _SHOWN_MAX:
+        click.echo(f"... and {report.objects_affected - _SHOWN_MAX} more; --json names up to 100,000")
+    for orphans in report.orphans:
+        click.echo(
+            f"{orphans.node}: {orphans.replicas} orphans with {human_bytes(orphans.bytes)} that should have been "
+            f"deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
+        )
+    for line in _counters(report.counters):
+        click.echo(line)
+    for name in report.silent:
+        say(f"{name} did not respond: what it has is unknown")
+    for what in report.unchecked:
+        say(f"not compared: {what}")
+    if report.beyond:
+        say(f"{report.beyond} more chunks lack replicas and were not examined; --repair restores them")
+    if report.added or report.made:
+        say(f"{report.made} replicas were made, {report.added} were added to the metadata")
+    click.echo(_summary(report))
+
+
+def _summary(report: Report) -> str:
+    if report.equal:
+        return f"{report.chunks} chunks: no differences{'' if report.complete else ' in what could be compared'}"
+    counts = {
+        "lost": report.lost,
+        "with too few replicas": report.faulty - report.lost + report.beyond,
+        "with wrong reference counts": report.counters.wrong_chunks,
+        "orphans": sum(orphans.replicas for orphans in report.orphans),
+        "wrong usage counters": len(report.counters.usage),
+        "wrong rows of users and policies": len(report.counters.access),
+    }
+    found = ", ".join(f"{count} {what}" for what, count in counts.items() if count)
+    return f"{report.chunks} chunks: {found}; {report.objects_affected} objects and uploads are affected"
+
+
+def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
+    """A line for each of the first objects, with what is wrong with its chunks."""
+    wrong = {fault.chunk_id: _fault(fault) for fault in report.faults}
+    for one in report.counters.chunks:
+        wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
+    for affected in objects[:_SHOWN_MAX]:
+        shown_ids = affected.chunk_ids[:_CHUNKS_SHOWN_MAX]
+        chunks = [f"chunk {chunk_id} {wrong.get(chunk_id, '')}".rstrip() for chunk_id in shown_ids]
+        if affected.chunks > len(chunks):
+            chunks.append(f"{affected.chunks - len(chunks)} more chunks")
+        yield f"{_name(affected)}: {'; '.join(chunks)}"
+
+
+def _name(one: Affected) -> str:
+    what = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
+    return f"{shown(one.bucket)}/{shown(one.key)} {what}"
+
+
+def _fault(fault: Fault) -> str:
+    places = [
+        f"{what} {', '.join(names)}"
+        for what, names in (
+            ("missing on", fault.missing),
+            ("corrupt on", fault.corrupt),
+            ("unknown to the metadata on", fault.unregistered),
+        )
+        if names
+    ]
+    number = "lost" if fault.lost else f"has {fault.good} of {fault.required} replicas"
+    if fault.readable:
+        number += ", but can be read"
+    return f"{number}{': ' if places else ''}{', '.join(places)}"
+
+
+def _count(found: int, stored: int | None) -> str:
+    return f"has {found} references, and {'no row' if stored is None else f'a row that counts {stored}'}"
+
+
+def _counters(counters: Counters) -> Iterator[str]:
+    """Wrong counters that belong to no object."""
+    unused = [one for one in counters.chunks if not one.found]
+    for one in unused[:_SHOWN_MAX]:
+        yield f"chunk {one.chunk_id} {_count(one.found, one.stored)}"
+    for usage in counters.usage:
+        name = f"bucket {shown(usage.bucket)}" if usage.bucket else f"owner {shown(usage.owner)}"
+        yield (
+            f"{name}: the usage counts {usage.stored.objects} objects with {usage.stored.bytes} bytes; "
+            f"there are {usage.found.objects} with {usage.found.bytes}"
+        )
+    yield from counters.access[:_SHOWN_MAX]
+
+
+def _some(names: list[str], count: int) -> str:
+    first = names[:_CHUNKS_SHOWN_MAX]
+    return ", ".join(first) + (f" and {count - len(first)} more" if count > len(first) else "")
+
+
+if __name__ == "__main__":
+    main(prog_name="trilith check")

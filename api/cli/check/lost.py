@@ -1,0 +1,102 @@
+"""Deletes the versions and uploads whose chunks are lost, after their owner has accepted the loss.
+
+Rules:
+* Only objects that were named before are deleted, each exactly as it was: a version that was overwritten since stays.
+* Just before, their chunks are looked for on all disks again, and are lost only if a block of them is valid on none.
+  While a daemon does not respond nothing is deleted, since it may have a replica.
+* The references of the deleted objects are removed at once, so that the lost chunks no longer count.
+"""
+
+from collections.abc import Callable, Iterable
+from collections.abc import Set as AbstractSet
+from itertools import batched
+
+import trio
+
+from api.cli.check.comparison import Affected, affected
+from api.cli.check.replicas import ReplicaCheck
+from api.cli.check.trace import trace
+from api.data.nodes import Nodes
+from api.steward.repair.repair import Place
+from api.steward.repair.throttle import throttled
+from cluster.errors import Refused, Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands import AbortUpload, Condition, DeleteObject, Dereference
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries import GetObject, Reference
+
+_AT_ONCE = 100
+"""Objects that are deleted after one look at the disks (chosen)."""
+
+_REFERENCES = 1000
+"""References that one command removes: the most that it may."""
+
+_GONE = ("NoSuchBucket", "NoSuchKey", "NoSuchVersion", "NoSuchUpload", "PreconditionFailed")
+
+
+def require_all(silent: Iterable[str]) -> None:
+    """Raises Unavailable (DaemonsDown) if a daemon did not respond."""
+    names = ", ".join(sorted(silent))
+    if names:
+        raise Unavailable("DaemonsDown", f"{names} did not respond, and may have replicas: nothing is deleted")
+
+
+async def delete_lost(
+    meta: Metadata,
+    nodes: Nodes,
+    timings: Timings,
+    chunks: AbstractSet[Place],
+    accepted: Iterable[Affected],
+    on_deleted: Callable[[Affected], object],
+) -> None:
+    """Delete the accepted objects that reference a lost one of these chunks. Raises Unavailable (DaemonsDown), and what
+    the metadata raises; what was deleted by then has been passed to `on_deleted`."""
+    names = {(one.revision, one.upload_id) for one in accepted}
+    found: list[tuple[Reference, set[Place]]] = []
+
+    def note(reference: Reference, places: set[Place]) -> None:
+        if (reference.revision, reference.upload_id.hex()) in names:
+            found.append((reference, places))
+
+    await trace(meta, chunks, timings, note)
+    check = ReplicaCheck(meta, nodes, timings, lambda _count: None)
+    await check.space()
+    for batch in batched(found, _AT_ONCE, strict=False):
+        faults = await check.examine({place for _, places in batch for place in places}, thorough=True)
+        require_all(check.silent)
+        for reference, places in batch:
+            one = affected(reference, places, faults)
+            if one.lost and await _delete(meta, reference, timings):
+                on_deleted(one)
+    more = bool(found)
+    while more:
+        async with throttled():
+            more = (await meta.commit(Dereference(_REFERENCES), deadline=_deadline(timings))).more
+
+
+async def _delete(meta: Metadata, reference: Reference, timings: Timings) -> bool:
+    """Delete one version or upload; False if it is gone, or was replaced."""
+    bucket, key = reference.bucket, reference.key
+    try:
+        if reference.upload_id:
+            await meta.commit(AbortUpload(bucket, key, reference.upload_id), deadline=_deadline(timings))
+            return True
+        which = Which(None if reference.null else reference.revision)
+        found = await meta.read(GetObject(bucket, key, with_holders=False, which=which), deadline=_deadline(timings))
+        version = found.version
+        if version.revision != reference.revision:
+            return False
+        # A null version has no id of its own. One that replaces it now differs at least in its time.
+        same = Condition(if_match=(version.etag,), if_made_ms=version.created_ms, if_size=version.size)
+        command = DeleteObject(bucket, key, same, which)
+        done = await meta.commit(command, deadline=_deadline(timings), buckets={bucket: found.bucket.bucket_id})
+    except Refused as error:
+        if error.code in _GONE:
+            return False
+        raise
+    return done.existed
+
+
+def _deadline(timings: Timings) -> float:
+    return trio.current_time() + timings.metadata_deadline_s

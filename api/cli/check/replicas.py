@@ -1,0 +1,213 @@
+"""Compares the chunk rows of a running cluster with the replicas on its disks.
+
+Rules:
+* A disk that the metadata names for a chunk must have a good replica, and there must be as many as the bucket requires.
+  Bytes are not read: a replica is corrupt if its daemon has put it in quarantine.
+* A chunk without a good replica is lost only if it cannot be read: its corrupt replicas may have all blocks together.
+* Clients write and delete meanwhile, and the last replicas of a new chunk arrive after its commit. So a difference
+  counts only if it is still there after `RECHECKS` pauses, with the chunk's row and its replicas read again.
+* A daemon that does not respond is named, and counts as having its replicas.
+"""
+
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import batched
+
+import msgspec
+import trio
+
+from api.cli.session import silent
+from api.data.nodes import Nodes
+from api.steward.repair.re_replication import SETTLE_S
+from api.steward.repair.rebuild import find_quarantined, read_chunk
+from api.steward.repair.repair import Place, Repair
+from api.steward.repair.replicas import find_replicas, read_rows
+from api.steward.repair.throttle import throttled
+from cluster.limits import Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands import DropSurplus, SurplusReplica
+from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.protocol.queries import GetSpace, ListChunks, ListedChunk
+
+RECHECKS = 2
+"""How often a difference is looked at again, after `SETTLE_S` each time (chosen)."""
+
+FAULTS_MAX = 1_000_000
+"""Chunks with differences that are examined (chosen: some 300 MB); all are counted."""
+
+_QUERIED_MAX = 1000
+
+
+class Fault(msgspec.Struct, frozen=True):
+    """A chunk that lacks replicas. `good`: how many it has; `required`: how many its bucket requires. `missing` and
+    `corrupt`: the daemons without a good replica though the metadata names their disks; of each daemon the first 1,000
+    corrupt ones are known, others count as missing. `unregistered`: daemons with a replica that the metadata does not
+    know. `readable`: no replica is good, but each block is valid in one of them."""
+
+    chunk_id: str
+    good: int
+    required: int
+    missing: tuple[str, ...] = ()
+    corrupt: tuple[str, ...] = ()
+    unregistered: tuple[str, ...] = ()
+    readable: bool = False
+
+    @property
+    def lost(self) -> bool:
+        """It cannot be read in full."""
+        return not self.good and not self.unregistered and not self.readable
+
+
+class ReplicaCheck:
+    """Compares all chunks, and then only those that differed. `silent` has the names of daemons that did not respond,
+    and of those whose disk is not in use; `chunks` counts the compared ones, `beyond` those above `FAULTS_MAX`."""
+
+    def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, on_chunks: Callable[[int], object]) -> None:
+        self._meta = meta
+        self._timings = timings
+        self._on_chunks = on_chunks
+        self._disks = {node.disk_id: node for node in nodes.up()}
+        self._names: dict[bytes, str] = {}
+        self.silent = set(silent(nodes))
+        self.chunks = 0
+        self.beyond = 0
+
+    async def space(self) -> SpaceInfo:
+        """The present revision and disks. A disk that no daemon serves makes its node silent."""
+        found = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
+        self._names = {disk.disk_id: disk.node for disk in found.disks}
+        self.silent |= {
+            disk.node for disk in found.disks if disk.state != "removed" and disk.disk_id not in self._disks
+        }
+        return found
+
+    async def run(self) -> dict[Place, Fault]:
+        """Compare all chunks. Raises what the metadata raises."""
+        await self.space()
+        suspects: list[Place] = []
+        cursor: bytes | None = b""
+        while cursor is not None:
+            async with throttled():
+                page = await self._meta.read(ListChunks(cursor), deadline=self._deadline())
+                found = [*await self._compare(page.chunks)]
+            room = FAULTS_MAX - len(suspects)
+            suspects += found[:room]
+            self.beyond += len(found[room:])
+            self.chunks += len(page.chunks)
+            self._on_chunks(len(page.chunks))
+            cursor = page.cursor
+        faults: dict[Place, Fault] = {}
+        for _ in range(RECHECKS if suspects else 0):
+            await trio.sleep(SETTLE_S)
+            faults = await self.examine(suspects)
+            suspects = [*faults]
+            if not suspects:
+                break
+        return faults
+
+    async def examine(self, places: Iterable[Place], *, thorough: bool = False) -> dict[Place, Fault]:
+        """Those of these chunks that are referenced and lack replicas now; looks for replicas on all disks.
+
+        A chunk without a good replica is read if one may be in quarantine; if `thorough` in any case, since replicas
+        may be moved there or replaced meanwhile.
+        """
+        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
+        faults: dict[Place, Fault] = {}
+        for scheme, chunk_ids in _batches(places):
+            async with throttled():
+                chunks = await self._rows(scheme, chunk_ids)
+                found = await self._compare(chunks, quarantined.replicas)
+                for chunk in chunks:
+                    fault = found.get(chunk.place)
+                    if fault is not None and fault.lost and (thorough or quarantined.may_have(chunk.chunk_id)):
+                        readable = await self._is_readable(chunk)
+                        found[chunk.place] = msgspec.structs.replace(fault, readable=readable)
+            faults |= found
+        return faults
+
+    async def _is_readable(self, chunk: ListedChunk) -> bool:
+        disks = tuple(self._disks.values())
+        return await read_chunk(chunk, disks, self._timings, self._note_silent) is not None
+
+    async def drop_excess(self, places: Iterable[Place]) -> None:
+        """Remove the disks without a good replica from the rows of those chunks that have enough replicas without them.
+
+        The rows and replicas may have changed since these chunks were examined. So both are read again, and a row
+        changes only if it still names all disks that have just confirmed a replica. A corrupt replica is removed only
+        if one of these was verified: its valid blocks may be needed. Raises Refused (LevelTooLow).
+        """
+        repair = Repair(self._meta, self._timings)
+        quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
+        for scheme, chunk_ids in _batches(places):
+            async with throttled():
+                chunks = await self._rows(scheme, chunk_ids)
+                there = await self._find(chunks)
+                excess: list[SurplusReplica] = []
+                for chunk in chunks:
+                    good = tuple(disk for disk in chunk.holders if chunk.chunk_id in there.get(disk, ()))
+                    if len(good) < scheme.disks:
+                        continue
+                    sources = [self._disks[disk] for disk in good]
+                    if not quarantined.may_have(chunk.chunk_id) or await repair.verify(chunk, sources):
+                        lacking = [disk for disk in chunk.holders if disk in there and disk not in good]
+                        excess += [SurplusReplica(chunk.chunk_id, disk, good) for disk in lacking]
+                for batch in batched(excess, _QUERIED_MAX, strict=False):
+                    await self._meta.commit(DropSurplus(scheme, batch), deadline=self._deadline())
+
+    async def _rows(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> list[ListedChunk]:
+        return await read_rows(self._meta, scheme, chunk_ids, self._deadline())
+
+    async def _compare(
+        self, chunks: Sequence[ListedChunk], corrupt: Mapping[bytes, set[bytes]] | None = None
+    ) -> dict[Place, Fault]:
+        """The chunks that lack replicas. With the `corrupt` ones of each disk, all disks are searched."""
+        there = await self._find(chunks, everywhere=corrupt is not None)
+        faults = {}
+        for chunk in chunks:
+            lacking = [disk for disk in chunk.holders if disk in there and chunk.chunk_id not in there[disk]]
+            good = len(chunk.holders) - len(lacking)
+            if not lacking and good >= chunk.scheme.disks:
+                continue
+            quarantined = [disk for disk in lacking if chunk.chunk_id in (corrupt or {}).get(disk, ())]
+            others = [disk for disk, has in there.items() if chunk.chunk_id in has and disk not in chunk.holders]
+            faults[chunk.place] = Fault(
+                chunk_id=chunk.chunk_id.hex(),
+                good=good,
+                required=chunk.scheme.disks,
+                missing=self._nodes(disk for disk in lacking if disk not in quarantined),
+                corrupt=self._nodes(quarantined),
+                unregistered=self._nodes(others),
+            )
+        return faults
+
+    async def _find(self, chunks: Sequence[ListedChunk], *, everywhere: bool = False) -> dict[bytes, set[bytes]]:
+        """Which of the chunks each disk has that responds: a holder, or (`everywhere`) any."""
+        wanted = {
+            node: [chunk.chunk_id for chunk in chunks if everywhere or disk_id in chunk.holders]
+            for disk_id, node in self._disks.items()
+        }
+        there = await find_replicas(wanted, self._deadline())
+        for node, chunk_ids in wanted.items():
+            if chunk_ids and node.disk_id not in there:
+                self._note_silent(node.disk_id)
+        return there
+
+    def _note_silent(self, disk_id: bytes) -> None:
+        node = self._disks.pop(disk_id, None)
+        if node is not None:
+            self.silent.add(node.name)
+
+    def _nodes(self, disks: Iterable[bytes]) -> tuple[str, ...]:
+        return tuple(sorted(self._names.get(disk, disk.hex()) for disk in disks))
+
+    def _deadline(self) -> float:
+        return trio.current_time() + self._timings.metadata_deadline_s
+
+
+def _batches(places: Iterable[Place]) -> Iterator[tuple[Scheme, tuple[bytes, ...]]]:
+    """The chunks of each scheme, as many at once as a query may have."""
+    by_scheme: dict[Scheme, list[bytes]] = {}
+    for scheme, chunk_id in places:
+        by_scheme.setdefault(scheme, []).append(chunk_id)
+    for scheme, chunk_ids in by_scheme.items():
+        for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
+            yield scheme, batch

@@ -1,0 +1,84 @@
+"""`python -P -m api.cli.check DIRECTORY`: checks that the disks have all chunks that the metadata references. `trilith
+snapshot check` runs it, with its arguments."""
+
+import sys
+
+import click
+
+from api.cli.check.consistency import ConsistencyCheck, Report
+from api.cli.options import directory_argument
+from api.cli.output import command, meter, print_json, say
+from api.cli.session import operate, silent
+from api.client.endpoint import directory_of
+from api.client.progress import shown
+from api.data.nodes import Nodes
+from cluster.config import FILE_NAME, load
+from cluster.exit_codes import CommandExit
+from metaraft.protocol.client import MetaClient
+
+_SHOWN_MAX = 1000
+"""Objects that are printed in lines; JSON has more."""
+
+
+@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@directory_argument()
+@click.option("--repair", is_flag=True, help="Make missing replicas, and add unknown ones to the metadata.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@command
+def main(directory: str | None, repair: bool, as_json: bool) -> None:
+    """Check that the disks of the running cluster of DIRECTORY (default ./data) have all chunks that are referenced.
+
+    \b
+    Exit codes: 0 all chunks have enough replicas; 5 some do not, but a daemon did not respond;
+    8 some do not.
+    """
+    config = load(directory_of(directory) / FILE_NAME)
+    with meter() as progress:
+        progress.start("chunks", None)
+
+        async def act(meta: MetaClient, nodes: Nodes) -> Report:
+            check = ConsistencyCheck(
+                meta, nodes.up(), silent(nodes), config.timings, repair=repair, on_chunks=progress.add
+            )
+            return await check.run()
+
+        report = operate(config, act)
+    if as_json:
+        print_json(report)
+    else:
+        _print(report)
+    if not report.whole:
+        sys.exit(CommandExit.UNAVAILABLE if report.silent else CommandExit.INCOMPLETE)
+
+
+def _print(report: Report) -> None:
+    for one in report.objects[:_SHOWN_MAX]:
+        what = f"upload {one.upload_id}" if one.upload_id else f"version {one.version_id}"
+        click.echo(
+            f"{shown(one.bucket)}/{shown(one.key)} {what}: {one.missing} chunks missing, "
+            f"{one.thin} with too few replicas"
+        )
+    count = report.objects_missing + report.objects_thin
+    if count > _SHOWN_MAX:
+        click.echo(f"... and {count - _SHOWN_MAX} more; --json names up to 100,000")
+    for name in report.silent:
+        say(f"{name} did not respond: what it has is unknown")
+    if report.untold:
+        say(f"{report.untold} replicas are unknown to the metadata; --repair adds them")
+    if report.untraced:
+        say(f"{report.untraced} more chunks with too few replicas were not traced to objects")
+    if report.told:
+        say(f"{report.told} replicas were added to the metadata")
+    if report.made:
+        say(f"{report.made} copies were made")
+    if report.under_replicated:
+        say(f"{report.under_replicated} chunks have fewer replicas than their bucket requires; --repair makes them")
+    click.echo(
+        f"{report.chunks} chunks: {report.missing} missing, {report.thin} with too few replicas; "
+        f"objects and uploads: {report.objects_missing} with missing chunks, "
+        f"{report.objects_thin} with too few replicas"
+    )
+
+
+if __name__ == "__main__":
+    main(prog_name="trilith snapshot check")

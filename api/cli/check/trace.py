@@ -1,0 +1,45 @@
+"""Finds the versions and uploads that reference given chunks, in one pass over all references."""
+
+from collections.abc import Callable
+from collections.abc import Set as AbstractSet
+
+import trio
+
+from api.steward.repair.repair import Place
+from api.steward.repair.throttle import throttled
+from cluster.limits import Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.queries import ListReferences, Reference
+
+type OnObject = Callable[[Reference, set[Place]], object]
+"""Called for each affected version or upload, with those of the given chunks that it references. The reference names
+the object; its own chunks are only some of them."""
+
+
+async def trace(meta: Metadata, places: AbstractSet[Place], timings: Timings, on_object: OnObject) -> None:
+    """Find all versions and uploads that reference one of these chunks. Raises what the metadata raises."""
+    if not places:
+        return
+    last: Reference | None = None
+    found: set[Place] = set()
+    cursor: bytes | None = b""
+    while cursor is not None:
+        async with throttled():
+            deadline = trio.current_time() + timings.metadata_deadline_s
+            page = await meta.read(ListReferences(cursor), deadline=deadline)
+        for reference in page.references:
+            hit = {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places
+            if not hit:
+                continue
+            if last is None or _object(last) != _object(reference):  # an object may have many references in a row
+                if last is not None:
+                    on_object(last, found)
+                last, found = reference, set()
+            found |= hit
+        cursor = page.cursor
+    if last is not None:
+        on_object(last, found)
+
+
+def _object(reference: Reference) -> tuple[str, str, int, bytes]:
+    return reference.bucket, reference.key, reference.revision, reference.upload_id

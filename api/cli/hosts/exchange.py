@@ -1,0 +1,227 @@
+"""Carries requests of joining hosts to an invitation, over TLS.
+
+A connection has one request. The invitation sends a nonce, the host its sealed request, the invitation its response.
+The messages have their length before them. The number of connections, their time and the bytes are limited, and so are
+attempts with a wrong secret.
+"""
+
+import hashlib
+import hmac
+import secrets
+import ssl
+import struct
+import tempfile
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.cli.hosts.protocol import (
+    MAC_BYTES,
+    NONCE_BYTES,
+    REQUEST_BYTES_MAX,
+    RESPONSE_BYTES_MAX,
+    Failure,
+    Request,
+    Response,
+    Token,
+    open_request,
+    seal,
+)
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
+
+REQUEST_S = 10.0
+"""How long a host may take until its request has arrived (chosen)."""
+
+RESPONSE_S = 60.0
+"""How long the invitation may take for a response, which needs the metadata (chosen)."""
+
+CONNECTIONS_MAX = 16
+"""Connections of an invitation at a time; further ones are closed."""
+
+WRONG_SECRETS_MAX = 100
+"""After so many wrong secrets an invitation ends. None is ever guessed, but somebody tries."""
+
+_POLL_S = 0.05
+
+_LENGTH = struct.Struct(">I")
+
+type Stream = trio.SSLStream[trio.SocketStream]
+
+
+def make_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
+    """The TLS context of an invitation with this certificate and key (PEM)."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.num_tickets = 0
+    with tempfile.TemporaryDirectory() as folder:  # ssl reads keys from files only
+        file = Path(folder, "invitation.pem")
+        file.touch(0o600)
+        file.write_bytes(key + certificate)
+        context.load_cert_chain(file)
+    return context
+
+
+def fingerprint(certificate: bytes) -> bytes:
+    """SHA-256 of a certificate (PEM), as tokens have it."""
+    return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate.decode())).digest()
+
+
+class InvitationServer:
+    """Serves the hosts that know the secret of `token`. `respond` gets each of their requests."""
+
+    def __init__(
+        self, token: Token, context: ssl.SSLContext, respond: Callable[[Request], Awaitable[Response]]
+    ) -> None:
+        self._token = token
+        self._context = context
+        self._respond = respond
+        self._connections = 0
+        self._wrong = 0
+        self._attacked = trio.Event()
+
+    async def run(self, listener: trio.SocketListener, complete: trio.Event) -> None:
+        """Serve until the invitation is `complete`, and the last responses are sent. Raises Refused
+        (TooManyAttempts)."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.serve_listeners, self._serve, [listener])
+            nursery.start_soon(self._watch_attempts, nursery.cancel_scope)
+            await complete.wait()
+            with trio.move_on_after(REQUEST_S):
+                while self._connections:  # noqa: ASYNC110 - several tasks
+                    await trio.sleep(_POLL_S)
+            nursery.cancel_scope.cancel()
+        if self._wrong >= WRONG_SECRETS_MAX:
+            raise Refused("TooManyAttempts", f"the invitation has ended: {self._wrong} requests had a wrong secret")
+
+    async def _watch_attempts(self, scope: trio.CancelScope) -> None:
+        await self._attacked.wait()
+        scope.cancel()
+
+    async def _serve(self, plain: trio.SocketStream) -> None:
+        if self._connections >= CONNECTIONS_MAX:
+            await trio.aclose_forcefully(plain)
+            return
+        self._connections += 1
+        stream = trio.SSLStream(plain, self._context, server_side=True)
+        try:
+            with suppress(trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+                await self._exchange(stream)
+        finally:
+            self._connections -= 1
+            await trio.aclose_forcefully(stream)
+
+    async def _exchange(self, stream: Stream) -> None:
+        nonce = secrets.token_bytes(NONCE_BYTES)
+        with trio.fail_after(REQUEST_S):
+            await _send(stream, nonce)
+            message = await _receive(stream, MAC_BYTES + REQUEST_BYTES_MAX)
+        with trio.fail_after(RESPONSE_S + REQUEST_S):
+            await _send(stream, msgspec.json.encode(await self._response(nonce, message)))
+            await stream.aclose()
+
+    async def _response(self, nonce: bytes, message: bytes) -> Response:
+        try:
+            request = open_request(self._token, nonce, message)
+        except Refused as error:
+            self._wrong += error.code == "BadToken"
+            if self._wrong >= WRONG_SECRETS_MAX:
+                self._attacked.set()
+            return Failure(error.to_wire())
+        try:
+            with trio.fail_after(RESPONSE_S):
+                return await self._respond(request)
+        except TrilithError as error:
+            return Failure(error.to_wire())
+        except trio.TooSlowError:
+            return Failure(Unavailable("Timeout", "the metadata did not respond in time; run this again").to_wire())
+
+
+class Connection:
+    """A connection of a joining host to the invitation. `address`: that of this host, as the invitation's host has
+    it."""
+
+    def __init__(self, token: Token, stream: Stream, nonce: bytes) -> None:
+        self._token = token
+        self._stream = stream
+        self._nonce = nonce
+        self.address = str(stream.transport_stream.socket.getsockname()[0])
+
+    async def request(self, request: Request) -> Response:
+        """Send the one request. Raises Refused and Unavailable as the invitation decides, Unavailable (NoResponse)."""
+        try:
+            with trio.fail_after(REQUEST_S + RESPONSE_S):
+                await _send(self._stream, seal(self._token, self._nonce, request))
+                found: Response = msgspec.json.decode(await _receive(self._stream, RESPONSE_BYTES_MAX), type=Response)
+        except (trio.BrokenResourceError, trio.TooSlowError) as error:
+            raise Unavailable("NoResponse", "the inviting host did not respond; run this again") from error
+        except UNDECODABLE as error:
+            raise Refused("BadResponse", f"the response cannot be read: {error}; install the same version") from error
+        if isinstance(found, Failure):
+            raise from_wire(found.error)
+        return found
+
+
+@asynccontextmanager
+async def connected(token: Token) -> AsyncGenerator[Connection]:
+    """Connect to the invitation of a token. Raises Unavailable (NoInvitation), Refused (OtherInvitation)."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    context.check_hostname = False  # the certificate itself is compared
+    context.verify_mode = ssl.CERT_NONE
+    try:
+        with trio.fail_after(REQUEST_S):
+            stream = trio.SSLStream(await trio.open_tcp_stream(token.host, token.port), context)
+            nonce = await _greeted(stream, token)
+    except (OSError, trio.BrokenResourceError, trio.TooSlowError) as error:
+        expired = "the invitation has expired" if time.time() > token.expires_s else f"{type(error).__name__}: {error}"
+        raise Unavailable(
+            "NoInvitation",
+            f"no invitation at {token.host} port {token.port} ({expired}). It ends when all hosts have joined, when it "
+            "expires, or with its command; `trilith node invite` prints a new token. Otherwise check the firewall",
+        ) from error
+    try:
+        yield Connection(token, stream, nonce)
+    finally:
+        await trio.aclose_forcefully(stream)
+
+
+async def _greeted(stream: Stream, token: Token) -> bytes:
+    """The nonce of the invitation, once it has shown its certificate."""
+    try:
+        await stream.do_handshake()
+        found = hashlib.sha256(stream.getpeercert(binary_form=True)).digest()
+        if not hmac.compare_digest(found, token.certificate):
+            raise Refused(
+                "OtherInvitation",
+                f"another invitation is open at {token.host} port {token.port}; use the token that it has printed",
+            )
+        return await _receive(stream, NONCE_BYTES)
+    except BaseException:
+        await trio.aclose_forcefully(stream)
+        raise
+
+
+async def _send(stream: Stream, message: bytes) -> None:
+    await stream.send_all(_LENGTH.pack(len(message)) + message)
+
+
+async def _receive(stream: Stream, bytes_max: int) -> bytes:
+    """A message. Raises BrokenResourceError if it is too long, or the connection ends before it does."""
+    (length,) = _LENGTH.unpack(await _receive_exactly(stream, _LENGTH.size))
+    if length > bytes_max:
+        raise trio.BrokenResourceError(f"a message of {length} bytes; at most {bytes_max} are allowed")
+    return await _receive_exactly(stream, length)
+
+
+async def _receive_exactly(stream: Stream, length: int) -> bytes:
+    received = bytearray()
+    while len(received) < length:
+        piece = await stream.receive_some(length - len(received))
+        if not piece:
+            raise trio.BrokenResourceError("the connection ended")
+        received += piece
+    return bytes(received)

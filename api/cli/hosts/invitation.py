@@ -1,0 +1,218 @@
+"""Decides what each joining host gets: names, certificates, its configuration, and members that move to it.
+
+Rules:
+* Members move until no host has more than one. Their number is fixed, so further hosts get none.
+* A name is never used again: the certificates that were given away stay in the folder `tls`, without keys.
+* A host that asks again, with the same keys, gets the same names. Nobody else gets anything for its address: other
+  users of that host may have seen the token on the command line.
+"""
+
+import re
+from collections.abc import Callable, Collection, Iterable
+from itertools import count
+
+import msgspec
+import trio
+
+from api.cli.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members
+from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
+from api.data.nodes import Nodes
+from cluster.config import ApiConfig, Config, Identity, StewardConfig, address, dump
+from cluster.disk import write_file
+from cluster.errors import Refused
+from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
+from cluster.local.hosts import local_nodes_only
+from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
+from metaraft.protocol.client import MetaClient
+
+_REACH_S = 5.0
+"""Timeout of a connection to a joining host (chosen)."""
+
+_ZONE = re.compile(r"[!-~]{1,64}")
+
+
+class Place(msgspec.Struct, frozen=True):
+    """What was decided for the host with these public `keys`. `number` is in the names of its nodes."""
+
+    keys: dict[str, str]
+    number: int
+    members: tuple[str, ...]
+
+
+def names_of(number: int) -> tuple[str, str, str]:
+    """Names of the chunk daemon, the API and the steward of a host."""
+    return f"chunk-{number}", f"api-{number}", f"steward-{number}"
+
+
+class Invitation:
+    """An open invitation for a number of `hosts`, or for one that replaces a `lost` one. `report` gets a line at each
+    event; `complete` is set when all have joined."""
+
+    def __init__(
+        self,
+        config: Config,
+        meta: MetaClient,
+        nodes: Nodes,
+        *,
+        hosts: int,
+        lost: LostHost | None,
+        report: Callable[[str], object],
+    ) -> None:
+        self._config = config
+        self._meta = meta
+        self._nodes = nodes
+        self._hosts = hosts
+        self._lost = lost
+        self._report = report
+        self._places: dict[str, Place] = {}
+        self._joined: set[str] = set()
+        self._lock = trio.Lock()
+        self.complete = trio.Event()
+
+    def describe(self) -> str:
+        """Which hosts have joined, and which have only begun to."""
+        begun = sorted(self._places.keys() - self._joined)
+        unfinished = f"; {', '.join(begun)} can complete it by the same command" if begun else ""
+        return f"{len(self._joined)} of {self._hosts} hosts have joined{unfinished}"
+
+    async def respond(self, request: Request) -> Response:
+        """Raises Refused and Unavailable."""
+        async with self._lock:
+            if isinstance(request, Joined):
+                self._note_joined(request.address)
+                return Noted()
+            return await self._grant(request)
+
+    def _note_joined(self, host: str) -> None:
+        if host not in self._joined:
+            self._joined.add(host)
+            self._report(f"{host} has joined")
+        if len(self._joined) >= self._hosts:
+            self.complete.set()
+
+    async def _grant(self, join: Join) -> Grant:
+        _check(join)
+        place = self._places.get(join.address)
+        if place is not None and place.keys != join.keys:
+            raise Refused(
+                "InvitationUsed",
+                f"{join.address} is joining already, from another folder. Run the command in that one, or invite again",
+            )
+        if place is None and len(self._places.keys() | self._joined) >= self._hosts:
+            others = ", ".join(sorted(self._places.keys() | self._joined))
+            raise Refused(
+                "InvitationUsed",
+                f"the invitation was for {self._hosts} hosts, which are joining: {others}. Invite again",
+            )
+        await require_reachable(join)
+        members = await read_members(self._meta, self._config)
+        info = await self._nodes.space.read(since=trio.current_time())
+        disks = hosts_of_disks(info)
+        known = {*disks.values(), *(member.host for member in members)} - (
+            self._lost.addresses if self._lost else set()
+        )
+        if join.address in known:
+            raise Refused(
+                "HostKnown",
+                f"{join.address} has nodes of this cluster already. `trilith node add` adds a disk there; if the host "
+                f"has lost its folder, `trilith node invite --replace {join.address}` invites it again",
+            )
+        if place is None:
+            place = self._choose(join.keys, members, [disk.node for disk in info.disks])
+            self._places[join.address] = place
+            self._report(f"{join.address} is joining")
+        return await trio.to_thread.run_sync(self._make_grant, join, place, members)
+
+    def _choose(self, keys: dict[str, str], members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
+        issued = self._config.path(self._config.identity.tls).glob("*.pem")
+        taken = {*chunkds, *(node.name for node in self._config.nodes), *(file.stem for file in issued)}
+        number = next(number for number in count(1) if taken.isdisjoint(names_of(number)))
+        if self._lost is not None:
+            return Place(keys, number, self._lost.members)
+        reserved = {name: host for host, place in self._places.items() for name in place.members}
+        found = member_to_move(members, reserved, f"meta-{number}")
+        return Place(keys, number, () if found is None else (found,))
+
+    def _make_grant(self, join: Join, place: Place, members: Collection[MemberPlace]) -> Grant:
+        """Blocking. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey)."""
+        config = self._config
+        folder = config.path(config.identity.tls)
+        names = names_of(place.number)
+        roles = dict(zip(names, ROLES[1:], strict=True)) | dict.fromkeys(place.members, ROLES[0])
+        certificates = {
+            name: certify(folder, name, role, read_public_key(join.keys[role].encode())) for name, role in roles.items()
+        }
+        for name in names:
+            write_file(folder / f"{name}.pem", certificates[name], 0o644)
+        credentials = read_credentials(config.path(config.identity.credentials))
+        return Grant(
+            config=dump(config_for(config, join.address, place.number, members)),
+            authority=(folder / "ca.pem").read_text("ascii"),
+            certificates={name: certificate.decode() for name, certificate in certificates.items()},
+            credentials=msgspec.json.encode(credentials).decode(),
+            cluster_key=read_cluster_keys(config.path(config.identity.cluster_key)).encode().decode(),
+            chunkd=names[0],
+            members=place.members,
+            removed=() if self._lost is None else self._lost.chunkds,
+        )
+
+
+def _check(join: Join) -> None:
+    """Raises Refused (BadRequest, BadAddress) for what no host sends."""
+    address(f"tcp:{join.address}:0")
+    if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
+        raise Refused("BadRequest", "the address and the name of a host have 1 to 64 letters, digits and signs")
+    if len(join.ports) != PORTS or not all(0 < port <= 65535 for port in join.ports):
+        raise Refused("BadRequest", f"a host offers {PORTS} ports, from 1 to 65535")
+    if join.keys.keys() != {*ROLES}:
+        raise Refused("BadRequest", f"a host sends a key for each of {', '.join(ROLES)}")
+
+
+async def require_reachable(join: Join) -> None:
+    """Connect to the ports of a joining host. Raises Refused (NotReachable): its members would be missed."""
+    for port in join.ports:
+        try:
+            with trio.fail_after(_REACH_S):
+                stream = await trio.open_tcp_stream(join.address, port)
+        except (OSError, trio.TooSlowError) as error:
+            raise Refused(
+                "NotReachable",
+                f"the inviting host cannot connect to {join.address} port {port}: {str(error) or 'timeout'}. Open the "
+                f"ports {HOST_PORT} to {HOST_PORT + HOST_PORTS - 1} between the hosts, or give another address with "
+                "--listen",
+            ) from error
+        await trio.aclose_forcefully(stream)
+
+
+def config_for(config: Config, host: str, number: int, members: Iterable[MemberPlace]) -> Config:
+    """The configuration of a joining host: its own API and steward, and all members where they are now. The metadata
+    has the chunk daemons."""
+    here = local_nodes_only(config).api or config.api
+    pattern = here[0] if here else ApiConfig(name="")
+
+    def listen(text: str) -> str:
+        where, port = parse_listen(text)
+        if is_loopback(where) or not pattern.insecure_listen:  # a certificate belongs to one host
+            return join_listen("127.0.0.1", port)
+        return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104 - as on this host
+
+    _, api, steward = names_of(number)
+    return msgspec.structs.replace(
+        config,
+        member=tuple(
+            msgspec.structs.replace(node, listen=str(member.address), dial="", directory=node.name, host="localhost")
+            for node, member in zip(config.member, members, strict=True)
+        ),
+        chunkd=(),
+        api=(
+            ApiConfig(
+                name=api,
+                object_listen=listen(pattern.object_listen),
+                operator_listen=listen(pattern.operator_listen),
+                insecure_listen=pattern.insecure_listen,
+            ),
+        ),
+        steward=(StewardConfig(name=steward),),
+        run="run",
+        identity=Identity(),
+    )

@@ -1,0 +1,266 @@
+"""`trilith join`: makes this host part of a running cluster.
+
+Steps, each of which can be repeated:
+
+1. Get everything from the inviting host, and store it in `joining.json`. From then on the invitation is not needed.
+2. Write the files of this host; cluster.toml comes last.
+3. Start its processes (`trilith up`), and add its disk (`trilith node add`).
+4. Take over members that another host has too many of, or a lost one had (`trilith member replace`).
+5. Remove the disks of a lost host (`trilith node remove`). The steward makes new replicas.
+"""
+
+import re
+import socket
+import ssl
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+
+import click
+import msgspec
+import trio
+
+from api.cli.hosts.exchange import connected
+from api.cli.hosts.places import MemberPlace, describe_survival, follow_members, read_members
+from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
+from api.cli.options import directory_argument
+from api.cli.output import command, say
+from api.cli.session import operate
+from api.client.endpoint import directory_of
+from api.data.nodes import Nodes
+from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress, load
+from cluster.disk import sync_directory, write_file
+from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.identity import make_key, peer_role
+from cluster.local.create import ensure_private_folder, require_utf8_path
+from cluster.local.hints import status
+from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.ports import host_ports, listen_address, require_reachable_name
+from cluster.process import read_pid
+from metaraft.protocol.client import MetaClient
+
+STATE_FILE = "joining.json"
+
+RETRIED_S = 600.0
+"""How long a step is retried. Another host may join at the same time, and members move one by one."""
+
+_WRITTEN = ("tls", "credentials.json", "cluster.key")
+_RETRY_S = 2.0
+_STDIN = "-"
+_PASSING = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
+"""Refusals that end when another member has caught up, or a command that an interrupted `join` had started."""
+
+_ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
+
+
+class State(msgspec.Struct, frozen=True):
+    """An unfinished join. `keys`: private and public keys (PEM) by role."""
+
+    keys: dict[str, tuple[str, str]]
+    address: str = ""
+    zone: str = ""
+    ports: tuple[int, ...] = ()
+    grant: Grant | None = None
+
+    def __repr__(self) -> str:
+        return f"State({self.address!r}, [hidden])"
+
+
+@click.command()
+@click.argument("token")
+@directory_argument()
+@click.option("--listen", metavar="ADDRESS", help="Where other hosts reach this one (default: as it reaches them).")
+@click.option("--name", help="Name of this host as a failure zone (default: its address).")
+@command
+def join(token: str, directory: str | None, listen: str | None, name: str | None) -> None:
+    """Make this host part of the cluster that printed TOKEN (`trilith node invite`), with its files in DIRECTORY
+    (default ./data).
+
+    If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
+    see command lines.
+    """
+    known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
+    folder = directory_of(directory).resolve()
+    require_utf8_path(folder)
+    state = _read_state(folder)
+    if state.grant is None:
+        state = _ask(known, folder, state, listen, name)
+    assert state.grant is not None
+    _write_files(folder, state, state.grant)
+    _start(folder, state, state.grant.chunkd)
+    for port, member in zip(state.ports[1:], state.grant.members, strict=False):
+        say(f"moving the metadata member {member} to this host")
+        _retried(partial(_move_member, folder, member, TcpAddress(state.address, port)))
+    for chunkd in state.grant.removed:
+        _remove(folder, chunkd)
+    config = load(folder / FILE_NAME)
+    members = _read_members(config)
+    follow_members(config, members)
+    (folder / STATE_FILE).unlink()
+    with suppress(TrilithError):  # it has ended, and this host has joined all the same
+        trio.run(_report, known, state.address)
+    names = ", ".join(sorted(state.grant.certificates))
+    click.echo(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
+    say(f"{describe_survival(members)}\n{status(str(folder))} shows the state of the cluster")
+
+
+def _read_state(folder: Path) -> State:
+    """What an interrupted command left, or a new state with new keys, which is stored. Raises Refused (ClusterExists,
+    FolderNotEmpty), Corrupt (BadState)."""
+    file = folder / STATE_FILE
+    if file.exists():
+        try:
+            return msgspec.json.decode(file.read_bytes(), type=State)
+        except UNDECODABLE as error:
+            raise Corrupt("BadState", f"{file} cannot be read: {error}; empty the folder, and join again") from error
+    if (folder / FILE_NAME).exists():
+        raise Refused("ClusterExists", f"{folder} has a cluster already; `trilith up {folder}` starts its processes")
+    if found := [name for name in _WRITTEN if (folder / name).exists()]:
+        raise Refused("FolderNotEmpty", f"{folder} has {', '.join(found)} of something else; name another folder")
+    ensure_private_folder(folder)
+    keys = {role: make_key() for role in ROLES}
+    return _store(
+        folder, State({role: (private.decode(), public.decode()) for role, (private, public) in keys.items()})
+    )
+
+
+def is_admitted(folder: Path) -> bool:
+    """Whether an interrupted `join` has its keys, so that it can go on without the invitation."""
+    return (folder / STATE_FILE).exists() and _read_state(folder).grant is not None
+
+
+def _store(folder: Path, state: State) -> State:
+    write_file(folder / STATE_FILE, msgspec.json.encode(state), 0o600)
+    sync_directory(folder.parent)
+    return state
+
+
+def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None) -> State:
+    """Ask the inviting host, and store what it gives. Raises as `exchange` and the invitation do."""
+    public = {role: key for role, (_, key) in state.keys.items()}
+
+    async def ask() -> State:
+        async with connected(token) as connection:
+            address = listen or connection.address
+            if listen is not None:
+                require_reachable_name(listen)
+            ports = tuple(host_ports(address, PORTS))
+            with listening(address, ports):  # the inviting host checks that it reaches them
+                grant = await connection.request(Join(address, zone or address, ports, public))
+        if not isinstance(grant, Grant):
+            raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
+        return State(state.keys, address, zone or address, ports, grant)
+
+    return _store(folder, trio.run(ask))
+
+
+@contextmanager
+def listening(address: str, ports: Iterable[int]) -> Iterator[None]:
+    """Accept connections at these ports of this host, and do nothing with them."""
+    with ExitStack() as opened:
+        for port in ports:
+            family, _, _, place = listen_address(address, port)
+            opened.enter_context(socket.create_server(place, family=family))
+        yield
+
+
+async def _report(token: Token, address: str) -> None:
+    async with connected(token) as connection:
+        await connection.request(Joined(address))
+
+
+def _write_files(folder: Path, state: State, grant: Grant) -> None:
+    """Write what is missing. What a person has changed since stays."""
+    tls = folder / "tls"
+    ensure_private_folder(tls)
+    files = [(tls / "ca.pem", grant.authority, 0o644)]
+    for name, certificate in grant.certificates.items():
+        private, _ = state.keys[peer_role(ssl.PEM_cert_to_DER_cert(certificate))]
+        files += [(tls / f"{name}.key", private, 0o600), (tls / f"{name}.pem", certificate, 0o644)]
+    files += [
+        (folder / "credentials.json", grant.credentials, 0o600),
+        (folder / "cluster.key", grant.cluster_key, 0o600),
+        (folder / FILE_NAME, grant.config, 0o644),
+    ]
+    for file, content, mode in files:
+        if not file.exists():
+            write_file(file, content.encode(), mode)
+
+
+def _start(folder: Path, state: State, chunkd: str) -> None:
+    """Start the processes of this host, and add its disk."""
+
+    def up() -> None:
+        if read_pid(folder / RUN_NAME / PID_FILE) is None:
+            _run("api.cli.main", "up", "--detach", "--", str(folder))
+
+    say("starting the processes of this host")
+    _retried(up)
+    say(f"adding its disk, {chunkd}")
+    place = TcpAddress(state.address, state.ports[0])
+    arguments = (chunkd, "--listen", str(place), "--zone", state.zone, "--dir", str(folder))
+    _retried(partial(_run, "api.cli.nodes", "add", *arguments))
+
+
+def _remove(folder: Path, chunkd: str) -> None:
+    """Remove the disk of a lost host, unless it has the last replica of something."""
+    say(f"removing {chunkd} of the lost host")
+    try:
+        _retried(partial(_run, "api.cli.nodes", "remove", chunkd, "--dir", str(folder)))
+    except Refused as error:
+        say(f"{chunkd} stays part of the cluster: {error.message}")
+
+
+def _read_members(config: Config) -> list[MemberPlace]:
+    async def read(meta: MetaClient, _nodes: Nodes) -> list[MemberPlace]:
+        return await read_members(meta, config)
+
+    return operate(config, read)
+
+
+def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
+    """Replace a member by one on this host, unless another host has taken it meanwhile."""
+    config = load(folder / FILE_NAME)
+    node = config.role(name)
+    assert isinstance(node, MemberConfig)
+    if not config.path(f"{node.directory}.replacing").exists():
+        member = next(member for member in _read_members(config) if member.name == name)
+        if member.address == place:
+            return
+        if str(member.address) != node.listen:
+            say(f"{name} has moved to {member.address} meanwhile, and stays there")
+            return
+    _run("api.cli.metadata.member", "replace", name, "--address", str(place), "--yes", "--dir", str(folder))
+
+
+def _retried(step: Callable[[], None]) -> None:
+    """Repeat a step while it fails for reasons that pass. Raises its last error."""
+    deadline, reported = time.monotonic() + RETRIED_S, ""
+    while True:
+        try:
+            return step()
+        except TrilithError as error:
+            if time.monotonic() > deadline or (isinstance(error, Refused) and error.code not in _PASSING):
+                raise
+            if error.message != reported:
+                reported = error.message
+                say(f"{error.message}; trying again")
+        time.sleep(_RETRY_S)
+
+
+def _run(module: str, *arguments: str) -> None:
+    """Run another command of ours. Raises Refused or Unavailable with its error."""
+    line = [sys.executable, "-P", "-m", module, *arguments]
+    done = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)  # noqa: S603 - ourselves
+    if done.returncode == 0:
+        return
+    output = done.stderr.strip() or done.stdout.strip()
+    found = _ERROR.search(output)
+    code, message = found.groups() if found else ("Failed", output)
+    kind = Refused if done.returncode in (CommandExit.REFUSED, CommandExit.USAGE) else Unavailable
+    raise kind(code, message)

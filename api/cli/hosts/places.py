@@ -1,0 +1,143 @@
+"""Where the members and disks of a cluster are, by the host in the address at which other nodes reach them."""
+
+from collections import Counter
+from collections.abc import Collection, Mapping
+
+import msgspec
+import trio
+
+from api.cli.nodes.movement import deadline
+from api.data.nodes import NodeState
+from api.data.space import disks_in_use, disks_of_node
+from cluster.config import Address, Config, MemberConfig, TcpAddress, address
+from cluster.errors import Refused, Unavailable
+from cluster.local.sections import move_member
+from metaraft.protocol.addresses import dial_address
+from metaraft.protocol.client import MetaClient, Metadata
+from metaraft.protocol.commands import RegisterDisk
+from metaraft.protocol.messages import Method, decode_members
+from metaraft.protocol.model import SpaceInfo
+
+_MEMBERSHIP_S = 5.0
+"""Timeout of a request for the membership (chosen)."""
+
+
+_HOSTS_MIN = 3
+"""On fewer hosts, one has half of the members or more."""
+
+
+class MemberPlace(msgspec.Struct, frozen=True):
+    """A metadata member. `up`: it responds; `votes`: it has caught up."""
+
+    name: str
+    address: Address
+    up: bool = True
+    votes: bool = True
+
+    @property
+    def host(self) -> str:
+        """The host in its address."""
+        return self.address.host if isinstance(self.address, TcpAddress) else ""
+
+
+class LostHost(msgspec.Struct, frozen=True):
+    """The nodes of a host that does not respond."""
+
+    addresses: frozenset[str]
+    members: tuple[str, ...]
+    chunkds: tuple[str, ...]
+
+
+async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
+    """All members, as the leader knows them. Raises Unavailable (NoQuorum)."""
+    statuses = {status.slot: status for status in await meta.status()}
+    leader = next((slot for slot, status in statuses.items() if status.role == "leader"), None)
+    if leader is None:
+        raise Unavailable("NoQuorum", "no leader has a majority of the members; `trilith status` shows which are down")
+    until = trio.current_time() + _MEMBERSHIP_S
+    membership = decode_members(await meta.channel(leader).call(Method.MEMBERS, b"", deadline=until)).in_force
+    return [
+        MemberPlace(
+            name=member.name,
+            address=dial_address(config, member, membership),
+            up=statuses[member.slot].role != "unreachable",
+            votes=membership.assignments[member.slot].voter,
+        )
+        for member in config.member
+    ]
+
+
+def member_to_move(members: Collection[MemberPlace], moving: Mapping[str, str], wanted: str) -> str | None:
+    """A member of the host that has most, if that is more than one: the `wanted` one, if it is there. `moving`: the new
+    hosts of members that are about to move."""
+    hosts = {member.name: moving.get(member.name, member.host) for member in members}
+    host, count = Counter(hosts.values()).most_common(1)[0]
+    there = [name for name in hosts if hosts[name] == host and name not in moving]
+    if count == 1 or not there:
+        return None
+    return wanted if wanted in there else max(there)
+
+
+def hosts_of_disks(info: SpaceInfo) -> dict[str, str]:
+    """The host of each chunk daemon whose disk is in use, if the metadata has its address."""
+    found = {disk.node: address(disk.address) for disk in disks_in_use(info) if disk.address}
+    return {name: place.host for name, place in found.items() if isinstance(place, TcpAddress)}
+
+
+def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, states: Collection[NodeState]) -> LostHost:
+    """The nodes of a host, given by its address or the zone of its disks. Raises Refused (UnknownHost,
+    HostResponds)."""
+    disks = hosts_of_disks(info)
+    known = {*disks.values(), *(member.host for member in members)}
+    named = {disks[disk.node] for disk in disks_in_use(info) if disk.zone == host and disk.node in disks}
+    addresses = frozenset({host} if host in known else named)
+    if len(addresses) != 1:
+        raise Refused("UnknownHost", f"no host is called {host}; there are: {', '.join(sorted(known))}")
+    lost = LostHost(
+        addresses,
+        tuple(member.name for member in members if member.host in addresses),
+        tuple(name for name, where in disks.items() if where in addresses),
+    )
+    up = {member.name for member in members if member.up} | {state.name for state in states if state.connected}
+    if responding := sorted(up.intersection(lost.members + lost.chunkds)):
+        raise Refused(
+            "HostResponds",
+            f"{', '.join(responding)} of {host} still respond; a host is replaced after `trilith down` or its loss",
+        )
+    return lost
+
+
+async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> None:
+    """Add the addresses of the configured chunk daemons to their disks: other hosts do not have their sections."""
+    for node in config.chunkd:
+        for disk in disks_of_node(info, node.name, bytes.fromhex(node.disk_id)):
+            if not disk.address:
+                located = msgspec.structs.replace(disk, address=node.dial or node.listen)
+                await meta.commit(RegisterDisk(located), deadline=deadline(config))
+
+
+def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
+    """Set the addresses of members that have moved in cluster.toml; returns their former sections. Raises Refused
+    (BadConfig)."""
+    moved = []
+    for member, known in zip(members, config.member, strict=True):
+        place = member.address
+        if isinstance(place, TcpAddress) and place != address(known.dial or known.listen, config.base):
+            move_member(config.base, member.name, place)
+            moved.append(known)
+    return moved
+
+
+def describe_survival(members: Collection[MemberPlace]) -> str:
+    """Whether the cluster survives the loss of a host, as text."""
+    catching_up = [member.name for member in members if not member.votes]
+    if catching_up:
+        return f"{', '.join(catching_up)} is catching up; until then all other members are needed"
+    hosts = Counter(member.host for member in members)
+    host, most = hosts.most_common(1)[0]
+    if 2 * (len(members) - most) > len(members):
+        return "The metadata survives the loss of any one host"
+    if len(members) == 1:
+        return f"The only metadata member is on {host}, without which the cluster stops"
+    more = max(1, _HOSTS_MIN - len(hosts))
+    return f"Without {host} the cluster stops, until {more} more {'host has' if more == 1 else 'hosts have'} joined"

@@ -1,0 +1,59 @@
+"""Invitations by a secret that all hosts were given before the cluster existed, so that nobody has to copy a token.
+
+The key of the invitation's certificate is derived from the secret, and the certificate has no random part. So both
+sides know the whole token. Anybody can fetch the certificate and test guesses of the secret with it; therefore the
+secret is long, and each guess takes a tenth of a second.
+"""
+
+import hashlib
+import hmac
+from datetime import UTC, datetime
+from pathlib import Path
+
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.x509.oid import NameOID
+
+from api.cli.hosts.exchange import fingerprint
+from api.cli.hosts.protocol import SECRET_BYTES, Token
+from cluster.errors import Refused
+from cluster.ports import HOST_PORT, HOST_PORTS
+from cluster.text import decode_text
+
+PORT = HOST_PORT + HOST_PORTS - 1
+"""Where such an invitation listens: the new hosts know no other way to find it."""
+
+LENGTH_MIN = 32
+"""Characters of a secret."""
+
+_BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
+"""A host compares the certificate itself, not its time."""
+
+
+def read_secret(file: Path) -> bytes:
+    """The secret in a file, without white space around it. Raises Refused (BadSecret)."""
+    try:
+        secret = decode_text(file.read_bytes()).strip()
+    except (OSError, ValueError) as error:
+        raise Refused("BadSecret", f"{file} cannot be read: {error}") from None
+    if len(secret) < LENGTH_MIN:
+        raise Refused(
+            "BadSecret",
+            f"the secret in {file} is shorter than {LENGTH_MIN} characters; `openssl rand -hex 32` makes a good one",
+        )
+    return secret.encode()
+
+
+def shared_token(secret: bytes, host: str) -> tuple[Token, bytes, bytes]:
+    """The token for an invitation at a host, and its certificate and key (PEM)."""
+    root = hashlib.scrypt(secret, salt=b"trilith invitation", n=2**14, r=8, p=2, dklen=32)
+    key = Ed25519PrivateKey.from_private_bytes(hmac.digest(root, b"key", "sha256"))
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "invitation")])
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, _BEGIN, _END)
+    certificate = builder.sign(key, None).public_bytes(serialization.Encoding.PEM)
+    private = key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
+    )
+    proof = hmac.digest(root, b"secret", "sha256")[:SECRET_BYTES]
+    return Token(host, PORT, fingerprint(certificate), proof, int(_END.timestamp())), certificate, private

@@ -1,0 +1,254 @@
+"""`trilith import iam`: creates the users of a MinIO cluster here, with the same access keys and secrets.
+
+They become IAM users in the account of the root key, which also owns the buckets that it imports: in MinIO, too, all
+buckets belong to one account. A name that exists already is kept as it is, so the command can be repeated.
+Keys are created last, and not for a user who lacks a policy with a Deny: that user would have more rights than before.
+"""
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote, urlencode
+
+import click
+import msgspec
+
+from api.cli.importing.iam_export import (
+    BUILT_IN,
+    Export,
+    ExportedKey,
+    ExportedUser,
+    convert_policy,
+    has_deny,
+    read_export,
+)
+from api.cli.output import command, print_json
+from api.cli.users.keys import send
+from api.client.endpoint import Access, find
+from api.client.http import Client
+from api.client.progress import shown
+from api.client.s3 import S3Client, root_of
+from api.s3.protocol import xml
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
+
+_EXISTS = frozenset({"EntityAlreadyExists", "KeyExists"})
+_FULL_ACCESS = "arn:aws:iam::aws:policy/AmazonS3FullAccess"
+_POLICY_NAME = "imported"
+_FORM = {"content-type": "application/x-www-form-urlencoded"}
+
+
+@click.command("iam")
+@click.argument("file")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--operator-endpoint", help="With --endpoint: URL of the operator port.")
+@click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.")
+@click.option("--dir", "directory", help="Folder of a local cluster (or TRILITH_DIR; default ./data).")
+@command
+def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str | None, directory: str | None) -> None:
+    """Create the users, groups and policies in FILE, from `mc admin cluster iam export`.
+
+    Needs the root key. Access keys and secrets stay the same.
+    """
+    if (endpoint is None) != (operator_endpoint is None):
+        raise click.UsageError("give --endpoint and --operator-endpoint, or neither")
+    export = read_export(Path(file))
+    access = find(directory, endpoint)
+    operator = find(directory, operator_endpoint, operator=True)
+    with S3Client(access, service="iam") as client, Client(operator) as keys:
+        result = Creation(client, keys, access, export)
+        result.run()
+    if as_json:
+        print_json({"created": result.created, "existing": result.existing, "left_out": result.left_out})
+    else:
+        click.echo("created: " + ", ".join(f"{count} {kind}" for kind, count in result.created.items()))
+        if result.existing:
+            click.echo(f"unchanged, because they exist: {shown(', '.join(result.existing))}")
+        for name, reason in result.left_out.items():
+            click.echo(f"left out: {shown(name)}: {shown(reason)}")
+    if result.is_incomplete:
+        raise SystemExit(CommandExit.INCOMPLETE)
+
+
+class Creation:
+    """Creates the content of an export. `left_out` has what was not created, with the reason."""
+
+    def __init__(self, client: S3Client, operator: Client, access: Access, export: Export) -> None:
+        self._client = client
+        self._operator = operator
+        self._access = access
+        self._export = export
+        self._arns: dict[str, str] = {}
+        self._empty_policies: set[str] = set()
+        self._missing_denies: dict[str, str] = {}  # by user, the name of a policy
+        self.created = {"users": 0, "keys": 0, "groups": 0, "policies": 0}
+        self.existing: list[str] = []
+        self.left_out: dict[str, str] = {}
+        self.is_incomplete = False
+
+    def run(self) -> None:
+        """Create all. Raises Refused (AccessDenied) and Unavailable."""
+        export = self._export
+        mapped = [*export.user_policies.values(), *export.group_policies.values()]
+        used = {name for names in mapped for name in names}
+        account = self._account()
+        for name, document in export.policies.items():
+            if name in BUILT_IN and name not in used:
+                self.left_out[f"policy {name}"] = "built into MinIO, and nobody has it"
+            else:
+                self._try(f"policy {name}", partial(self._policy, name, document, account))
+        users = [name for name in export.users if self._try(f"user {name}", partial(self._user, name))]
+        for name, group in export.groups.items():
+            if not self._try(f"group {name}", partial(self._group, name)):
+                self._note_missing(group.members or (), self._group_policies(name))
+        for name in users:
+            self._try(f"key {name}", partial(self._own_key, name, export.users[name]))
+        for access_key, key in export.keys.items():
+            self._try(f"key {access_key}", partial(self._key, access_key, key))
+        for name in export.external:
+            self.left_out[name] = "a user or group of LDAP, OpenID Connect or an identity plugin"
+
+    def _try(self, what: str, create: Callable[[], object]) -> bool:
+        """Create one thing, and return whether it exists now; a refusal is a reason to leave it out."""
+        try:
+            create()
+        except Refused as error:
+            if error.code in ("AccessDenied", "InvalidClientTokenId", "SignatureDoesNotMatch"):
+                raise
+            self.left_out[what] = error.message.removeprefix("POST /: ")
+            self.is_incomplete = True
+            return False
+        return True
+
+    def _call(self, action: str, **parameters: str) -> xml.Node:
+        body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()
+        answer = self._client.send("POST", "/", body, {}, _FORM).body()
+        return xml.parse(answer, root_of(answer))
+
+    def _account(self, access_key: str | None = None, secret_key: str | None = None) -> str:
+        """The number of the account of an access key, by default the root key. Raises Refused if the key is wrong."""
+        access = self._access
+        if access_key is not None and secret_key is not None:
+            access = replace(access, access_key=access_key, secret_key=secret_key)
+        with S3Client(access, service="sts") as client:
+            answer = client.send("POST", "/", b"Action=GetCallerIdentity&Version=2011-06-15", {}, _FORM).body()
+        result = xml.parse(answer, root_of(answer)).find("GetCallerIdentityResult")
+        return "" if result is None else result.value("Account") or ""
+
+    def _new(self, what: str, kind: str, create: Callable[[], object]) -> None:
+        try:
+            create()
+            self.created[kind] += 1
+        except Refused as error:
+            if error.code not in _EXISTS:
+                raise
+            self.existing.append(what)
+
+    def _policy(self, name: str, document: Mapping[str, Any], account: str) -> None:
+        text, dropped = convert_policy(document)
+        if dropped:
+            self.left_out[f"in policy {name}"] = f"{', '.join(dropped)}: actions that only MinIO has"
+        if text:
+            self._new(
+                f"policy {name}", "policies", lambda: self._call("CreatePolicy", PolicyName=name, PolicyDocument=text)
+            )
+            self._arns[name] = f"arn:aws:iam::{account}:policy/{name}"
+        else:
+            self._empty_policies.add(name)
+
+    def _attach_all(self, kind: str, name: str, policies: tuple[str, ...], users: tuple[str, ...]) -> None:
+        for policy in policies:
+            if not self._try(f"policy {policy} of {kind.lower()} {name}", partial(self._attach, kind, name, policy)):
+                self._note_missing(users, (policy,))
+
+    def _attach(self, kind: str, name: str, policy: str) -> None:
+        if policy in self._arns:
+            self._call(f"Attach{kind}Policy", **{f"{kind}Name": name, "PolicyArn": self._arns[policy]})
+        elif policy not in self._empty_policies:
+            raise Refused("NoSuchPolicy", "the policy was not imported")
+
+    def _note_missing(self, users: tuple[str, ...], policies: tuple[str, ...]) -> None:
+        for policy in policies:
+            if has_deny(self._export.policies.get(policy, {})):
+                self._missing_denies |= dict.fromkeys(users, policy)
+
+    def _user(self, name: str) -> None:
+        self._new(f"user {name}", "users", lambda: self._call("CreateUser", UserName=name))
+        self._attach_all("User", name, self._export.user_policies.get(name, ()), (name,))
+
+    def _group(self, name: str) -> None:
+        group, policies = self._export.groups[name], self._group_policies(name)
+        self._new(f"group {name}", "groups", lambda: self._call("CreateGroup", GroupName=name))
+        for member in group.members or ():
+            add = partial(self._call, "AddUserToGroup", GroupName=name, UserName=member)
+            if not self._try(f"member {member} of group {name}", add):
+                self._note_missing((member,), policies)
+        self._attach_all("Group", name, policies, group.members or ())
+        if group.status != "enabled":
+            self.left_out[f"policies of group {name}"] = "the group is disabled"
+
+    def _group_policies(self, name: str) -> tuple[str, ...]:
+        return self._export.group_policies.get(name, ()) if self._export.groups[name].status == "enabled" else ()
+
+    def _own_key(self, name: str, user: ExportedUser) -> None:
+        self._add_key(name, {"access_key": name, "secret_key": user.secret}, active=user.status == "enabled")
+
+    def _key(self, access_key: str, key: ExportedKey) -> None:
+        """A further key of a user. One of MinIO's root user becomes a user of its own with all rights on buckets,
+        because the root key has no further keys."""
+        if key.is_external:
+            self.left_out[f"key {access_key}"] = f"its user {key.parent} is one of LDAP, OpenID Connect or a plugin"
+            return
+        expires = _expiry(key.expiration)
+        if expires is not None and expires <= datetime.now(UTC):
+            self.left_out[f"key {access_key}"] = "it has expired"
+            return
+        body: dict[str, Any] = {"access_key": access_key, "secret_key": key.secret}
+        body["description"] = key.description or key.name
+        if expires is not None:
+            body["expires"] = expires.isoformat()
+        text = convert_policy(key.session_policy)[0] if key.session_policy else ""
+        if key.session_policy and not text:
+            raise Refused("NoRights", "its policy has only actions of MinIO")
+        owner, parent = key.parent, self._export.users.get(key.parent)
+        if parent is None:
+            owner = access_key
+            self._new(f"user {owner}", "users", lambda: self._call("CreateUser", UserName=owner))
+            if text:
+                self._call("PutUserPolicy", UserName=owner, PolicyName=_POLICY_NAME, PolicyDocument=text)
+            else:
+                self._call("AttachUserPolicy", UserName=owner, PolicyArn=_FULL_ACCESS)
+        elif text:
+            body["policy"] = msgspec.json.decode(text)
+        self._add_key(owner, body, active=key.status == "on" and (parent is None or parent.status == "enabled"))
+
+    def _add_key(self, user: str, body: dict[str, Any], *, active: bool) -> None:
+        """Add a key. One that exists must have the same secret, unless it is inactive."""
+        if (policy := self._missing_denies.get(user)) is not None:
+            raise Refused("MissingDeny", f"its user {user} would have more rights without the policy {policy}")
+        access_key, existing = body["access_key"], len(self.existing)
+        path = f"/users/{quote(user, safe='')}/keys"
+        self._new(f"key {access_key}", "keys", lambda: self._send("POST", path, body))
+        if not active:
+            self._send("PUT", f"/keys/{quote(access_key, safe='')}", {"active": False})
+        elif len(self.existing) > existing:
+            try:
+                self._account(access_key, body["secret_key"])
+            except Refused:
+                message = "this access key exists already, with another secret key"
+                raise Refused("KeyExists", message) from None
+
+    def _send(self, method: str, path: str, body: dict[str, Any]) -> None:
+        send(self._operator, method, path, body).body()
+
+
+def _expiry(text: str | None) -> datetime | None:
+    """When a key expires. MinIO writes the year 1 or 1970 for never."""
+    try:
+        found = None if text is None else datetime.fromisoformat(text)
+    except ValueError:
+        return None
+    return None if found is None or found.year <= 1970 else found

@@ -1,0 +1,167 @@
+"""What imports have copied into a cluster: which version here is a copy of which one at the source.
+
+A SQLite file per pair of endpoints, `$XDG_STATE_HOME/trilith/imports/ID.db`. Losing it, or its last rows, is safe: the
+listings of both stores then show what is missing. It allows two more things: to tell copies from the versions and
+settings that others have stored here, and to continue an unfinished upload. In WAL mode a commit does not wait for the
+disk.
+"""
+
+import contextlib
+import hashlib
+import os
+import sqlite3
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Self
+
+from api.client.resume_state import folder as uploads_folder
+from cluster.disk import lock_file
+from cluster.errors import Refused
+
+SCAN_ROWS = 1000
+"""As many as keys on a page of a listing."""
+
+_TABLES = """
+    CREATE TABLE IF NOT EXISTS copied (
+        bucket TEXT, key TEXT, copy TEXT, source TEXT, PRIMARY KEY (bucket, key, copy)
+    ) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS uploads (
+        bucket TEXT, key TEXT, source TEXT, upload_id TEXT, PRIMARY KEY (bucket, key, source)
+    ) WITHOUT ROWID;
+    CREATE TABLE IF NOT EXISTS settings (
+        bucket TEXT, name TEXT, source TEXT, copy TEXT, PRIMARY KEY (bucket, name)
+    ) WITHOUT ROWID;
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class CopiedSetting:
+    """The value of a setting at the source, and the one that this cluster showed after it was set."""
+
+    source: str
+    copy: str
+
+
+class Record:
+    """The open file, locked for this process. Thread-safe."""
+
+    def __init__(self, source: str, target: str) -> None:
+        """Raises Refused (ImportRunning, CannotRecord)."""
+        name = hashlib.sha256(f"{source}\n{target}".encode()).hexdigest()[:32]
+        path = folder() / f"{name}.db"
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        try:
+            self._lock_descriptor = lock_file(path.with_suffix(".lock"))
+        except BlockingIOError:
+            raise Refused("ImportRunning", f"another process imports from {source}; it holds {path}") from None
+        self._lock = threading.Lock()
+        try:
+            self._database = sqlite3.connect(path, isolation_level=None, check_same_thread=False)
+            self._database.execute("PRAGMA journal_mode = WAL")
+            self._database.execute("PRAGMA synchronous = NORMAL")
+            self._database.executescript(_TABLES)
+        except sqlite3.Error as error:
+            os.close(self._lock_descriptor)
+            raise Refused("CannotRecord", f"{path} cannot be used ({error}); remove it and try again") from error
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with self._using() as database:
+            database.close()
+            os.close(self._lock_descriptor)
+
+    def copies(self, bucket: str, key: str) -> dict[str, str]:
+        """Marks of copies of a key, with the marks of their sources."""
+        with self._using() as database:
+            query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
+            return dict(database.execute(query, (bucket, key)))
+
+    def scan(self, bucket: str) -> Callable[[str], dict[str, str]]:
+        """`copies` for keys that are asked in ascending order: it reads `SCAN_ROWS` at a time. What is added meanwhile
+        for later keys may be missing."""
+        rows: dict[str, dict[str, str]] = {}
+        last: str | None = ""  # all rows up to this key were read; None: all
+
+        def copies(key: str) -> dict[str, str]:
+            nonlocal rows, last
+            if last is not None and key > last:
+                query = "SELECT key, copy, source FROM copied WHERE bucket = ? AND key >= ? ORDER BY key LIMIT ?"
+                with self._using() as database:
+                    found = database.execute(query, (bucket, key, SCAN_ROWS)).fetchall()
+                rows, last = {}, None
+                if len(found) == SCAN_ROWS:  # rows of the last key may be missing
+                    last = max((each[0] for each in found if each[0] != found[-1][0]), default="")
+                for each, copy, source in found:
+                    rows.setdefault(each, {})[copy] = source
+                if last is not None and key > last:
+                    return self.copies(bucket, key)
+            return rows.get(key, {})
+
+        return copies
+
+    def add(self, bucket: str, key: str, copies: Iterable[tuple[str, str]]) -> None:
+        """Add copies of a key."""
+        rows = [(bucket, key, copy, source) for copy, source in copies]
+        with self._using() as database:
+            database.executemany("INSERT OR REPLACE INTO copied VALUES (?, ?, ?, ?)", rows)
+
+    def remove(self, bucket: str, key: str, copy: str) -> None:
+        """Forget a copy that was replaced or deleted."""
+        with self._using() as database:
+            database.execute("DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ?", (bucket, key, copy))
+
+    def forget(self, bucket: str) -> None:
+        """Forget the copies and settings of a bucket that no longer exists."""
+        with self._using() as database:
+            database.execute("DELETE FROM copied WHERE bucket = ?", (bucket,))
+            database.execute("DELETE FROM settings WHERE bucket = ?", (bucket,))
+
+    def setting(self, bucket: str, name: str) -> CopiedSetting | None:
+        """What an import has last set of a setting."""
+        with self._using() as database:
+            query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
+            found = database.execute(query, (bucket, name)).fetchone()
+            return None if found is None else CopiedSetting(*found)
+
+    def set_setting(self, bucket: str, name: str, copied: CopiedSetting | None) -> None:
+        """Store what an import has set, or forget it."""
+        with self._using() as database:
+            if copied is None:
+                database.execute("DELETE FROM settings WHERE bucket = ? AND name = ?", (bucket, name))
+            else:
+                row = (bucket, name, copied.source, copied.copy)
+                database.execute("INSERT OR REPLACE INTO settings VALUES (?, ?, ?, ?)", row)
+
+    def upload(self, bucket: str, key: str, source: str) -> str | None:
+        """The id of the unfinished upload of a version."""
+        with self._using() as database:
+            query = "SELECT upload_id FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
+            found = database.execute(query, (bucket, key, source)).fetchone()
+            return None if found is None else str(found[0])
+
+    def set_upload(self, bucket: str, key: str, source: str, upload_id: str | None) -> None:
+        """Store the id of an upload that has begun, or forget it."""
+        with self._using() as database:
+            if upload_id is None:
+                statement = "DELETE FROM uploads WHERE bucket = ? AND key = ? AND source = ?"
+                database.execute(statement, (bucket, key, source))
+            else:
+                database.execute("INSERT OR REPLACE INTO uploads VALUES (?, ?, ?, ?)", (bucket, key, source, upload_id))
+
+    @contextlib.contextmanager
+    def _using(self) -> Iterator[sqlite3.Connection]:
+        """The database, for one thread at a time. Raises Refused (CannotRecord)."""
+        with self._lock:
+            try:
+                yield self._database
+            except sqlite3.Error as error:
+                raise Refused("CannotRecord", f"{folder()} cannot be written: {error}") from error
+
+
+def folder() -> Path:
+    """The folder of all records."""
+    return uploads_folder().with_name("imports")

@@ -1,0 +1,194 @@
+"""What an import has done: counters of all buckets, the names of what was not copied, and progress on standard error.
+
+Progress has the rate and the time left. For that, another thread reads the source's listings meanwhile and counts all
+objects; until it is done, no time is shown.
+"""
+
+import contextlib
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+
+from api.cli.importing.listing import keys
+from api.cli.output import human_bytes, human_seconds, say
+from api.client.s3 import S3Client
+from cluster.errors import TrilithError
+
+NAMES_MAX = 1000
+"""Names of objects in a report; all are counted."""
+
+_TERMINAL_S = 1.0
+_LOG_S = 60.0
+_RATE_S = 30.0
+"""The rate is that of about the last half minute."""
+
+
+@dataclass(slots=True)
+class Names:
+    """Objects with a reason each."""
+
+    count: int = 0
+    first: dict[str, str] = field(default_factory=dict)
+
+    def add(self, name: str, reason: str) -> None:
+        """Add an object; a repeated name counts once while it is among the first."""
+        if name not in self.first:
+            self.count += 1
+            if len(self.first) < NAMES_MAX:
+                self.first[name] = reason
+
+
+class Report:
+    """Thread-safe. Versions and delete markers are counted as objects."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self.begin_pass()
+        self.copied = 0
+        self.copied_bytes = 0
+        self.transferred_bytes = 0
+        self.read_twice = 0
+        self.retagged = 0
+        self.deleted = 0
+        self.lost: Counter[str] = Counter()
+
+    def begin_pass(self) -> None:
+        """Forget what the next listing finds again."""
+        self.equal = 0
+        self.equal_bytes = 0
+        self.outdated = 0
+        self.failed = Names()
+        self.conflicts = Names()
+        self.settings: list[str] = []
+
+    @contextlib.contextmanager
+    def restoring(self) -> Iterator[None]:
+        """If the pass within does not finish, keep the findings of the pass before it, which are complete."""
+        before = self.equal, self.equal_bytes, self.outdated, self.failed, self.conflicts, self.settings
+        try:
+            yield
+        except BaseException:
+            self.equal, self.equal_bytes, self.outdated, self.failed, self.conflicts, self.settings = before
+            raise
+
+    def transferred(self, size: int) -> None:
+        """A piece of an object was sent."""
+        with self._lock:
+            self.transferred_bytes += size
+
+    def add_copied(self, size: int, lost: list[str], *, read_twice: bool) -> None:
+        """An object was copied. `read_twice`: a second reading was its only check."""
+        with self._lock:
+            self.copied += 1
+            self.copied_bytes += size
+            self.read_twice += read_twice
+            self.lost.update(lost)
+
+    def add_retagged(self) -> None:
+        """A former copy got the present tags of its source."""
+        with self._lock:
+            self.retagged += 1
+
+    def add_deleted(self) -> None:
+        """A former copy was deleted."""
+        with self._lock:
+            self.deleted += 1
+
+    def add_failed(self, name: str, reason: str) -> None:
+        """An object could not be copied."""
+        with self._lock:
+            self.failed.add(name, reason)
+
+    def add_conflict(self, name: str, reason: str) -> None:
+        """An object was not copied, because this cluster has another one."""
+        with self._lock:
+            self.conflicts.add(name, reason)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all objects were copied."""
+        return not self.failed.count and not self.conflicts.count
+
+
+class Total:
+    """Objects and bytes at the source."""
+
+    def __init__(self) -> None:
+        self.objects = 0
+        self.bytes = 0
+        self.is_known = False
+
+    def count(self, client: S3Client, buckets: Sequence[str]) -> None:
+        """Count them. An error ends the counting: the import itself reports it."""
+        with contextlib.suppress(TrilithError, OSError), client:
+            for bucket in buckets:
+                for _, versions in keys(client, bucket):
+                    self.objects += len(versions)
+                    self.bytes += sum(version.size for version in versions)
+            self.is_known = True
+
+
+class Rate:
+    """Objects and bytes per second, from samples of counters."""
+
+    def __init__(self) -> None:
+        self._samples: list[tuple[float, int, int]] = []
+
+    def add(self, now: float, objects: int, size: int) -> tuple[float, float]:
+        """Add a sample; the rates since the oldest one that is kept."""
+        self._samples.append((now, objects, size))
+        while len(self._samples) > 2 and now - self._samples[1][0] >= _RATE_S:
+            del self._samples[0]
+        start, first_objects, first_size = self._samples[0]
+        elapsed_s = max(now - start, 0.001)
+        return (objects - first_objects) / elapsed_s, (size - first_size) / elapsed_s
+
+
+def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
+    """One line of progress."""
+    done, done_bytes = report.equal + report.copied, report.equal_bytes + report.copied_bytes
+    objects_per_s, bytes_per_s = rates
+    of_all = f" of {total.objects:,}" if total.is_known else ""
+    text = (
+        f"{done:,}{of_all} objects, {human_bytes(done_bytes)}; {objects_per_s:.0f}/s, {human_bytes(int(bytes_per_s))}/s"
+    )
+    if report.failed.count or report.conflicts.count:
+        text += f"; {report.failed.count + report.conflicts.count} not copied"
+    left, left_bytes = total.objects - done, total.bytes - done_bytes
+    if not total.is_known or left <= 0 or not objects_per_s:
+        return text
+    seconds = max(left / objects_per_s, left_bytes / bytes_per_s if bytes_per_s else 0)
+    return f"{text}; {human_seconds(seconds)} left"
+
+
+@contextlib.contextmanager
+def progress(report: Report, client: Callable[[], S3Client], buckets: Sequence[str]) -> Iterator[None]:
+    """Print progress meanwhile: each second on a terminal, else a line per minute."""
+    total, rate, ended = Total(), Rate(), threading.Event()
+    is_terminal = sys.stderr is not None and sys.stderr.isatty()
+
+    def run() -> None:
+        while not ended.wait(_TERMINAL_S if is_terminal else _LOG_S):
+            rates = rate.add(time.monotonic(), report.equal + report.copied, report.transferred_bytes)
+            text = line(report, total, rates)
+            if is_terminal:
+                sys.stderr.write(f"\r\x1b[K{text}")
+                sys.stderr.flush()
+            else:
+                say(text)
+
+    rate.add(time.monotonic(), 0, 0)
+    threading.Thread(target=total.count, args=(client(), buckets), daemon=True).start()
+    printer = threading.Thread(target=run, daemon=True)
+    printer.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        printer.join()
+        if is_terminal:
+            sys.stderr.write("\r\x1b[K")
+            sys.stderr.flush()

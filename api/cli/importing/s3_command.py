@@ -1,0 +1,259 @@
+"""`trilith import s3`: copies buckets of another S3 store into this cluster."""
+
+import contextlib
+import os
+import time
+from collections.abc import Callable, Iterator, Sequence
+from datetime import datetime
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.importing.alignment import compare
+from api.cli.importing.buckets import Import, side_by_side
+from api.cli.importing.listing import keys
+from api.cli.importing.record import Record
+from api.cli.importing.report import Names, Report, progress
+from api.cli.importing.settings import Settings, versioning
+from api.cli.importing.workers import Workers
+from api.cli.options import BUCKET, reaches_cluster
+from api.cli.output import command, human_bytes, print_json, say
+from api.client.endpoint import Access, find, require_endpoint
+from api.client.progress import shown
+from api.client.s3 import DEFAULT_REGION, S3Client
+from cluster.errors import Refused, Unavailable
+from cluster.exit_codes import CommandExit
+
+JOBS_DEFAULT = 8
+JOBS_MAX = 64
+_FOLLOW_S = 1.0
+"""Between two passes of `--follow`."""
+_LINE_S = 5.0
+_AWAY_S = 10.0
+"""Before another pass of `--follow`, if a store is away."""
+_KEYS_BYTES_MAX = 4096
+
+
+@click.command("s3")
+@click.argument("url")
+@click.argument("buckets", nargs=-1, type=BUCKET)
+@click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
+@click.option("--follow", is_flag=True, help="Keep copying what is stored, changed and deleted there, until Ctrl-C.")
+@click.option("--tags", is_flag=True, help="Also compare the tags of what is copied already: two requests per object.")
+@click.option(
+    "--opaque-etags",
+    is_flag=True,
+    help="The source's ETags are no MD5s (minio --no-compat): compare with a second reading instead.",
+)
+@click.option(
+    "--jobs",
+    type=click.IntRange(1, JOBS_MAX),
+    default=JOBS_DEFAULT,
+    help=f"Objects at the same time (default {JOBS_DEFAULT}).",
+)
+@click.option(
+    "--keys-file",
+    help="File with the source's access key in the first line, and the secret key in the second; instead of "
+    "SOURCE_ACCESS_KEY_ID and SOURCE_SECRET_ACCESS_KEY.",
+)
+@reaches_cluster
+@command
+def s3(
+    url: str,
+    buckets: tuple[str, ...],
+    plan: bool,
+    follow: bool,
+    tags: bool,
+    opaque_etags: bool,
+    jobs: int,
+    keys_file: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Copy BUCKETS (default: all) of the S3 store at URL into this cluster, with all versions.
+
+    Run the same command again to continue: what is equal is not copied again.
+    """
+    origin = source_access(url, keys_file)
+    access = find(directory, endpoint)
+    if origin.endpoint == access.endpoint:
+        raise Refused("SameStore", f"{url} is this cluster itself")
+    region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
+
+    def source() -> S3Client:
+        return S3Client(origin, region=region)
+
+    with source() as reader, S3Client(access) as writer, Record(origin.endpoint, access.endpoint) as record:
+        names = buckets or tuple(_buckets(reader))
+        if plan:
+            _print_plan([_planned(reader, writer, record, name) for name in names], as_json=as_json)
+            return
+        workers, report = Workers(jobs, source, lambda: S3Client(access)), Report()
+        with progress(report, source, names):
+            passes = Import(
+                reader, writer, workers, record, report, deletes=follow, tags=tags, opaque_etags=opaque_etags
+            )
+            if follow:
+                with contextlib.suppress(KeyboardInterrupt):
+                    _follow(passes, lambda: buckets or tuple(_buckets(reader)), report)
+            else:
+                passes.run(names)
+    _print_report(report, as_json=as_json)
+    if not report.is_complete:
+        raise SystemExit(CommandExit.INCOMPLETE)
+
+
+def source_access(url: str, keys_file: str | None) -> Access:
+    """The source with its keys from the file or the environment. Raises Refused (BadEndpoint, NoKeys)."""
+    endpoint = require_endpoint(url)
+    if keys_file is None:
+        names = ("SOURCE_ACCESS_KEY_ID", "SOURCE_SECRET_ACCESS_KEY")
+        values = [os.environ.get(name, "") for name in names]
+        where = " and ".join(names)
+    else:
+        with Path(keys_file).open("rb") as file:
+            values = file.read(_KEYS_BYTES_MAX).decode("ascii", "replace").split()
+        where = f"the first two lines of {keys_file}"
+    if len(values) != 2 or not all(value.isascii() and value.isprintable() and value for value in values):
+        raise Refused("NoKeys", f"the access key and the secret key of {endpoint} must be in {where}")
+    return Access(endpoint, values[0], values[1], os.environ.get("SOURCE_CA_BUNDLE") or None)
+
+
+def _buckets(client: S3Client) -> Iterator[str]:
+    found = client.document("/", {}).find("Buckets")
+    for bucket in () if found is None else found.children:
+        yield bucket.value("Name") or ""
+
+
+def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report) -> None:
+    """Pass after pass, until Ctrl-C. Each that changed something is printed, and one in `_LINE_S` in any case."""
+    printed_s = -_LINE_S
+    seen: set[str] = set()
+    while True:
+        began, started_s = datetime.now().astimezone(), time.monotonic()
+        copied, deleted = report.copied, report.deleted
+        try:
+            with report.restoring() if seen else contextlib.nullcontext():
+                names = _run_pass(passes, buckets)
+        except Unavailable as error:
+            say(f"trying again in {_AWAY_S:.0f} s: {shown(error.message)}")
+            time.sleep(_AWAY_S)
+            continue
+        seen.update(names)
+        report.settings += [
+            f"{name}: it was deleted at the source, and stays in this cluster"
+            for name in sorted(seen.difference(names))
+        ]
+        ended_s, changes = time.monotonic(), (report.copied - copied, report.deleted - deleted)
+        if any(changes) or ended_s - printed_s >= _LINE_S:
+            missing = report.failed.count + report.conflicts.count
+            state = f"{missing:,} objects not copied as of" if missing else "equal to the source as of"
+            copied_now, deleted_now = changes
+            facts = f"{copied_now:,} copied, {deleted_now:,} deleted, {ended_s - started_s:.1f} s"
+            say(f"{state} {began:%H:%M:%S} ({facts})")
+            printed_s = ended_s
+        time.sleep(_FOLLOW_S)
+
+
+def _run_pass(passes: Import, buckets: Callable[[], Sequence[str]]) -> Sequence[str]:
+    """One pass through the present buckets, which it returns. It starts again if one is deleted meanwhile."""
+    while True:
+        names = buckets()
+        try:
+            passes.run(names)
+        except Refused as error:
+            if error.code != "NoSuchBucket" or buckets() == names:
+                raise
+        else:
+            return names
+
+
+# ---- the plan
+
+
+def _planned(source: S3Client, target: S3Client, record: Record, name: str) -> dict[str, Any]:
+    """What an import of a bucket would copy."""
+    state, present = versioning(source, name), versioning(target, name)
+    if state is None:
+        raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
+    objects = size = equal = conflicts = 0
+    there = iter(()) if present is None else keys(target, name)
+    copies = record.scan(name)
+    for key, ours, theirs in side_by_side(keys(source, name), there):
+        difference = compare(ours, theirs, copies(key) if theirs else {}, versioned=bool(state))
+        conflicts += difference.conflict
+        objects += len(difference.missing)
+        size += sum(version.size for version in difference.missing)
+        equal += len(ours) - len(difference.missing)
+    unsupported = list(Settings(source, target, record).unsupported(name))
+    return {
+        "name": name,
+        "objects": objects,
+        "bytes": size,
+        "equal": equal,
+        "conflicts": conflicts,
+        "not_supported": unsupported,
+    }
+
+
+def _print_plan(planned: list[dict[str, Any]], *, as_json: bool) -> None:
+    if as_json:
+        print_json({"buckets": planned})
+        return
+    for each in planned:
+        there = f"; {each['equal']:,} are equal already" if each["equal"] else ""
+        there += f"; {each['conflicts']:,} keys have another object here" if each["conflicts"] else ""
+        click.echo(f"{shown(each['name'])}: {each['objects']:,} objects to copy, {human_bytes(each['bytes'])}{there}")
+    _print_list("not supported by this cluster:", [text for each in planned for text in each["not_supported"]])
+
+
+# ---- the report
+
+
+def _print_report(report: Report, *, as_json: bool) -> None:
+    not_copied = report.settings + [f"{what} ({count:,} objects)" for what, count in sorted(report.lost.items())]
+    if as_json:
+        document = {
+            "copied": report.copied,
+            "bytes": report.copied_bytes,
+            "read_twice": report.read_twice,
+            "equal": report.equal,
+            "retagged": report.retagged,
+            "deleted": report.deleted,
+            "deleted_at_source": report.outdated,
+            "failed": report.failed.count,
+            "conflicts": report.conflicts.count,
+            "errors": report.failed.first | report.conflicts.first,
+            "not_copied": not_copied,
+        }
+        print_json(document)
+        return
+    deleted = f", {report.deleted:,} deleted" if report.deleted else ""
+    retagged = f", {report.retagged:,} of them got other tags" if report.retagged else ""
+    copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
+    click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
+    if report.read_twice:
+        click.echo(
+            f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "
+            "computed; that does not find damage on the disks of the source"
+        )
+    if report.outdated:
+        click.echo(f"{report.outdated:,} copies are of objects deleted at the source since; --follow deletes them too")
+    _print_list("not copied with them:", not_copied)
+    _print_names("failed:", report.failed)
+    _print_names("not replaced:", report.conflicts)
+
+
+def _print_names(title: str, names: Names) -> None:
+    more = names.count - len(names.first)
+    lines = [f"{name}: {reason}" for name, reason in names.first.items()]
+    _print_list(title, lines + ([f"and {more:,} more"] if more else []))
+
+
+def _print_list(title: str, lines: list[str]) -> None:
+    if lines:
+        click.echo(title)
+    for line in lines:
+        click.echo(f"  {shown(line)}")

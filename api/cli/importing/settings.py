@@ -1,0 +1,328 @@
+"""The settings of buckets: each is read at the source and set in this cluster as it is.
+
+* An import replaces only what a new bucket has, and what an import has set and nobody has changed since (`Record`).
+* It does not open a bucket to the public while that has objects from elsewhere.
+* What is kept for these reasons, or refused by this cluster, is reported with the reason.
+
+Settings are compared by their values (`_value`), because stores write the same document in different ways.
+"""
+
+import json
+from collections.abc import Callable, Iterator
+from functools import cache
+from typing import Literal
+from urllib.parse import quote
+
+from api.access.policies.document import parse as parse_policy
+from api.access.policies.public_access import is_public
+from api.cli.importing.record import CopiedSetting, Record
+from api.client.s3 import S3Client, path_of, root_of
+from api.s3.protocol import xml
+from api.s3.protocol.operations import OPERATIONS
+from cluster.errors import Refused
+
+type Versioning = Literal["", "Enabled", "Suspended"]
+"""As S3 shows it; empty until it is first enabled."""
+
+_SETTINGS = {
+    "ownershipControls": "object ownership",
+    "publicAccessBlock": "the public access block",
+    "tagging": "tags",
+    "cors": "CORS rules",
+    "requestPayment": "the payer of requests",
+    "lifecycle": "lifecycle rules",
+    "encryption": "default encryption",
+    "object-lock": "object lock",
+    "notification": "notifications",
+    "replication": "replication",
+    "website": "the website",
+    "logging": "access logs",
+    "policy": "the policy",
+}
+"""Settings by their query parameter. The policy is last: it may forbid the others."""
+
+_GROUPS = "http://acs.amazonaws.com/groups/"
+_BLOCK = "publicAccessBlock"
+_OWNERSHIP = "ownershipControls"
+
+_DEFAULTS = {
+    _OWNERSHIP: "Rule(ObjectOwnership(BucketOwnerEnforced))",
+    _BLOCK: "BlockPublicAcls IgnorePublicAcls",
+    "requestPayment": "Payer(BucketOwner)",
+}
+"""The values of a new bucket in this cluster. It has no other settings."""
+
+_WITHDRAWN = ("tagging", "cors", "policy")
+"""Copies of these are deleted when the source has none. To delete a block or the ownership would open the bucket."""
+
+_KEPT = "it was set or removed in this cluster, and stays so; the source has another value"
+
+_UNSUPPORTED = frozenset(
+    name for each in OPERATIONS if each.method == "PUT" and each.support == "not implemented" for name in each.query
+)
+
+
+def versioning(client: S3Client, bucket: str) -> Versioning | None:
+    """The state of versioning, None if there is no such bucket."""
+    try:
+        status = client.document(path_of(bucket), {"versioning": ""}).value("Status")
+    except Refused as error:
+        if error.code == "NoSuchBucket":
+            return None
+        raise
+    return "Enabled" if status == "Enabled" else "Suspended" if status == "Suspended" else ""
+
+
+def set_versioning(client: S3Client, bucket: str, state: Versioning) -> None:
+    """Enable or suspend versioning."""
+    document = xml.document("VersioningConfiguration", [xml.element("Status", state)])
+    client.send("PUT", path_of(bucket), document, {"versioning": ""}).body()
+
+
+class Settings:
+    """Copies settings. A document that this cluster refuses is sent once, until it changes."""
+
+    def __init__(self, source: S3Client, target: S3Client, record: Record) -> None:
+        self._source = source
+        self._target = target
+        self._record = record
+        self._refused: dict[tuple[str, str], tuple[bytes, str]] = {}
+
+    def configured(self, bucket: str) -> Iterator[tuple[str, bytes]]:
+        """The query parameter and the document of each setting that the bucket has at the source."""
+        for name in _SETTINGS:
+            try:
+                document = self._source.call("GET", path_of(bucket), query={name: ""}).body()
+            except Refused as error:
+                if (error.detail or {}).get("status") == "403":
+                    yield name, b""
+                continue  # not set, or not known there
+            if name == "policy" or _has_content(document):
+                yield name, document
+
+    def unsupported(self, bucket: str) -> Iterator[str]:
+        """Settings of the bucket that this release does not have."""
+        for name, _ in self.configured(bucket):
+            if name in _UNSUPPORTED:
+                yield f"{bucket}: {_SETTINGS[name]}"
+
+    def versioning_to_keep(self, bucket: str, source: Versioning, present: Versioning) -> Versioning:
+        """The state that the bucket must have after a pass: the source's, unless somebody has set another one here."""
+        if not source or (present not in ("", source) and not self._is_replaceable(bucket, "versioning", present)):
+            return present
+        return source
+
+    def switch_versioning(self, bucket: str, state: Versioning, *, is_copy: bool) -> None:
+        """Set the state. `is_copy`: the bucket follows the source, so that a later pass may change it again."""
+        set_versioning(self._target, bucket, state)
+        if is_copy:
+            self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
+
+    def copy(self, bucket: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
+        """Copy all; yields what was not copied. `foreign_key` finds an object here that came from elsewhere."""
+        foreign_key = cache(foreign_key)
+        configured = dict(self.configured(bucket))
+        for name, title in _SETTINGS.items():
+            try:
+                if name in configured:
+                    why = self._set(bucket, name, configured[name], foreign_key)
+                else:
+                    why = self._withdraw(bucket, name) if name in _WITHDRAWN else ""
+            except Refused as error:
+                why = _reason(error)
+            if why:
+                yield f"{bucket}: {title}: {why}"
+        yield from self._copy_acl(bucket, _value(_BLOCK, configured.get(_BLOCK, b"")), foreign_key)
+
+    def _document(self, bucket: str, name: str) -> bytes:
+        """A setting in this cluster, empty if there is none. Raises Refused if it may not be read."""
+        try:
+            return self._target.call("GET", path_of(bucket), query={name: ""}).body()
+        except Refused as error:
+            if (error.detail or {}).get("status") == "403":
+                raise
+            return b""
+
+    def _present(self, bucket: str, name: str) -> str:
+        return _value(name, self._document(bucket, name))
+
+    def _is_replaceable(self, bucket: str, name: str, present: str) -> bool:
+        copied = self._record.setting(bucket, name)
+        return present == (_DEFAULTS.get(name, "") if copied is None else copied.copy)
+
+    def _is_current(self, bucket: str, name: str, wanted: str, present: str) -> bool:
+        """Whether there is nothing to set. An equal value that no import has set does not become an import's."""
+        copied, current = self._record.setting(bucket, name), CopiedSetting(wanted, present)
+        if wanted == present and copied not in (None, current):
+            self._record.set_setting(bucket, name, current)
+        return wanted == present or copied == current
+
+    def _set(self, bucket: str, name: str, document: bytes, foreign_key: Callable[[], str | None]) -> str:
+        """Why it was not set, empty if it was."""
+        if not document:
+            return "the keys of the source may not read it"
+        if (refused := self._refused.get((bucket, name))) is not None and refused[0] == document:
+            return refused[1]
+        wanted, present = _value(name, document), self._present(bucket, name)
+        if self._is_current(bucket, name, wanted, present):
+            return ""
+        if not self._is_replaceable(bucket, name, present):
+            return _KEPT
+        if _opens(bucket, name, document, present) and (key := foreign_key()) is not None:
+            return _would_expose(key)
+        try:
+            self._target.send("PUT", path_of(bucket), document, {name: ""}).body()
+        except Refused as error:
+            self._refused[bucket, name] = document, _reason(error)
+            raise
+        self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # a policy may forbid the next read
+        self._record.set_setting(bucket, name, CopiedSetting(wanted, self._present(bucket, name)))
+        return ""
+
+    def _withdraw(self, bucket: str, name: str) -> str:
+        """Delete the copy of a setting that the source does not have. Returns what to report about one that stays."""
+        copied = self._record.setting(bucket, name)
+        if copied is None and name != "policy":
+            return ""
+        document = self._document(bucket, name)
+        is_copy = copied is not None and copied.copy == _value(name, document)
+        if is_copy:
+            self._target.call("DELETE", path_of(bucket), query={name: ""}).body()
+        if copied is not None:
+            self._record.set_setting(bucket, name, None)
+        if not is_copy and name == "policy" and _is_public(bucket, document):
+            return "the source has none, and the public one of this cluster stays"
+        return ""
+
+    # ---- the access control list
+
+    def _copy_acl(self, bucket: str, source_block: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
+        """Grants to everybody and to all users are copied; those to single users name ids of the other store."""
+        try:
+            grants = _grants(self._source.document(path_of(bucket), {"acl": ""}))
+        except Refused:
+            return
+        to_groups = [grant for grant in grants if grant[0].startswith(_GROUPS)]
+        others = sum(grant not in to_groups and grant[1] != "FULL_CONTROL" for grant in grants)  # not the owner
+        if others:
+            yield f"{bucket}: grants to {others} single users in its access control list"
+        try:
+            why = self._set_acl(bucket, to_groups, source_block, foreign_key)
+        except Refused as error:
+            why = _reason(error)
+        if why:
+            yield f"{bucket}: its access control list: {why}"
+
+    def _set_acl(
+        self, bucket: str, grants: list[tuple[str, str]], source_block: str, foreign_key: Callable[[], str | None]
+    ) -> str:
+        """Why it was not set, empty if it was."""
+        acl = self._target.document(path_of(bucket), {"acl": ""})
+        owner = acl.find("Owner")
+        owner_id = "" if owner is None else owner.value("ID") or ""
+        wanted = _acl_value(grants)
+        present = _acl_value([grant for grant in _grants(acl) if grant != (owner_id, "FULL_CONTROL")])
+        copied = self._record.setting(bucket, "acl")
+        if not grants:
+            if copied is not None and present in ("", copied.copy):  # a block hides public grants, which must end too
+                self._target.call("PUT", path_of(bucket), query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
+                self._record.set_setting(bucket, "acl", None)
+                return ""
+            return "it is private at the source, and stays public in this cluster" if _GROUPS in present else ""
+        if self._is_current(bucket, "acl", wanted, present):
+            return ""
+        if not self._is_replaceable(bucket, "acl", present):
+            return _KEPT
+        if (key := foreign_key()) is not None:
+            return _would_expose(key)
+        if why := self._allow_acls(bucket, source_block):
+            return why
+        headers = {"x-amz-grant-full-control": f'id="{owner_id}"'}
+        for uri, permission in grants:
+            name = f"x-amz-grant-{permission.lower().replace('_', '-')}"
+            headers[name] = ", ".join(filter(None, (headers.get(name), f'uri="{uri}"')))
+        self._target.call("PUT", path_of(bucket), query={"acl": ""}, headers=headers).body()
+        self._record.set_setting(bucket, "acl", CopiedSetting(wanted, wanted))
+        return ""
+
+    def _allow_acls(self, bucket: str, source_block: str) -> str:
+        """Change the block and the ownership of a new bucket, which allow no public list. Returns why it did not."""
+        block, ownership = self._present(bucket, _BLOCK), self._present(bucket, _OWNERSHIP)
+        is_blocked, is_enforced = block not in ("", source_block), ownership == _DEFAULTS[_OWNERSHIP]
+        if is_blocked and (source_block or not self._is_replaceable(bucket, _BLOCK, block)):
+            return "this cluster blocks public access to the bucket"
+        if is_enforced and not self._is_replaceable(bucket, _OWNERSHIP, ownership):
+            return "the object ownership in this cluster allows none"
+        if is_blocked:
+            self._target.call("DELETE", path_of(bucket), query={_BLOCK: ""}).body()
+            self._record.set_setting(bucket, _BLOCK, CopiedSetting("", ""))
+        if is_enforced:
+            rule = xml.group("Rule", xml.element("ObjectOwnership", "BucketOwnerPreferred"))
+            document = xml.document("OwnershipControls", [rule])
+            self._target.send("PUT", path_of(bucket), document, {_OWNERSHIP: ""}).body()
+            self._record.set_setting(bucket, _OWNERSHIP, CopiedSetting("", _value(_OWNERSHIP, document)))
+        return ""
+
+
+def _reason(error: Refused) -> str:
+    return error.message.partition(": ")[2] or error.message
+
+
+def _would_expose(key: str) -> str:
+    return f"it could make objects public that were not imported, such as {key!r}; set it yourself if they may be"
+
+
+def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
+    """Whether a setting can make objects public. The block and the ownership keep lists of objects from counting."""
+    if name == _BLOCK:
+        return not set(present.split()) <= set(_value(name, document).split())
+    if name == _OWNERSHIP:
+        return present == _DEFAULTS[_OWNERSHIP]
+    return name == "policy" and _is_public(bucket, document)
+
+
+def _is_public(bucket: str, policy: bytes) -> bool:
+    try:
+        return is_public(parse_policy(policy, "bucket", bucket))
+    except Refused:  # none, or one that this cluster refuses too
+        return False
+
+
+def _grants(acl: xml.Node) -> list[tuple[str, str]]:
+    """The group's URI or the user's id, and the permission, of each grant."""
+    found = acl.find("AccessControlList")
+    return [
+        (grantee.value("URI") or grantee.value("ID") or "", grant.value("Permission") or "")
+        for grant in (() if found is None else found.children)
+        for grantee in grant.all("Grantee")
+    ]
+
+
+def _acl_value(grants: list[tuple[str, str]]) -> str:
+    return " ".join(sorted({f"{grantee}={permission}" for grantee, permission in grants}))
+
+
+def _value(name: str, document: bytes) -> str:
+    """A document without its layout, empty for none. That of a block is the flags that are set."""
+    try:
+        if name == "policy":
+            return json.dumps(json.loads(document), sort_keys=True)
+        root = xml.parse(document, root_of(document))
+    except (Refused, ValueError, RecursionError):
+        return document.decode(errors="replace")
+    if name == _BLOCK:
+        return " ".join(sorted(flag.name for flag in root.children if flag.text.strip().lower() == "true"))
+    return " ".join(map(_element_value, root.children))  # the order of CORS rules counts
+
+
+def _element_value(node: xml.Node) -> str:
+    inner = " ".join(sorted(map(_element_value, node.children))) if node.children else quote(node.text)
+    return f"{node.name}({inner})"
+
+
+def _has_content(document: bytes) -> bool:
+    try:
+        root = xml.parse(document, root_of(document))
+    except Refused:
+        return False
+    return bool(root.children)

@@ -1,0 +1,54 @@
+"""Threads that copy keys. They are daemon threads: Ctrl-C ends the command at once, also within a large object."""
+
+import queue
+import threading
+from collections.abc import Callable
+
+from api.cli.importing.transfer import Stores
+from api.client.s3 import S3Client
+
+_WAITING_PER_THREAD = 4
+
+type Job = Callable[[Stores], None]
+
+
+class Workers:
+    """A bounded queue of jobs, and threads with clients of their own. After an error that a job raises, no further job
+    is run until `reset`."""
+
+    def __init__(self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client]) -> None:
+        self._jobs: queue.Queue[Job] = queue.Queue(count * _WAITING_PER_THREAD)
+        self._error: Exception | None = None
+        for _ in range(count):
+            stores = Stores(source(), source(), target())
+            threading.Thread(target=self._run, args=(stores,), daemon=True).start()
+
+    def submit(self, job: Job) -> None:
+        """Add a job; waits while the queue is full. Raises the error of a former job."""
+        self._check()
+        self._jobs.put(job)
+
+    def wait(self) -> None:
+        """Wait until all jobs are done. Raises the error of one."""
+        self._jobs.join()
+        self._check()
+
+    def reset(self) -> None:
+        """Wait for the jobs of a pass that has failed, and forget its error."""
+        self._jobs.join()
+        self._error = None
+
+    def _check(self) -> None:
+        if self._error is not None:
+            raise self._error
+
+    def _run(self, stores: Stores) -> None:
+        while True:
+            job = self._jobs.get()
+            try:
+                if self._error is None:
+                    job(stores)
+            except Exception as error:  # noqa: BLE001 - raised in the main thread
+                self._error = error
+            finally:
+                self._jobs.task_done()

@@ -1,0 +1,181 @@
+"""`trilith status`: the health of the cluster, its processes, disks, and the progress of repairs."""
+
+import contextlib
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.output import command, human_bytes, human_seconds, print_json
+from api.client.endpoint import directory_of, find
+from api.client.http import Client, decode
+from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
+from cluster.errors import Unavailable
+from cluster.exit_codes import CommandExit
+from cluster.local.hosts import local_nodes_only
+from cluster.local.role_logs import last_error
+from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
+from cluster.ports import is_taken
+from cluster.process import read_pid
+
+WATCH_S = 2.0
+
+
+@click.command()
+@click.argument("directory", required=False)
+@click.option("--dir", "dir_option", help="The same as DIRECTORY (or TRILITH_DIR; default ./data).")
+@click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")
+@command
+def status(directory: str | None, dir_option: str | None, endpoint: str | None, as_json: bool, watch: bool) -> None:
+    """Show the health of the cluster, its processes, disks, and the progress of repairs.
+
+    \b
+    Exit codes: 0 all chunks are replicated; 5 no response; 8 chunks lack replicas.
+    """
+    if directory is not None and dir_option not in (None, directory):
+        raise click.UsageError("DIRECTORY and --dir name two clusters; give one of them")
+    folder = directory or dir_option
+    while watch:
+        if sys.stdout.isatty():
+            click.clear()
+        with contextlib.suppress(Unavailable):
+            _show(folder, endpoint, as_json=as_json)
+        time.sleep(WATCH_S)
+    if _show(folder, endpoint, as_json=as_json).get("under_replicated"):
+        sys.exit(CommandExit.INCOMPLETE)
+
+
+def _show(folder: str | None, endpoint: str | None, *, as_json: bool) -> dict[str, Any]:
+    """Print the status once, and return it. Raises Unavailable."""
+    try:
+        with Client(find(folder, endpoint, operator=True)) as client:
+            facts = decode(client.call("GET", "/status"), dict[str, Any])
+    except Unavailable:
+        if endpoint is None and not as_json and (directory_of(folder) / FILE_NAME).exists():
+            _print_processes(list(processes(directory_of(folder))))  # known without the API
+        raise
+    if endpoint is None:
+        facts["processes"] = list(processes(directory_of(folder)))
+    if as_json:
+        print_json(facts)
+    else:
+        _print_status(facts)
+    return facts
+
+
+def processes(folder: Path) -> Iterator[dict[str, Any]]:
+    """The processes of this host by their pid files, and the last error of those that do not run."""
+    config = local_nodes_only(load(folder / FILE_NAME))
+    run = config.path(config.run)
+    yield _process("supervisor", folder / RUN_NAME / PID_FILE, run, None)
+    for node in config.nodes:
+        place = address(node.listen, config.base) if isinstance(node, MemberConfig | ChunkdConfig) else None
+        yield _process(node.name, run / f"{node.name}.pid", run, place)
+
+
+def _process(name: str, pid_file: Path, run: Path, place: Address | None) -> dict[str, Any]:
+    """`place`: an address that only this node listens on."""
+    pid = read_pid(pid_file)
+    if pid is not None:
+        state, why = "running", ""
+    elif (run / f"{name}{STOPPED_SUFFIX}").exists():
+        state, why = "stopped", f"on request; `trilith node start {name}` starts it"
+    elif place is not None and is_taken(place):
+        state, why = "running", "not under `trilith up`"
+    else:
+        state, why = "not running", last_error(run / f"{name}.log")
+    return {"name": name, "pid": pid, "state": state, "reason": why}
+
+
+def _print_status(facts: dict[str, Any]) -> None:
+    leader = facts["leader"] or "none"
+    click.echo(f"cluster {facts['cluster_id']}  {facts['state']}  leader {leader}  term {facts['term']}")
+    if facts.get("level_max", 0) > facts.get("level", 0):
+        click.echo(f"  level {facts['level_max']} is available: trilith level --raise (when all programs are upgraded)")
+    for reason in facts.get("reasons", []):
+        click.echo(f"  {reason}")
+    if facts.get("repair"):
+        for line in _repair(facts["repair"]):
+            click.echo(f"  {line}")
+    stopped = {process["name"] for process in facts.get("processes", []) if process["state"] == "stopped"}
+    nodes = [*((node, _member) for node in facts["members"]), *((node, _chunkd) for node in facts["chunkds"])]
+    is_spread = len({node.get("host") for node, _ in nodes} - {None, ""}) > 1
+    for node, describe in nodes:
+        state = describe(node) if node["up"] else "stopped" if node["name"] in stopped else "down"
+        where = f"  on {node['host']}" if is_spread and node["host"] else ""
+        click.echo(f"  {node['name']:<10} {state}{where}")
+    if is_spread and facts.get("processes"):
+        click.echo("processes of this host (APIs and stewards of other hosts are not shown):")
+    _print_processes(facts.get("processes", []))
+
+
+def _member(member: dict[str, Any]) -> str:
+    """The state of a member that is up."""
+    return (
+        f"{member['role']:<10} term {member['term']}  commit {member['commit']}"
+        f"  applied {member['applied']}  log {human_bytes(member['log_bytes'])}{_scrub(member)}"
+    )
+
+
+def _chunkd(chunkd: dict[str, Any]) -> str:
+    """The state of a chunk daemon that is up."""
+    return (
+        f"{chunkd['state']:<10} {chunkd['chunks']} chunks"
+        f"  {human_bytes(chunkd['bytes_free'])} free of {human_bytes(chunkd['bytes_total'])}"
+        f"{''.join(f'  {fact}' for fact in _disk_facts(chunkd))}{_draining(chunkd)}"
+    )
+
+
+def _repair(repair: dict[str, Any]) -> Iterator[str]:
+    """Lines about the steward's work on the replicas."""
+    if repair["step"] != "done":
+        left = f"{repair['left']} ({human_bytes(repair['left_bytes'])}) left"
+        rate = f", {human_bytes(repair['bytes_per_s'])}/s" if repair["bytes_per_s"] else ""
+        time_left = f", about {human_seconds(repair['seconds_left'])}" if repair["seconds_left"] else ""
+        yield f"{repair['step']} replicas: {repair['made']} made, {left}{rate}{time_left}"
+    if repair["garbage_bytes"]:
+        yield f"{human_bytes(repair['garbage_bytes'])} of deleted objects will be freed"
+
+
+def _scrub(member: dict[str, Any]) -> str:
+    """The progress of a member's scrub, if one runs."""
+    scrubbed, rows = member["walk_rows"], member["rows"]
+    return f"  rows checked {100 * scrubbed // rows} %" if 0 < scrubbed < rows else ""
+
+
+def _disk_facts(chunkd: dict[str, Any]) -> Iterator[str]:
+    """Latency, faults and scrub of a daemon, as far as it has any."""
+    if chunkd.get("latency_ms"):
+        yield f"{chunkd['latency_ms']:g} ms"
+    if chunkd.get("errors"):
+        yield f"{chunkd['errors']} errors"
+    if chunkd["bad"]:
+        yield f"{chunkd['bad']} corrupt"
+    if chunkd.get("scrub_seconds_left"):
+        yield f"scrub {chunkd['scrub_percent']:.0f} %, {human_seconds(chunkd['scrub_seconds_left'])} left"
+    if chunkd.get("scrubbed_ms"):
+        yield f"last scrub {time.strftime('%Y-%m-%d', time.localtime(chunkd['scrubbed_ms'] / 1000))}"
+
+
+def _draining(chunkd: dict[str, Any]) -> str:
+    """How far a draining disk is."""
+    if not chunkd.get("is_draining"):
+        return ""
+    left = chunkd["draining"]
+    return "  drained" if left == 0 else "  draining" if left is None else f"  draining, {left} chunks left"
+
+
+def _because(reason: str) -> str:
+    return f": {reason}" if reason else ""
+
+
+def _print_processes(found: list[dict[str, Any]]) -> None:
+    for process in found:
+        click.echo(
+            f"  {process['name']:<10} {process['state']:<12} pid {process['pid'] or '-'}{_because(process['reason'])}"
+        )

@@ -1,0 +1,289 @@
+"""`trilith init up down service`: create, run and stop the cluster of this machine."""
+
+import contextlib
+import select
+import shlex
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+import trio
+
+from api.cli.local import foreground
+from api.cli.options import directory_argument, shape_of, shape_options
+from api.cli.output import command, say
+from api.client.endpoint import directory_of
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import Timings
+from cluster.local.create import STEWARD_NAME, Shape, create
+from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
+from cluster.local.hints import program
+from cluster.local.hosts import local_nodes_only
+from cluster.local.new_node import add_node, plan_node
+from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
+from cluster.local.systemd import unit
+from cluster.log import configure, redirect
+from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
+from cluster.process import opened_process, read_pid, send_signal
+
+
+@click.command()
+@directory_argument()
+@shape_options()
+@command
+def init(directory: str | None, **shape: Any) -> None:
+    """Create a cluster in DIRECTORY (default ./data) without starting it.
+
+    With --listen and the address at which other hosts reach this one, they can join the cluster: see `trilith node
+    invite`. Its object port is on loopback then.
+    """
+    folder = directory_of(directory)
+    for_hosts = _shape_for_hosts(shape)
+    with locked(folder / RUN_NAME):
+        made = create(folder, for_hosts or shape_of(shape))
+    click.echo(f"made cluster {made.cluster_id} in {made.base}")
+    if for_hosts is not None:
+        where = shlex.quote(str(folder))
+        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} node invite --dir {where}")
+
+
+def _shape_for_hosts(given: dict[str, Any]) -> Shape | None:
+    """The shape of a cluster that other hosts will join; None if the options are those of a cluster on one machine."""
+    address = given["listen"]
+    if address in (None, "0.0.0.0", "::") or is_loopback(address):  # noqa: S104 - compared only
+        return None
+    if given["insecure_listen"] or given["transport"] == "unix":
+        return None
+    require_reachable_name(address)
+    return replace(shape_of(given | {"listen": None, "transport": "tcp"}, chunkds=1), address=address)
+
+
+@click.command()
+@directory_argument()
+@click.option("--detach", is_flag=True, help="Run in the background; return when it is ready.")
+@shape_options()
+@command
+def up(directory: str | None, detach: bool, **shape: Any) -> None:
+    """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
+
+    If the cluster has several hosts, this runs the nodes of this one.
+    """
+    folder = directory_of(directory)
+    if shape["chunkds"] is not None:
+        _refuse_if_running(folder)
+    if detach:
+        _detach(folder, shape)
+        return
+    with locked(folder / RUN_NAME), _supervisor_log(folder):
+        whole = _config(folder, shape)
+        config = local_nodes_only(whole)
+        foreground.check_startable(whole, config)
+        if not config.member and not config.chunkd:
+            say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
+        if not whole.steward:
+            say(_without_steward(whole))
+        with reserved_ports(config.api) as ports, foreground.socket_folders(config):
+            supervisor = Supervisor(config, say=say, ports=ports)
+            try:
+                trio.run(foreground.run, supervisor, config, folder)
+            except* (OSError, TrilithError) as errors:
+                raise _first(errors) from errors
+    say("stopped")
+
+
+@click.command()
+@directory_argument()
+@click.option("--user", default="", help="Run as this user (default: the owner of DIRECTORY).")
+@command
+def service(directory: str | None, user: str) -> None:
+    """Print a systemd unit that runs `trilith up DIRECTORY`.
+
+    \b
+    trilith service /srv/trilith | sudo tee /etc/systemd/system/trilith.service
+    sudo systemctl enable --now trilith
+    """
+    folder = directory_of(directory).absolute()
+    if not folder.is_dir():
+        raise Refused("NoSuchDirectory", f"there is no {folder}; `{program()} init {folder}` creates a cluster there")
+    click.echo(unit(str(Path(sys.executable).with_name("trilith")), str(folder), user or folder.owner()), nl=False)
+
+
+def _without_steward(config: Config) -> str:
+    """Advice for a configuration that is older than the steward."""
+    keys = f", and run `trilith node cert {STEWARD_NAME}`" if config.member[0].listen.startswith("tcp:") else ""
+    return (
+        f"there is no steward in {FILE_NAME}, so nothing frees disk space; "
+        f'add a section [[steward]] with name = "{STEWARD_NAME}"{keys}'
+    )
+
+
+def _first(errors: BaseExceptionGroup[Any]) -> BaseException:
+    error: BaseException = errors
+    while isinstance(error, BaseExceptionGroup):
+        error = error.exceptions[0]
+    return error
+
+
+@contextlib.contextmanager
+def _supervisor_log(folder: Path) -> Iterator[None]:
+    with (folder / RUN_NAME / LOG_FILE).open("a", buffering=1) as file:
+        configure("supervisor", "supervisor")
+        redirect(file)
+        yield
+
+
+def _config(folder: Path, shape: dict[str, Any]) -> Config:
+    """The configuration, created at the first start. Ports and the listen address may differ at each start; the rest of
+    the shape is fixed."""
+    if not (folder / FILE_NAME).exists():
+        return create(folder, shape_of(shape))
+    config = _with_chunkds(load(folder / FILE_NAME), shape["chunkds"])
+    counts = {"members": len(config.member), "apis": len(config.api)}
+    for name, count in counts.items():
+        if shape[name] is not None and int(shape[name]) != count:
+            raise Refused("ShapeFixed", f"this cluster was made with --{name} {count}; {shape[name]} was asked for")
+    made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
+    if shape["transport"] not in (None, made_with):
+        raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}")
+    apis = tuple(
+        msgspec.structs.replace(
+            api,
+            object_listen=_listen(api.object_listen, shape["listen"], shape["port"]),
+            operator_listen=_listen(api.operator_listen, shape["admin_listen"], shape["admin_port"]),
+            insecure_listen=api.insecure_listen or shape["insecure_listen"],
+        )
+        for api in config.api
+    )
+    return msgspec.structs.replace(config, api=apis)
+
+
+def _with_chunkds(config: Config, count: int | None) -> Config:
+    """The configuration with so many chunk daemons; missing ones are added."""
+    present = len(config.chunkd)
+    if count is None or count == present:
+        return config
+    if count < present:
+        raise Refused(
+            "ShapeFixed",
+            f"this cluster has {present} chunk daemons, and --chunkds {count} removes none: start it without this "
+            "option; then `trilith node drain NAME` moves the chunks of one to the others, and `trilith node remove "
+            "NAME` removes it",
+        )
+    if local_nodes_only(config).chunkd != config.chunkd:
+        raise Refused(
+            "ShapeFixed",
+            "this cluster has several hosts: start it, and run `trilith node add` on the host of each new daemon",
+        )
+    for _ in range(count - present):
+        config, node = add_node(config, plan_node(config))
+        say(f"added {node.name}")
+    return config
+
+
+def _refuse_if_running(folder: Path) -> None:
+    """Raises Refused (AlreadyRunning), with the command that adds chunk daemons then."""
+    try:
+        with locked(folder / RUN_NAME):
+            pass
+    except Refused as error:
+        raise Refused(error.code, f"{error.message}; `trilith node add` adds a chunk daemon while it runs") from None
+
+
+def _listen(configured: str, host: str | None, port: int | None) -> str:
+    old_host, old_port = parse_listen(configured)
+    return join_listen(old_host if host is None else host, old_port if port is None else port)
+
+
+def _detach(folder: Path, shape: dict[str, Any]) -> None:
+    """Start `up` in a new session, and wait until it is ready or has exited."""
+    with locked(folder / RUN_NAME):  # refused here, before the output of a running one is overwritten
+        pass
+    output = folder / RUN_NAME / "supervisor.out"
+    with output.open("wb") as sink:
+        process = subprocess.Popen(  # noqa: S603 - ourselves
+            [sys.executable, "-P", "-m", "api.cli.main", "up", *_options(shape), "--", str(folder)],
+            stdin=subprocess.DEVNULL,
+            stdout=sink,
+            stderr=sink,
+            start_new_session=True,
+        )
+    deadline = time.monotonic() + foreground.READY_S
+    try:
+        while time.monotonic() < deadline:
+            if process.poll() is not None:
+                click.echo(output.read_text(errors="replace").strip(), err=True)
+                sys.exit(process.returncode if process.returncode > 0 else 1)
+            if read_pid(folder / RUN_NAME / PID_FILE) == process.pid and (folder / ENDPOINTS_FILE).exists():
+                _print_ready(folder)
+                return
+            time.sleep(0.05)
+    except KeyboardInterrupt:
+        process.terminate()
+        process.wait()
+        raise
+    text = output.read_text(errors="replace").strip()
+    raise Unavailable(
+        "NotReady",
+        f"the cluster is not ready after {foreground.READY_S:.0f} s and still starting; "
+        f"`trilith down {folder}` ends it; "
+        f"logs are in {folder / RUN_NAME}{': ' + text if text else ''}",
+    )
+
+
+def _print_ready(folder: Path) -> None:
+    try:
+        endpoints = read_endpoints(folder)
+    except Unavailable:  # this host has no API
+        names = ", ".join(node.name for node in local_nodes_only(load(folder / FILE_NAME)).nodes)
+        click.echo(f"this host's nodes run: {names}")
+        return
+    click.echo(f"Trilith is ready: objects {endpoints.object}, operator {endpoints.operator}")
+    click.echo(f"keys {folder / 'credentials.json'}")
+
+
+def _options(shape: dict[str, Any]) -> list[str]:
+    """The command line options of a shape."""
+    options: list[str] = []
+    for name, value in shape.items():
+        option = "--" + name.replace("_", "-")
+        if value is True:
+            options.append(option)
+        elif value is not None and value is not False:
+            options += [option, str(value)]
+    return options
+
+
+@click.command()
+@directory_argument()
+@command
+def down(directory: str | None) -> None:
+    """Stop the cluster in DIRECTORY (default ./data)."""
+    folder = directory_of(directory)
+    with opened_process(folder / RUN_NAME / PID_FILE) as handle:
+        if handle is None:
+            say(f"no cluster runs in {folder}")
+            return
+        timeout_s = 3 * _shutdown_s(folder) + 10
+        with contextlib.suppress(ProcessLookupError):
+            send_signal(handle, signal.SIGTERM)
+        if not select.select([handle], [], [], timeout_s)[0]:
+            raise Unavailable(
+                "StillRunning", f"the supervisor has not ended after {timeout_s:.0f} s; see {folder / RUN_NAME}"
+            )
+    click.echo(f"the cluster in {folder} has ended")
+
+
+def _shutdown_s(folder: Path) -> float:
+    """`shutdown_s`, or its default: a cluster with an invalid configuration can be stopped, too."""
+    try:
+        return load(folder / FILE_NAME).timings.shutdown_s
+    except Refused:
+        return Timings().shutdown_s

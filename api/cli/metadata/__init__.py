@@ -1,0 +1,1 @@
+"""Commands for the metadata: its members, its feature level and its backups."""

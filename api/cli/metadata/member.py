@@ -1,0 +1,222 @@
+"""`trilith member`: lists and changes the voters."""
+
+from pathlib import Path
+
+import click
+
+from api.cli.metadata.session import DIR, config_of, operate
+from api.cli.output import command, confirm, print_json, say
+from api.client.progress import shown
+from cluster.config import FILE_NAME, Config, MemberConfig
+from cluster.errors import Refused, Unavailable
+from cluster.log import quiet
+from metaraft.members.folders import incarnation_of, prepare_successor
+from metaraft.members.operator import Member, Operator, member_of
+from metaraft.members.replace import Replacement
+from metaraft.members.replacement_state import Plan, make_note, noted, sole_command
+from metaraft.protocol.addresses import new_address
+from metaraft.protocol.messages import MembersResponse
+from metaraft.raft.membership import Membership, SlotAssignment, is_incarnation
+
+_FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
+"""Hidden aliases of options of `replace`."""
+
+
+@click.group(context_settings={"help_option_names": ["-h", "--help"]})
+def main() -> None:
+    """Manage the metadata members, which form the quorum."""
+    quiet()
+
+
+@main.command(name="list")
+@DIR
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@command
+def list_members(directory: str | None, as_json: bool) -> None:
+    """Show the voters, the leader, and the replication lag of each member."""
+    config = config_of(directory)
+
+    async def act(operator: Operator) -> list[Member]:
+        return await operator.members()
+
+    members = operate(config, act)
+    if as_json:
+        print_json(members)
+        return
+    for member in members:
+        _print(member)
+
+
+def _print(member: Member) -> None:
+    lacks = "" if not member.lacks else f"  lacks {member.lacks}"
+    error = f"  {shown(member.error)}" if member.error else ""
+    click.echo(
+        f"{member.slot}  {member.name:<12} {member.state:<8} {member.role:<11} {member.incarnation[:12]:<12}  "
+        f"{shown(member.address)}{lacks}{error}"
+    )
+
+
+@main.command(name="move-leader")
+@click.argument("name")
+@DIR
+@command
+def move_leader(name: str, directory: str | None) -> None:
+    """Make member NAME the leader."""
+    config = config_of(directory)
+    slot = member_of(config, name).slot
+
+    async def act(operator: Operator) -> None:
+        await operator.move(slot)
+        if (await operator.leader()).slot != slot:
+            raise Unavailable("NotMoved", f"{name} does not lead; another member was elected meanwhile")
+
+    operate(config, act)
+    click.echo(f"{name} leads")
+
+
+@main.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
+@click.argument("name")
+@click.option("--address", default="", help="New address of the member (tcp:HOST:PORT).")
+@click.option("--other-host", is_flag=True, help="The successor will run on another host, at --address.")
+@click.option("--new-successor", is_flag=True, help="Abandon the successor of an unfinished replacement for a new one.")
+@DIR
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@command
+def replace(name: str, address: str, other_host: bool, new_successor: bool, directory: str | None, yes: bool) -> None:
+    """Replace metadata member NAME with an empty one while the cluster runs: after disk loss or corruption, or to
+    change hosts.
+
+    To resume an interrupted replacement, repeat the command; with --new-successor it continues with another successor.
+    """
+    config = config_of(directory)
+    node = member_of(config, name)
+    if address:
+        new_address(config, address)
+    if other_host and not address:
+        raise Refused("NoAddress", "--other-host needs --address: where the other members reach the successor")
+    if len(config.member) == 1:
+        raise Refused(
+            "LastMember",
+            f"{name} is the only member: there is no other to copy the metadata from. Create a new cluster from a "
+            "snapshot: `trilith snapshot restore FILE DIRECTORY`",
+        )
+    with sole_command(config, node):
+        _replace(config, node, address=address, other_host=other_host, new_successor=new_successor, yes=yes)
+
+
+def _replace(
+    config: Config, node: MemberConfig, *, address: str, other_host: bool, new_successor: bool, yes: bool
+) -> None:
+    found = noted(config, node)
+    plan = None if new_successor else found
+    if plan is not None and (address not in ("", plan.address) or other_host != plan.other_host):
+        raise Refused(
+            "OtherReplacement",
+            f"an unfinished replacement of {node.name} has {plan.address or 'the same address'}; finish it first with "
+            f"`trilith member replace {node.name}{_options(plan)}`, or abandon its successor with --new-successor",
+        )
+
+    async def look(operator: Operator) -> Membership:
+        leader = await operator.leader()
+        _require_quorum_without(leader.in_force, leader, node)
+        return leader.in_force
+
+    membership = operate(config, look)
+    _print_plan(config, node, plan, plan.address if plan else address, other_host=other_host)
+    say(f"  {needed(membership, node)}")
+    if new_successor and found is not None:
+        say(f"  the abandoned successor {found.successor} can no longer become a member either")
+    if not yes:
+        confirm()
+    made = plan or make_note(config, node, address=address, other_host=other_host)
+
+    async def act(operator: Operator) -> None:
+        await Replacement(operator, node, made, say).run()
+
+    operate(config, act)
+
+
+def _options(plan: Plan) -> str:
+    return (f" --address {plan.address}" if plan.address else "") + (" --other-host" if plan.other_host else "")
+
+
+def _require_quorum_without(membership: Membership, leader: MembersResponse, node: MemberConfig) -> None:
+    """The leader's own check, made before the user is asked to confirm."""
+    there = (membership.voters - {node.slot}) & {leader.slot, *leader.lacking}
+    if len(there) < membership.majority and membership.assignments[node.slot].voter:
+        raise Refused(
+            "CostsQuorum",
+            f"without slot {node.slot} only {len(there)} voters respond, and {membership.majority} of "
+            f"{len(membership.assignments)} are needed: restart another member first",
+        )
+
+
+def _print_plan(config: Config, node: MemberConfig, plan: Plan | None, address: str, *, other_host: bool) -> None:
+    say(f"{node.name} (slot {node.slot}) is {'being ' if plan else ''}replaced by a successor with an empty disk:")
+    say("  its present disk is excluded from the cluster from then on, even if it returns")
+    if other_host:
+        say(f"  the successor runs on another host, at {address}; the folder here is not changed")
+    else:
+        say(f"  {folder_to_be(config.path(node.directory), begun=plan is not None)}")
+        if address:
+            say(f"  the address of the successor is {address}")
+
+
+def folder_to_be(folder: Path, *, begun: bool) -> str:
+    """What happens to a member's folder on this host; `begun`: the replacement was started before."""
+    if folder.exists():
+        return f"its folder {folder} is renamed, not deleted"
+    if begun:
+        return f"there is no folder at {folder} (any more)"
+    return f"there is no folder at {folder}: lost, or on another host? Then run this there, or use --other-host"
+
+
+def needed(membership: Membership, node: MemberConfig) -> str:
+    """How many of the other members must be available until the successor votes."""
+    left = len(membership.voters - {node.slot})
+    return f"until it has caught up and votes, {membership.majority} of the other {left} voters must be available"
+
+
+@main.command()
+@click.argument("name")
+@click.argument("incarnation")
+@click.option("--listen", default="", help="Its listen address, if not the one in cluster.toml.")
+@DIR
+@command
+def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
+    """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
+    config = config_of(directory)
+    node = member_of(config, name)
+    if not is_incarnation(incarnation):
+        raise Refused(
+            "BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits, as `replace` printed them"
+        )
+    if listen:
+        new_address(config, listen)
+
+    async def act(operator: Operator) -> None:
+        _require_expected(node, incarnation, (await operator.leader()).in_force.assignments[node.slot])
+
+    with sole_command(config, node):
+        if incarnation_of(config.path(node.directory)) != incarnation:
+            operate(config, act)
+        prepare_successor(config, node, incarnation, listen=listen)
+    click.echo(
+        f"created {config.path(node.directory)}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}"
+    )
+
+
+def _require_expected(node: MemberConfig, incarnation: str, assigned: SlotAssignment) -> None:
+    """A successor is created only for the current assignment, and once: a new folder would lack its votes."""
+    if assigned.incarnation != incarnation:
+        raise Refused("NotSeated", f"slot {node.slot} is of incarnation {assigned.incarnation}, not {incarnation}")
+    if assigned.voter:
+        raise Refused(
+            "MadeBefore",
+            f"incarnation {incarnation} already votes in slot {node.slot}; if its disk is lost, "
+            f"`trilith member replace {node.name}` chooses another",
+        )
+
+
+if __name__ == "__main__":
+    main(prog_name="trilith member")

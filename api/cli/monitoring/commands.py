@@ -1,0 +1,123 @@
+"""`trilith metrics`: prints what Prometheus and Grafana need (docs/monitoring.md)."""
+
+import json
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import click
+
+from api.cli.monitoring.dashboard import dashboard as build_dashboard
+from api.cli.monitoring.targets import Places, find_targets, listens_on_all_addresses, unreachable
+from api.cli.output import command, print_json, say
+from api.client.endpoint import directory_of, find
+from api.client.http import Client, decode
+from api.operator.metrics.token import PREFIX, derived_tokens
+from cluster.config import FILE_NAME, Config, load
+from cluster.disk import write_file
+from cluster.errors import Unavailable
+from cluster.identity import make_token, read_token, speaks_tcp
+from cluster.local.endpoints import read_endpoints
+from cluster.ports import is_loopback, parse_listen
+
+ALERTS = Path(__file__).with_name("alerts.yaml")
+
+_HOW_TO_OPEN = (
+    'set operator_listen = "0.0.0.0:{port}" in the [[api]] section of cluster.toml, with tls_cert and tls_key or '
+    "insecure_listen = true, and run `trilith down` and `trilith up`"
+)
+
+
+@click.group()
+def metrics() -> None:
+    """Print what Prometheus and Grafana need to watch the cluster."""
+
+
+@metrics.command()
+@command
+def dashboard() -> None:
+    """Print the Grafana dashboard (JSON)."""
+    print_json(build_dashboard())
+
+
+@metrics.command()
+@click.option("--docs", default="docs", show_default=True, help="URL or folder where the linked pages are.")
+@command
+def alerts(docs: str) -> None:
+    """Print the alert rules for Prometheus (YAML)."""
+    text = ALERTS.read_text(encoding="utf-8")
+    click.echo(text.replace("runbook_url: docs/", f"runbook_url: {docs.rstrip('/')}/"), nl=False)
+
+
+@metrics.command("scrape-config")
+@click.option("--dir", "directory", help="Folder of the running cluster (or TRILITH_DIR; default ./data).")
+@command
+def scrape_config(directory: str | None) -> None:
+    """Print the scrape configuration for Prometheus (YAML), with all hosts. Creates the token for it, if there is
+    none."""
+    folder = directory_of(directory)
+    running = urlsplit(read_endpoints(folder).operator)
+    config = load(folder / FILE_NAME)
+    token = config.path(config.metrics.token_file)
+    is_common = _provide_token(config, token)
+    targets = _targets(folder, config, running.netloc)
+    if not is_common and len({parse_listen(target)[0] for target in targets}) > 1:
+        say(f"{token} is valid only on hosts that have this file; delete it and run this again for a token for all")
+    lines = (
+        "scrape_configs:",
+        "  - job_name: trilith",
+        f"    scheme: {running.scheme}",
+        "    authorization:",
+        f"      credentials_file: {json.dumps(str(token))}",
+        "    static_configs:",
+        f"      - targets: {json.dumps(targets)}",
+    )
+    click.echo("\n".join(lines))
+
+
+def _provide_token(config: Config, file: Path) -> bool:
+    """Create the file of the token, or renew one of a former cluster key. Returns whether all hosts accept it. Raises
+    Refused (BadToken, NoClusterKey)."""
+    try:
+        found = read_token(file)
+    except FileNotFoundError:
+        if speaks_tcp(config):
+            write_file(file, f"{derived_tokens(config)[0]}\n".encode(), 0o600)
+        else:  # there will be no other host, and a random token outlasts the cluster key
+            make_token(file)
+        say(f"created {file}; Prometheus needs this file")
+        return speaks_tcp(config)
+    if not found.startswith(PREFIX):
+        return False
+    if found != (current := derived_tokens(config)[0]):
+        file.write_text(f"{current}\n", "ascii")  # in place: its group and mode may be those for Prometheus
+        say(f"renewed {file} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`")
+    return True
+
+
+def _targets(folder: Path, config: Config, running: str) -> list[str]:
+    """The operator port of each host once. Reports what keeps Prometheus from them."""
+    host, port = parse_listen(running)
+    is_open = listens_on_all_addresses(port)
+    targets = find_targets(config, _read_places(folder), running, is_open=is_open)
+    how = _HOW_TO_OPEN.format(port=port)
+    if is_loopback(host) and not is_open:
+        say(f"the operator port of this host listens on loopback only ({running}). To open it to other hosts, {how}")
+    if closed := unreachable(targets[1:]):
+        say(
+            f"no connection to {', '.join(closed)}: the API is down, behind a firewall, or listens on loopback only. "
+            f"To open it, on that host {how}"
+        )
+    return targets
+
+
+def _read_places(folder: Path) -> Places:
+    """Where the members and disks are, as far as that is known."""
+    try:
+        with Client(find(str(folder), None, operator=True)) as client:
+            places = decode(client.call("GET", "/status", repeatable=False), Places)
+    except Unavailable as error:
+        say(f"hosts may be missing, because the API of this host does not respond: {error.message}")
+        return Places()
+    if places.hosts and not all(node.host for node in places.chunkds):
+        say("hosts may be missing, because the address of a disk is not known; see `trilith status`")
+    return places

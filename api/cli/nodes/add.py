@@ -1,0 +1,235 @@
+"""`trilith node add`: a new chunk daemon on this host joins the running cluster.
+
+The steps are those of `cluster.local.new_node`; then the supervisor starts the process, and the disk is registered with
+the address of its daemon, by which APIs and stewards find it. Interrupted anywhere, the command completes the node when
+it is repeated. On a host without the keys of a member, API or steward it only sets the daemon up; `--remote` registers
+that from another host.
+"""
+
+from contextlib import suppress
+from pathlib import Path
+
+import click
+import msgspec
+import trio
+
+from api.cli.nodes.change import WEIGHT
+from api.cli.nodes.movement import DIRECTORY_HELP, deadline, rebalancing
+from api.cli.nodes.replace import pid_file, wait_started
+from api.cli.output import command, meter, say
+from api.cli.session import operate
+from api.client.endpoint import directory_of
+from api.data.nodes import Nodes
+from api.data.space import disks_in_use
+from chunkd.protocol.client import ChunkClient
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address, load
+from cluster.errors import Refused, Unavailable
+from cluster.identity import operator_identity, speaks_tcp
+from cluster.local.hints import replace_disk
+from cluster.local.hosts import local_nodes_only
+from cluster.local.new_node import add_node, has_disk, plan_node
+from cluster.local.role_logs import last_reason
+from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
+from cluster.ports import is_taken
+from cluster.process import read_pid
+from metaraft.protocol.client import MetaClient, Metadata
+from metaraft.protocol.commands import RegisterDisk, RemoveDisk
+from metaraft.protocol.model import Disk, SpaceInfo
+
+_LEVEL = 2
+"""Feature level at which the metadata knows the addresses of disks."""
+
+
+@click.command()
+@click.argument("name", required=False)
+@click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
+@click.option("--zone", help="Its failure zone (default: a new one, or that of this host).")
+@click.option("--weight", type=WEIGHT, default=100, help="Its share of the chunks (default 100).")
+@click.option("--listen", metavar="ADDRESS", help="tcp:HOST:PORT or unix:PATH (default: like the other nodes here).")
+@click.option("--remote", metavar="ADDRESS", help="Register NAME, which runs at this address of another host.")
+@click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
+@click.option("--dir", "directory_option", help=DIRECTORY_HELP)
+@command
+def add(
+    name: str | None,
+    directory: str | None,
+    zone: str | None,
+    weight: int,
+    listen: str | None,
+    remote: str | None,
+    plan: bool,
+    directory_option: str | None,
+) -> None:
+    """Add chunk daemon NAME (default: the next free chunk-N) on this host, while the cluster runs.
+
+    If no cluster runs here, the node joins at the next start. If the command was interrupted, run it again.
+    """
+    config = load(directory_of(directory_option) / FILE_NAME)
+    if remote is not None:
+        if name is None:
+            raise click.UsageError("--remote needs the NAME of the node")
+        place = address(remote, config.base)
+        zone = zone or (place.host if isinstance(place, TcpAddress) else name)
+        _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone, weight=weight))
+        return
+    may_register = _may_register(config)
+    info = _read_space(config) if may_register else None
+    node = None if info is None else find_unfinished(config, info, name, directory)
+    is_planned = node is not None
+    if node is None:
+        taken = None if info is None else _taken(info, name)
+        node = plan_node(config, name, directory=directory, zone=zone, weight=weight, listen=listen, taken=taken)
+        if info is None and may_register and has_disk(config, node):
+            raise Refused(
+                "NotRunning",
+                f"{config.path(node.directory)} is a disk already, which the running cluster must take back; start it, "
+                "and run this again",
+            )
+    if plan:
+        click.echo(_describe_plan(config, info, node))
+        return
+    if not is_planned:
+        in_use = {} if info is None else {disk.disk_id.hex(): disk.node for disk in disks_in_use(info)}
+        config, node = add_node(config, node, in_use)
+    if info is None:
+        joins = "it joins when the cluster starts" if may_register else "start it, if no supervisor runs here"
+        click.echo(f"{node.name} was added to {config.base}/{FILE_NAME}; {joins}")
+        if not may_register:
+            ask_to_start(Path(config.base, RUN_NAME), node.name)
+            click.echo(
+                "then register it on a host with the keys of a member: "
+                f"trilith node add {node.name} --remote {node.dial or node.listen} --zone {node.zone or node.host} "
+                f"--weight {node.weight}"
+            )
+        return
+    if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):
+        program = f"`python -P -m chunkd --config {config.base}/{FILE_NAME} --node {node.name}`"
+        say(f"no supervisor runs here; start {program}")
+    _register(config, node)
+
+
+def _may_register(config: Config) -> bool:
+    """Whether this host has keys with which the metadata may be used."""
+    folder = config.path(config.identity.tls)
+    others = [node.name for node in config.nodes if not isinstance(node, ChunkdConfig)]
+    return not speaks_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
+
+
+def _read_space(config: Config) -> SpaceInfo | None:
+    """The disks of the cluster; None if it does not run. Raises Refused (LevelTooLow), Unavailable."""
+
+    async def act(meta: MetaClient, nodes: Nodes) -> SpaceInfo:
+        info = await nodes.space.read(since=trio.current_time())
+        if max(member.level for member in await meta.status()) < _LEVEL:
+            raise Refused(
+                "LevelTooLow", f"nodes can be added from feature level {_LEVEL} on; `trilith level --raise` raises it"
+            )
+        return info
+
+    is_supervised = read_pid(Path(config.base, RUN_NAME, PID_FILE)) is not None
+    all_here = local_nodes_only(config).member == config.member
+    listening = any(is_taken(address(member.listen, config.base)) for member in config.member)
+    if all_here and not is_supervised and not listening:
+        return None  # known without waiting for responses
+    try:
+        return operate(msgspec.structs.replace(config, chunkd=()), act)  # unfinished ones must not be registered yet
+    except Unavailable:
+        if is_supervised:
+            raise
+        return None
+
+
+def _taken(info: SpaceInfo, name: str | None) -> list[str]:
+    """Names that a new node may not have. One that was removed may return under its name, if that is given."""
+    return [disk.node for disk in info.disks if disk.state != "removed" or name is None]
+
+
+def find_unfinished(
+    config: Config, info: SpaceInfo, name: str | None, directory: str | None = None
+) -> ChunkdConfig | None:
+    """A node of this host that an interrupted command left unregistered, or the one with this name or folder."""
+    if name is None and directory is not None:
+        here = local_nodes_only(config).chunkd
+        return next((node for node in here if config.path(node.directory) == config.path(directory)), None)
+    names = {disk.node for disk in disks_in_use(info)}
+    first = {disk.disk_id.hex() for disk in info.disks}
+    for node in local_nodes_only(config).chunkd:
+        if node.name == name or (name is None and node.name not in names and node.disk_id not in first):
+            return node
+    return None
+
+
+def _describe_plan(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -> str:
+    text = (
+        f"{node.name} would use {config.path(node.directory)} in zone {node.zone or node.host}, with weight "
+        f"{node.weight}, at {node.dial or node.listen}"
+    )
+    if info is None:
+        return f"{text}; no cluster runs here, so it would join at the next start"
+    with meter() as progress:
+        progress.start("chunks", None)
+        after = [*info.disks, _disk(node)]
+
+        async def act(meta: MetaClient, _nodes: Nodes) -> str:
+            return (await rebalancing(meta, config, info.disks, after, progress.add)).describe(config)
+
+        return f"{text}; {operate(config, act)}"
+
+
+def _disk(node: ChunkdConfig) -> Disk:
+    return Disk(
+        disk_id=bytes.fromhex(node.disk_id),
+        node=node.name,
+        zone=node.zone or node.host,
+        weight=node.weight,
+        address=node.dial or node.listen,
+    )
+
+
+def _register(config: Config, node: ChunkdConfig) -> None:
+    """Wait until the daemon responds, and register its disk."""
+
+    async def act(meta: MetaClient, nodes: Nodes) -> bytes:
+        disk = msgspec.structs.replace(_disk(node), disk_id=await _wait_for_disk(config, node))
+        info = await nodes.space.read(since=trio.current_time())
+        if any(other.node == node.name and other.disk_id != disk.disk_id for other in disks_in_use(info)):
+            raise Refused("DiskExists", f"{node.name} has a new disk; {replace_disk(node.name, config.base)} uses it")
+        await register(meta, config, info, disk)
+        return disk.disk_id
+
+    try:
+        disk_id = operate(msgspec.structs.replace(config, chunkd=()), act)
+    except Unavailable as error:
+        if error.code != "NotStarted":
+            raise
+        reason = last_reason(config.path(config.run) / f"{node.name}.log")
+        raise Unavailable(error.code, f"{error.message}{': ' + reason if reason else ''}") from None
+    click.echo(f"{node.name} is part of the cluster, with disk {disk_id.hex()}")
+
+
+async def register(meta: Metadata, config: Config, info: SpaceInfo, disk: Disk) -> None:
+    """Take a disk into use that is new, or was removed. Interrupted anywhere, it can be repeated."""
+    known = next((other for other in info.disks if other.disk_id == disk.disk_id), None)
+    returns = known is not None and known.state == "removed"
+    if known is not None and not returns:  # what an operator has set stays
+        disk = msgspec.structs.replace(disk, zone=known.zone, weight=known.weight)
+    await meta.commit(RegisterDisk(disk), deadline=deadline(config))
+    if returns:  # last: this ends the state by which a repeated command knows what is left to do
+        await meta.commit(RemoveDisk(disk.disk_id, restore=True, active=True), deadline=deadline(config))
+
+
+async def _wait_for_disk(config: Config, node: ChunkdConfig) -> bytes:
+    """The id of the daemon's disk, once it responds. Raises Unavailable (NotStarted)."""
+    client = ChunkClient(node, config, operator_identity(config))
+    found: bytes | None = None
+    async with trio.open_nursery() as nursery:
+        await nursery.start(client.run)
+        await wait_started(client.wait_connected, pid_file(config, node))
+        with suppress(Unavailable):
+            found = (await client.status(deadline=deadline(config))).disk_id
+        nursery.cancel_scope.cancel()
+    if found is None:
+        raise Unavailable(
+            "NotStarted", f"{node.name} does not respond at {client.address}; run this again when it does"
+        )
+    return found

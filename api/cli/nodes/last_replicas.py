@@ -1,0 +1,68 @@
+"""Restores a removed disk if chunks have no replica without it.
+
+A check before the removal cannot exclude that: an upload that had begun earlier may end with a replica on that disk
+alone, and the steward may drop one that the check has found elsewhere. So the rows are read once more afterwards, also
+when an interrupted command is repeated.
+"""
+
+from collections.abc import Iterable
+from itertools import batched
+
+from api.cli.nodes.movement import deadline
+from api.steward.repair.throttle import throttled
+from cluster.config import Config
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands import RemoveDisk
+from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.protocol.queries import GetHolders, ListChunks
+
+_QUERIED_MAX = 1000
+
+
+def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
+    """The removed and replaced disks of a node. `first`: the configured one."""
+    removed = [disk for disk in info.disks if disk.state == "removed"]
+    return [disk.disk_id for disk in removed if disk.disk_id == first or disk.node == node]
+
+
+async def restore_if_needed(
+    meta: Metadata, config: Config, disks: Iterable[bytes], others: tuple[bytes, ...] = ()
+) -> bytes | None:
+    """Restore the first of these removed disks that has the only replica of a chunk; returns its id, else None.
+
+    It is draining then. `others` as in RemoveDisk.
+    """
+    disks = tuple(disks)
+    lost_before: set[bytes] = set()
+    while disks and (lost := await _without_replica(meta, config, lost_before)):
+        for disk_id in disks:
+            await meta.commit(RemoveDisk(disk_id, restore=True), deadline=deadline(config))
+            if await _holds_any(meta, config, disk_id, lost):
+                return disk_id
+            await meta.commit(RemoveDisk(disk_id, others), deadline=deadline(config))
+        lost_before.update(*lost.values())
+    return None
+
+
+async def _without_replica(meta: Metadata, config: Config, but: set[bytes]) -> dict[Scheme, list[bytes]]:
+    """The referenced chunks that no registered disk has, by scheme."""
+    found: dict[Scheme, list[bytes]] = {}
+    cursor: bytes | None = b""
+    while cursor is not None:
+        async with throttled():
+            page = await meta.read(ListChunks(cursor), deadline=deadline(config))
+        for chunk in page.chunks:
+            if not chunk.holders and chunk.chunk_id not in but:
+                found.setdefault(chunk.scheme, []).append(chunk.chunk_id)
+        cursor = page.cursor
+    return found
+
+
+async def _holds_any(meta: Metadata, config: Config, disk_id: bytes, chunks: dict[Scheme, list[bytes]]) -> bool:
+    """Whether the metadata names the disk for one of the chunks."""
+    for scheme, chunk_ids in chunks.items():
+        for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
+            found = await meta.read(GetHolders(scheme, batch), deadline=deadline(config))
+            if any(disk_id in chunk.holders for chunk in found.chunks.values()):
+                return True
+    return False

@@ -1,0 +1,110 @@
+"""What a change of disks moves: reads all chunk rows, and compares where replicas belong before and after."""
+
+from collections.abc import Callable, Iterable
+from typing import Any
+
+import msgspec
+import trio
+
+from api.cli.output import human_bytes, human_seconds
+from api.data.nodes import Nodes
+from api.steward.repair.throttle import throttled
+from cluster.config import Config
+from cluster.placement import place
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Disk, Replicated
+from metaraft.protocol.queries import ListBuckets, ListChunks, ListedChunk
+
+DIRECTORY_HELP = "Folder of the cluster, on one of its hosts (or TRILITH_DIR; default ./data)."
+
+
+class Movement(msgspec.Struct):
+    """Replicas to be made on other disks, and their bytes."""
+
+    replicas: int = 0
+    bytes: int = 0
+
+    def describe(self, config: Config) -> str:
+        """The movement as text, with the expected time."""
+        if not self.replicas:
+            return "no replicas are copied"
+        seconds = max(60, self.bytes / max(1, config.limits.repair_bytes_per_s))
+        return (
+            f"{self.replicas} replicas with {human_bytes(self.bytes)} are copied, in about {human_seconds(seconds)} at "
+            "limits.repair_bytes_per_s"
+        )
+
+
+async def leaving(meta: Metadata, config: Config, disk_id: bytes, on_chunks: Callable[[int], Any]) -> Movement:
+    """What must be copied before a disk can go: all its replicas."""
+    return await _sum(meta, config, lambda chunk: disk_id in chunk.holders, on_chunks)
+
+
+async def rebalancing(
+    meta: Metadata, config: Config, before: Iterable[Disk], after: Iterable[Disk], on_chunks: Callable[[int], Any]
+) -> Movement:
+    """What belongs elsewhere after the disks have changed."""
+    old, new = ([disk for disk in disks if disk.state == "active"] for disks in (before, after))
+
+    def moves(chunk: ListedChunk) -> int:
+        now, then = (
+            {disk.disk_id for disk in place(chunk.chunk_id, disks)[: chunk.scheme.disks]} for disks in (old, new)
+        )
+        return len(then - now - {*chunk.holders})
+
+    return await _sum(meta, config, moves, on_chunks)
+
+
+async def _sum(
+    meta: Metadata, config: Config, moves: Callable[[ListedChunk], int], on_chunks: Callable[[int], Any]
+) -> Movement:
+    found = Movement()
+    cursor: bytes | None = b""
+    while cursor is not None:
+        async with throttled():
+            page = await meta.read(ListChunks(cursor), deadline=deadline(config))
+            for chunk in page.chunks:
+                replicas = moves(chunk)
+                found.replicas += replicas
+                found.bytes += replicas * chunk.size
+        on_chunks(len(page.chunks))
+        cursor = page.cursor
+    return found
+
+
+async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, size: int) -> str | None:
+    """Why the other disks cannot take over from this one, which has `size` bytes; None if they can."""
+    info = await nodes.space.read(since=trio.current_time())
+    others = {each.disk_id: each.node for each in info.disks if each.state == "active" and each.weight}
+    others.pop(disk.disk_id, None)
+    copies, bucket = await copies_needed(meta, config)
+    if len(others) < copies:
+        return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
+    working = {
+        state.disk_id: state.status.bytes_free
+        for state in nodes.status()
+        if state.connected and state.status is not None and state.status.state == "ok"
+    }
+    free = [max(0, working[other] - config.limits.disk_reserve_bytes) for other in others if other in working]
+    if sum(free) < size:
+        return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
+    quorum = Replicated(copies).write_quorum
+    if disk.disk_id in working and len(free) < quorum:
+        idle = ", ".join(sorted(name for other, name in others.items() if other not in working))
+        return f"a write to bucket {bucket} needs {quorum} disks, and {len(free)} others work: {idle} take no chunks"
+    return None
+
+
+async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:
+    """The largest number of copies that a bucket has, and the name of that bucket."""
+    most, after, more = (0, ""), "", True
+    while more:
+        page = await meta.read(ListBuckets(after), deadline=deadline(config))
+        most = max([most, *((bucket.scheme.disks, bucket.name) for bucket in page.buckets)])
+        more, after = page.more, page.next_after or ""
+    return most
+
+
+def deadline(config: Config) -> float:
+    """The deadline of a call to the metadata."""
+    return trio.current_time() + config.timings.metadata_deadline_s

@@ -1,0 +1,192 @@
+"""`trilith node`: the processes of this host, chunk daemons and their disks, certificates."""
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.external import external_command
+from api.cli.output import command, say
+from api.client.endpoint import directory_of, find
+from api.client.http import Client, decode
+from cluster import identity
+from cluster.config import CHUNK_DAEMON, FILE_NAME, Config, load, role_of
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.local.hosts import local_nodes_only
+from cluster.local.role_logs import last_error
+from cluster.local.supervisor import READY_SUFFIX, RUN_NAME, STOP_SUFFIX, STOPPED_SUFFIX, ask_to_start, ask_to_stop
+from cluster.process import read_pid
+
+_START_S = 120.0  # as for `trilith up`
+_STATUS_S = 5.0  # timeout of the status request
+_SETTLE_S = 10.0  # chunk daemons are asked every second
+_POLL_S = 0.05
+
+
+@click.group()
+def node() -> None:
+    """Restart single nodes; invite hosts; add and remove chunk daemons.
+
+    Also drains them, replaces their disks, and creates certificates.
+    """
+
+
+for _name, _summary in (
+    ("list", "List the chunk daemons with their disks."),
+    ("add", "Add a chunk daemon on this host."),
+    ("set", "Change the weight or the zone of a chunk daemon."),
+    ("drain", "Move all chunks of a chunk daemon to others."),
+    ("remove", "Remove a chunk daemon that is drained or lost."),
+    ("replace", "Replace the lost disk of a chunk daemon by a new one."),
+):
+    node.add_command(external_command(_name, _summary, "api.cli.nodes", _name))
+node.add_command(external_command("invite", "Let another host join the cluster.", "api.cli.hosts", "invite"))
+
+
+@node.command()
+@click.argument("name")
+@click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
+@click.option("--new", is_flag=True, help="For a chunk daemon that `trilith node add` will add on another host.")
+@click.option("--renew", is_flag=True, help="Replace them; the running node uses them for new connections.")
+@command
+def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
+    """Create the key and certificate of node NAME, signed by the cluster's CA."""
+    config = load(directory_of(directory) / FILE_NAME)
+    role = CHUNK_DAEMON if new else role_of(config.role(name))
+    folder = config.path(config.identity.tls)
+    if not (folder / "ca.pem").exists():
+        identity.make_ca(folder, config.cluster_id)
+        say(f"made the cluster's CA in {folder}; if the cluster has one on another host, make certificates there")
+    made = renew or not (folder / f"{name}.pem").exists()
+    identity.make_node_certificate(folder, name, role, renew=renew)
+    verb = "made" if made else "there already:"
+    click.echo(f"{verb} {folder / name}.pem and {folder / name}.key; ca.pem goes with them, ca.key stays here")
+    if role == "api":
+        click.echo(f"an API needs {config.identity.credentials} and {config.identity.cluster_key} of this cluster too")
+
+
+_directory = click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
+_force = click.option("--force", is_flag=True, help="Even if the cluster cannot accept writes then.")
+
+
+@node.command()
+@click.argument("name")
+@_force
+@_directory
+@command
+def stop(name: str, force: bool, directory: str | None) -> None:
+    """Stop node NAME of this host until `trilith node start` or the next `trilith up`."""
+    config = _config_with(name, directory)
+    _stop(config, name, force=force)
+    click.echo(f"{name} is stopped; `trilith node start {name}` starts it")
+
+
+@node.command()
+@click.argument("name")
+@_directory
+@command
+def start(name: str, directory: str | None) -> None:
+    """Start node NAME of this host, after `trilith node stop` or a repair."""
+    _start(_config_with(name, directory), name)
+    click.echo(f"{name} runs")
+
+
+@node.command()
+@click.argument("name")
+@_force
+@_directory
+@command
+def restart(name: str, force: bool, directory: str | None) -> None:
+    """Restart node NAME of this host, with the programs that are installed now. Returns when it is ready."""
+    config = _config_with(name, directory)
+    _stop(config, name, force=force)
+    _start(config, name)
+    click.echo(f"{name} runs again")
+
+
+def _config_with(name: str, directory: str | None) -> Config:
+    """The configuration. Raises Refused (NoSuchNode) unless the node is one of this host."""
+    config = load(directory_of(directory) / FILE_NAME)
+    here = [node.name for node in local_nodes_only(config).nodes]
+    if name not in here:
+        raise Refused("NoSuchNode", f"{name!r} is no node of this host; these are: {', '.join(here)}")
+    return config
+
+
+def _stop(config: Config, name: str, *, force: bool) -> None:
+    was_running = read_pid(_file(config, name, ".pid")) is not None
+    if was_running and not force:
+        _refuse_outage(config, name)
+    if not ask_to_stop(Path(config.base, RUN_NAME), name):
+        raise _not_supervised(config)
+    request = Path(config.base, RUN_NAME, name + STOP_SUFFIX)
+    patience_s = 2 * config.timings.shutdown_s + 5
+
+    def is_down() -> bool:
+        return not request.exists() and (not was_running or _file(config, name, STOPPED_SUFFIX).exists())
+
+    if not _wait(is_down, patience_s):
+        why = "; its supervisor is of an older release: restart all by `trilith down`" if request.exists() else ""
+        request.unlink(missing_ok=True)
+        raise Unavailable("StillRunning", f"{name} has not ended after {patience_s:.0f} s{why}")
+
+
+def _start(config: Config, name: str) -> None:
+    pid_file = _file(config, name, ".pid")
+    if read_pid(pid_file) is not None:
+        say(f"{name} runs already")
+        return
+    if not ask_to_start(Path(config.base, RUN_NAME), name):
+        raise _not_supervised(config)
+    if not _wait(_file(config, name, READY_SUFFIX).exists, _START_S):
+        log = _file(config, name, ".log")
+        raise Unavailable("NotReady", f"{name} is not ready after {_START_S:.0f} s: {last_error(log) or f'see {log}'}")
+
+
+def _not_supervised(config: Config) -> Unavailable:
+    return Unavailable(
+        "NotRunning", f"no supervisor runs in {config.base}; `trilith up {config.base}` starts all nodes"
+    )
+
+
+def _file(config: Config, name: str, suffix: str) -> Path:
+    return config.path(config.run) / f"{name}{suffix}"
+
+
+def _wait(condition: Callable[[], bool], patience_s: float) -> bool:
+    deadline = time.monotonic() + patience_s
+    while not condition():
+        if time.monotonic() > deadline:
+            return False
+        time.sleep(_POLL_S)
+    return True
+
+
+def _refuse_outage(config: Config, name: str) -> None:
+    """Raises Refused (WouldStopWrites) if too few members or chunk daemons remained, or no API says how many. Others
+    have some time to come up: the API sees a restarted one a moment later."""
+    why: str | None = None
+
+    def is_harmless() -> bool:
+        nonlocal why
+        try:
+            with Client(find(config.base, None, operator=True), timeout_s=_STATUS_S, attempts=1) as client:
+                why = _outage(config, name, decode(client.call("GET", "/status"), dict[str, Any]))
+        except TrilithError as error:
+            why = f"the state of the other nodes is not known: {error.message}"
+        return why is None
+
+    if not _wait(is_harmless, _SETTLE_S):
+        raise Refused("WouldStopWrites", f"{why}; start the others first, or add --force")
+
+
+def _outage(config: Config, name: str, facts: dict[str, Any]) -> str | None:
+    """Why writes would stop without a node, or None."""
+    for kind, needed in (("members", len(config.member) // 2 + 1), ("chunkds", config.copies // 2 + 1)):
+        up = [node["name"] for node in facts[kind] if node["up"]]
+        others = [other for other in up if other != name and not _file(config, other, STOPPED_SUFFIX).exists()]
+        if len(others) < needed and any(node["name"] == name for node in facts[kind]):
+            return f"without {name}, {len(others)} of {len(facts[kind])} {kind} would be up, and writes need {needed}"
+    return None

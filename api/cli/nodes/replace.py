@@ -1,0 +1,272 @@
+"""`trilith node replace`: replaces the disk of a chunk daemon.
+
+Rules:
+* The new disk is empty, or one that was replaced before and comes back. An empty folder of this host is made a disk; on
+  another host `python -P -m chunkd --prepare` does that.
+* It is refused while a chunk would lose its last good replica. A replica on another disk counts if the daemon there has
+  it now, and the decision is void if one of those disks is replaced meanwhile.
+* The old disk is restored if a chunk has no other replica after the replacement (`api.cli.nodes.last_replicas`). The
+  new one stays in use, because it may have chunks already; when the command is repeated, the old one is removed.
+"""
+
+import subprocess
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+
+import click
+import msgspec
+import trio
+
+from api.cli.check.consistency import ConsistencyCheck, Report
+from api.cli.nodes.last_replicas import removed_disks, restore_if_needed
+from api.cli.nodes.movement import DIRECTORY_HELP, Movement, deadline, leaving
+from api.cli.output import command, meter, say
+from api.cli.session import operate, silent
+from api.client.endpoint import directory_of
+from api.data.nodes import Nodes, NodeState
+from api.data.space import disks_in_use, disks_of_node
+from cluster.config import FILE_NAME, ChunkdConfig, Config, load
+from cluster.errors import Refused, Unavailable
+from cluster.local.hints import make_copies, status
+from cluster.local.hosts import local_nodes_only
+from cluster.local.role_logs import reason_in
+from cluster.local.supervisor import RUN_NAME, ask_to_start
+from cluster.process import read_pid
+from metaraft.protocol.client import MetaClient, Metadata
+from metaraft.protocol.commands import RemoveDisk, ReplaceDisk
+from metaraft.protocol.model import Disk
+from metaraft.protocol.queries import GetSpace
+
+START_S = 60.0
+"""How long a daemon may take to start on its new disk (chosen)."""
+
+
+APPEAR_S = 5.0
+"""How long the supervisor may take to start the process (chosen)."""
+
+POLL_S = 0.05
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """The `old` disk is to be replaced. `found`: the disk that the daemon is on (None: it does not run). `report`: a
+    check of the old disk's chunks on the `others`."""
+
+    old: Disk
+    found: bytes | None
+    report: Report
+    others: tuple[bytes, ...]
+
+
+@click.command()
+@click.argument("name")
+@click.option("--dir", "directory", help=DIRECTORY_HELP)
+@click.option("--disk", "disk_id", help="Id of the disk to replace, if several are registered under NAME.")
+@click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
+@click.option("--plan", "plan_only", is_flag=True, help="Print what would happen, and change nothing.")
+@command
+def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan_only: bool) -> None:
+    """Replace the disk of chunk daemon NAME with a new, empty one.
+
+    Mount the new disk at the folder of NAME first. An old disk that is mounted there again is taken back in the same
+    way, with all its chunks.
+    """
+    config = load(directory_of(directory) / FILE_NAME)
+    node = config.role(name)
+    if not isinstance(node, ChunkdConfig):
+        raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
+    started = not plan_only and _start(config, node)
+    with meter() as progress:
+        progress.start("chunks", None)
+
+        async def plan_replacement(meta: MetaClient, nodes: Nodes) -> Plan:
+            if started or read_pid(pid_file(config, node)) is not None:  # an interrupted command may have started it
+                await wait_started(partial(nodes.wait_answered, node.name), pid_file(config, node))
+            plan = await make_plan(meta, nodes, config, node, disk_id, progress.add)
+            if plan.found == plan.old.disk_id and not (plan_only or started or lose_chunks):
+                info = await nodes.space.read()  # it was replaced, perhaps by a command that was interrupted
+                await refuse_last_replicas(meta, config, node, removed_disks(info, name, bytes.fromhex(node.disk_id)))
+            return plan
+
+        plan = operate(config, plan_replacement)
+        if plan_only:
+            click.echo(_describe(plan, config, progress.add))
+            return
+    if plan.found == plan.old.disk_id:
+        if not started:
+            raise Refused(
+                "DiskInUse",
+                f"{name} runs on its disk {plan.old.disk_id.hex()}. To replace it, mount an empty one at "
+                f"{config.path(node.directory)}, end process {read_pid(pid_file(config, node))}, and run this again",
+            )
+        click.echo(f"{name} runs again, on the disk that it had")
+        return
+    _refuse_loss(plan, node, config.base, lose_chunks=lose_chunks)
+    if plan.found is None:
+        _prepare(config, node)
+
+    async def act(meta: MetaClient, nodes: Nodes) -> bytes:
+        found = await _wait_for_disk(nodes, node)
+        await take_into_use(meta, config, node, found, plan, lose_chunks=lose_chunks)
+        return found
+
+    click.echo(f"{name} is on disk {operate(config, act).hex()}, in place of {plan.old.disk_id.hex()}")
+    left = plan.report.chunks - plan.report.missing
+    if left:
+        say(f"{left} chunks had a replica on the old one; the steward makes new ones, see {status(config.base)}")
+        say("keep the old disk until that reports ok: the other replicas are verified as they are copied")
+
+
+def pid_file(config: Config, node: ChunkdConfig) -> Path:
+    return config.path(config.run) / f"{node.name}.pid"
+
+
+def _start(config: Config, node: ChunkdConfig) -> bool:
+    """Have the supervisor start the daemon if it has stopped trying: the old disk may be mounted again."""
+    if read_pid(pid_file(config, node)) is not None:
+        return False
+    return ask_to_start(Path(config.base, RUN_NAME), node.name)
+
+
+async def wait_started(answer: Callable[[], Awaitable[object]], pid: Path) -> None:
+    """Wait until a daemon responds, or has ended again, because its disk is missing, for example."""
+    async with trio.open_nursery() as nursery:
+
+        async def watch() -> None:
+            with trio.move_on_after(APPEAR_S):
+                while read_pid(pid) is None:  # noqa: ASYNC110 - another process writes it
+                    await trio.sleep(POLL_S)
+            while read_pid(pid) is not None:  # noqa: ASYNC110 - as above
+                await trio.sleep(POLL_S)
+            nursery.cancel_scope.cancel()
+
+        nursery.start_soon(watch)
+        with trio.move_on_after(START_S):
+            await answer()
+        nursery.cancel_scope.cancel()
+
+
+async def make_plan(
+    meta: Metadata,
+    nodes: Nodes,
+    config: Config,
+    node: ChunkdConfig,
+    disk_id: str | None,
+    on_chunks: Callable[[int], object],
+) -> Plan:
+    """Compare the disk that a daemon is on with the registered one. Raises Refused (NoSuchDisk, WhichDisk), and what
+    the metadata raises."""
+    info = await nodes.space.read(since=trio.current_time())
+    state = _state(nodes, node.name)
+    known = disks_of_node(info, node.name, bytes.fromhex(node.disk_id))
+    if disk_id is not None:
+        known = [disk for disk in known if disk.disk_id.hex() == disk_id.lower()]
+    if not known:
+        raise Refused("NoSuchDisk", f"{node.name} has no such disk; its first one is registered without this command")
+    if len(known) > 1:
+        several = ", ".join(disk.disk_id.hex() for disk in known)
+        raise Refused("WhichDisk", f"several disks are registered under {node.name}: {several}; choose one with --disk")
+    (old,) = known
+    found = state.status.disk_id if state.connected and state.status is not None else None
+    if found == old.disk_id:
+        return Plan(old, found, Report(), ())
+    others = [other for other in nodes.up() if other.disk_id != old.disk_id]
+    quiet = [name for name in silent(nodes) if name != node.name]
+    check = ConsistencyCheck(
+        meta, others, quiet, config.timings, repair=False, on_chunks=on_chunks, held_by=old.disk_id
+    )
+    return Plan(old, found, await check.run(), tuple(other.disk_id for other in others))
+
+
+def _state(nodes: Nodes, name: str) -> NodeState:
+    return next(state for state in nodes.status() if state.name == name)
+
+
+def _describe(plan: Plan, config: Config, on_chunks: Callable[[int], object]) -> str:
+    """What a replacement would do."""
+    name, old = plan.old.node, plan.old.disk_id
+    if plan.found == old:
+        return f"{name} runs on its disk {old.hex()}, and nothing needs to be replaced"
+
+    async def act(meta: MetaClient, _nodes: Nodes) -> Movement:
+        return await leaving(meta, config, old, on_chunks)
+
+    text = f"{name} would get a new disk in place of {old.hex()}; {operate(config, act).describe(config)}"
+    lost = plan.report.objects_missing
+    return f"{text}\nat risk: the last good replicas of {lost} objects or uploads" if lost else text
+
+
+def _refuse_loss(plan: Plan, node: ChunkdConfig, folder: str, *, lose_chunks: bool) -> None:
+    """Raises Refused (LastCopies) unless all chunks of the old disk are on others, too, or may be lost."""
+    report = plan.report
+    if not report.objects_missing and not report.untraced:
+        return
+    what = f"{report.objects_missing} objects or uploads have chunks whose last good replica is on the old disk"
+    if lose_chunks:
+        say(f"{what}; they are lost with it")
+        return
+    down = f"{', '.join(report.silent)} did not respond, and may have replicas: start them. " if report.silent else ""
+    raise Refused(
+        "LastCopies",
+        f"{what} of {node.name}, {plan.old.disk_id.hex()}. {down}Mount the old disk again, or a copy of it, "
+        f"and run this again to start {node.name}; then {make_copies(folder)} makes replicas of them, and the disk "
+        "can be replaced. Or accept the loss with --lose-chunks",
+    )
+
+
+def _prepare(config: Config, node: ChunkdConfig) -> None:
+    """Make the folder a disk with the daemon's own program. Raises Refused (PrepareFailed, OtherHost)."""
+    file = str(Path(config.base, FILE_NAME))
+    command_line = [sys.executable, "-P", "-m", "chunkd", "--config", file, "--node", node.name, "--prepare"]
+    if node not in local_nodes_only(config).chunkd:
+        raise Refused(
+            "OtherHost",
+            f"{node.name} is on another host: run this command there. If that host has only chunk daemons, make the "
+            f"new disk there with `python -P -m chunkd --config cluster.toml --node {node.name} --prepare`, "
+            f"start {node.name}, and run this again",
+        )
+    done = subprocess.run(  # noqa: S603 - ourselves
+        command_line, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
+    )
+    if done.returncode != 0:
+        raise Refused("PrepareFailed", f"no disk could be made for {node.name}: {reason_in(done.stdout)}")
+
+
+async def _wait_for_disk(nodes: Nodes, node: ChunkdConfig) -> bytes:
+    """Wait for the daemon on its new disk; returns the id of that. Raises Unavailable (NotStarted)."""
+    with trio.move_on_after(START_S):
+        await nodes.wait_answered(node.name)
+    state = _state(nodes, node.name)
+    if not state.connected or state.status is None:
+        raise Unavailable("NotStarted", f"the new disk is made; start {node.name}, and run this again")
+    return state.status.disk_id
+
+
+async def take_into_use(
+    meta: Metadata, config: Config, node: ChunkdConfig, disk_id: bytes, plan: Plan, *, lose_chunks: bool
+) -> None:
+    """Register a disk in place of the old one. Raises Refused (DiskExists, DisksChanged, LastCopies)."""
+    old = plan.old.disk_id
+    info = (await meta.read(GetSpace(), deadline=deadline(config))).space
+    if any(disk.disk_id == disk_id and disk.node == node.name for disk in disks_in_use(info)):
+        await meta.commit(RemoveDisk(old, plan.others), deadline=deadline(config))  # the old one had been restored
+    else:
+        new = msgspec.structs.replace(plan.old, disk_id=disk_id, node=node.name, state="active")
+        await meta.commit(ReplaceDisk(old, new, plan.others), deadline=deadline(config))
+    if not lose_chunks:
+        await refuse_last_replicas(meta, config, node, [old], plan.others)
+
+
+async def refuse_last_replicas(
+    meta: Metadata, config: Config, node: ChunkdConfig, replaced: list[bytes], others: tuple[bytes, ...] = ()
+) -> None:
+    """Raises Refused (LastCopies) if a replaced disk had to be restored."""
+    restored = await restore_if_needed(meta, config, replaced, others)
+    if restored is not None:
+        raise Refused(
+            "LastCopies",
+            f"the metadata names only the old disk of {node.name}, {restored.hex()}, for some chunks, so that disk "
+            f"counts again. {make_copies(config.base)} looks for them on the other disks; then run this again. Or "
+            "accept the loss with --lose-chunks",
+        )

@@ -1,0 +1,1 @@
+"""Commands for buckets, objects and uploads, and for their tags and CORS rules."""

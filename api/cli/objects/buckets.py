@@ -1,0 +1,223 @@
+"""`trilith mb rb ls versioning bucket`: buckets and listings."""
+
+import io
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.options import BUCKET, client_of, reaches_cluster
+from api.cli.output import command, human_bytes, print_json
+from api.cli.shell.names import complete_bucket, complete_name
+from api.client import listings, multipart, names
+from api.client import objects as store
+from api.client.http import Client, Response, decode
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from cluster.errors import Refused
+
+_STATES = {"enable": "enabled", "suspend": "suspended"}
+_MODES = ("private", "public-read", "authenticated-read")
+_COPIES = click.IntRange(min=1)
+
+
+def _put(client: Client, path: str, **fields: str | int) -> Response:
+    """PUT a JSON object."""
+    data = msgspec.json.encode(fields)
+    headers = {"Content-Type": "application/json"}
+    return client.call("PUT", path, headers=headers, body=lambda: io.BytesIO(data), size=len(data))
+
+
+@click.command()
+@click.argument("bucket", type=BUCKET)
+@click.option("--copies", type=_COPIES, help="Replicas of each object; default: those of the cluster.")
+@reaches_cluster
+@command
+def mb(bucket: str, copies: int | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Make a bucket."""
+    with client_of(directory, endpoint) as client:
+        path = bucket_path(bucket)
+        made = decode(client.call("PUT", path) if copies is None else _put(client, path, copies=copies), dict[str, Any])
+    print_json(made) if as_json else click.echo(f"made {shown(bucket)}")
+
+
+@click.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.option("-r", "--recursive", is_flag=True, help="Delete all objects, versions and uploads in it first.")
+@reaches_cluster
+@command
+def rb(bucket: str, recursive: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove a bucket. It must be empty, unless --recursive."""
+    with client_of(directory, endpoint) as client:
+        removed = _empty(client, names.Name(bucket, "")) if recursive else 0
+        client.call("DELETE", bucket_path(bucket)).body()
+    print_json({"bucket": bucket, "objects_removed": removed}) if as_json else click.echo(f"removed {shown(bucket)}")
+
+
+def _empty(client: Client, bucket: names.Name) -> int:
+    """Delete everything in a bucket. Returns the number of versions, without delete markers."""
+    removed = 0
+    for page in listings.versions(client, bucket):
+        for entry in page.versions:
+            store.remove(client, names.Name(bucket.bucket, entry.key, entry.version_id))
+            removed += not entry.delete_marker
+    for upload in listings.uploads(client, bucket):
+        multipart.abort(client, names.Name(bucket.bucket, upload.key), upload.upload_id)
+    return removed
+
+
+@click.command()
+@click.argument("name", default="", shell_complete=complete_name)
+@click.option("-r", "--recursive", is_flag=True, help="List all levels below, not only this one.")
+@click.option("--versions", is_flag=True, help="List versions and delete markers, the newest of a key first.")
+@reaches_cluster
+@command
+def ls(name: str, recursive: bool, versions: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List buckets, or the objects of BUCKET[/PREFIX]."""
+    name = names.without_scheme(name)
+    if versions and not name:
+        raise click.UsageError("--versions needs a bucket")
+    with client_of(directory, endpoint) as client:
+        if not name:
+            _list_buckets(client, as_json=as_json)
+            return
+        where, delimiter = names.parse(name), "" if recursive else "/"
+        if versions:
+            _list_versions(client, where, delimiter, as_json=as_json)
+        else:
+            _list_objects(client, where, delimiter, as_json=as_json)
+
+
+def _list_buckets(client: Client, *, as_json: bool) -> None:
+    found = list(listings.buckets(client))
+    if as_json:
+        print_json({"buckets": found})
+    for bucket in [] if as_json else found:
+        click.echo(f"{bucket.created}  {bucket.name}")
+
+
+def _list_objects(client: Client, where: names.Name, delimiter: str, *, as_json: bool) -> None:
+    objects: list[listings.Entry] = []
+    prefixes: list[str] = []
+    for page in listings.objects(client, where, delimiter):
+        if as_json:
+            objects += page.objects
+            prefixes += page.prefixes
+            continue
+        for prefix in page.prefixes:
+            click.echo(f"{'':<24}  {'':>12}  {shown(prefix)}")
+        for entry in page.objects:
+            click.echo(f"{entry.created:<24}  {entry.size:>12}  {shown(entry.key)}")
+    if as_json:
+        print_json({"objects": objects, "prefixes": prefixes})
+
+
+def _list_versions(client: Client, where: names.Name, delimiter: str, *, as_json: bool) -> None:
+    versions: list[listings.VersionEntry] = []
+    prefixes: list[str] = []
+    for page in listings.versions(client, where, delimiter):
+        if as_json:
+            versions += page.versions
+            prefixes += page.prefixes
+            continue
+        for prefix in page.prefixes:
+            click.echo(f"{'':<24}  {'':>12}  {'':<16}  {shown(prefix)}")
+        for entry in page.versions:
+            size = "deleted" if entry.delete_marker else str(entry.size)
+            click.echo(f"{entry.created:<24}  {size:>12}  {entry.version_id:<16}  {shown(entry.key)}")
+    if as_json:
+        print_json({"versions": versions, "prefixes": prefixes})
+
+
+@click.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.argument("change", type=click.Choice(list(_STATES)), required=False)
+@reaches_cluster
+@command
+def versioning(bucket: str, change: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Show, enable or suspend versioning of BUCKET."""
+    path = bucket_path(bucket) + "/versioning"
+    with client_of(directory, endpoint) as client:
+        response = client.call("GET", path) if change is None else _put(client, path, versioning=_STATES[change])
+        found = decode(response, dict[str, Any])
+    print_json({"bucket": bucket, **found}) if as_json else click.echo(f"versioning is {shown(found['versioning'])}")
+
+
+@click.group()
+def bucket() -> None:
+    """Show a bucket, or change how it stores objects."""
+
+
+@bucket.command("show")
+@click.argument("name", type=BUCKET, shell_complete=complete_bucket)
+@reaches_cluster
+@command
+def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Show the usage, the number of copies and the access mode of bucket NAME."""
+    with client_of(directory, endpoint) as client:
+        found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
+        try:
+            found |= decode(client.call("GET", f"{bucket_path(name)}/access"), dict[str, Any])
+        except Refused as error:
+            if error.code != "AccessDenied":  # who may list a bucket need not know who else may
+                raise
+    if as_json:
+        print_json(found)
+        return
+    click.echo(f"{shown(name)}  {found['objects']} objects  {human_bytes(found['bytes'])}")
+    _print_copies(found)
+    click.echo(f"  versioning {shown(found['versioning'])}")
+    if "access" in found:
+        _print_access(found)
+
+
+@bucket.command("set")
+@click.argument("name", type=BUCKET, shell_complete=complete_bucket)
+@click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
+@click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
+@reaches_cluster
+@command
+def set_bucket(
+    name: str, copies: int | None, access: str | None, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Change the number of copies of bucket NAME, or who may read it, while it is in use.
+
+    public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
+    stay; the output names those that keep the bucket public.
+    """
+    if copies is None and access is None:
+        raise click.UsageError("nothing to change; give --copies or --access")
+    found: dict[str, Any] = {}
+    with client_of(directory, endpoint) as client:
+        if access is not None:
+            found |= decode(_put(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
+        if copies is not None:
+            found |= decode(_put(client, f"{bucket_path(name)}/copies", copies=copies), dict[str, Any])
+    if as_json:
+        print_json({"bucket": name, **found})
+        return
+    click.echo(shown(name))
+    if access is not None:
+        _print_access(found)
+    if copies is not None:
+        _print_copies(found)
+
+
+def _print_access(found: dict[str, Any]) -> None:
+    others = found["other_statements"]
+    note = f", and {others} other statements in its policy (`trilith policy show`)" if others else ""
+    mode, exposures = found["access"], found.get("still_public", ())
+    public = "also public" if mode == "public-read" else "still public"
+    if exposures and mode != "public-read":
+        mode += f", but {'' if any(each['certain'] for each in exposures) else 'possibly '}{public}"
+    click.echo(f"  access {shown(mode)}{note}")
+    for each in exposures:
+        click.echo(f"  {'' if each['certain'] else 'possibly '}{public} by {shown(each['by'])}")
+        click.echo(f"    to end that: {shown(each['remedy'])}")
+
+
+def _print_copies(found: dict[str, Any]) -> None:
+    copies, disks = found["copies"], found["disks"]
+    click.echo(f"  copies {copies}{', older objects are being converted' if found['converting'] else ''}")
+    if disks < copies:
+        click.echo(f"  degraded: {copies} copies need {copies} disks, and there are {disks}")

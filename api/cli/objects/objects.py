@@ -1,0 +1,392 @@
+"""`trilith put get cp rm stat`: objects."""
+
+import contextlib
+import errno
+from collections.abc import Callable, Iterator, Sequence
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.cli.options import Size, client_of, reaches_cluster
+from api.cli.output import Skipped, command, human_bytes, meter, print_json, say
+from api.cli.shell.names import complete_file, complete_name
+from api.client import comparison, listings, multipart, names, objects, parts
+from api.client.endpoint import find
+from api.client.http import Client
+from api.client.progress import shown
+from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX
+
+_ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
+"""Errors that concern one file. After others, such as a full disk, the next file would fail too."""
+
+
+@click.command()
+@click.argument("source", shell_complete=complete_file)
+@click.argument("target", shell_complete=complete_name)
+@click.option("-r", "--recursive", is_flag=True, help="SOURCE is a folder; TARGET a prefix.")
+@click.option("--content-type", help="Default: guessed from the file's name.")
+@click.option("--part-size", type=Size(), help="Size of the parts of a file above 64 MiB (default: by its size).")
+@click.option(
+    "--jobs", type=click.IntRange(1, 64), default=parts.JOBS, show_default=True, help="Parts stored in parallel."
+)
+@click.option("--no-resume", is_flag=True, help="Abort an interrupted upload, and start from scratch.")
+@reaches_cluster
+@command
+def put(
+    source: str,
+    target: str,
+    recursive: bool,
+    content_type: str | None,
+    part_size: int | None,
+    jobs: int,
+    no_resume: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Store a file, or standard input (-), as BUCKET/KEY.
+
+    A file above 64 MiB is stored in parts. After an interruption the same command resumes the upload, unless the file
+    has changed. With --recursive, files that are stored already are left out, and a file whose name cannot be a key
+    does not stop the others; the exit code is 8 then.
+    """
+    if recursive and source == "-":
+        raise click.UsageError("standard input (-) is no folder; leave out --recursive")
+    headers = {"Content-Type": content_type} if content_type else {}
+    options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
+    stored: list[dict[str, Any]] = []
+    notes: list[str] = []
+    equal: list[str] = []
+    skipped = Skipped()
+    access = find(directory, endpoint)
+    with (
+        _report(lambda: _stored_lines(stored), notes, quiet=as_json),
+        Client(access) as client,
+        meter(quiet=as_json) as progress,
+    ):
+
+        def put_file(file: Path, name: names.Name) -> dict[str, Any]:
+            return multipart.put_file(access, client, file, name, progress, headers, options, notes.append)
+
+        if source == "-":
+            stored.append(objects.put_stream(client, names.with_key(target), progress, headers))
+        elif recursive:
+            files, _ = files_below(Path(source), names.parse(target), skipped)
+            find_stored = comparison.finder(client, names.parse(target))
+            for file, name in files:
+                entry = find_stored(name)
+                kind = content_type or objects.content_type(file.name)
+                if entry and entry.content_type == kind and comparison.has_bytes_of(client, name.bucket, entry, file):
+                    equal.append(str(name))
+                else:
+                    stored.append(put_file(file, name))
+        else:
+            name = names.target_for(names.parse(target), source)
+            stored.append(put_file(Path(source), name))
+    if as_json:
+        print_json(
+            {"stored": stored, "unchanged": equal, "failed": skipped.as_json()} if recursive else {"stored": stored}
+        )
+    elif equal:
+        say(f"stored already: {len(equal)}")
+    skipped.finish()
+
+
+def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
+    for each in made:
+        line = f"stored {shown(each['bucket'] + '/' + each['key'])} {human_bytes(each['size'])}"
+        if "parts" in each:
+            line += f" in {each['parts']} parts"
+            line += f", {each['resumed_parts']} of them before" if each["resumed_parts"] else ""
+        yield line
+
+
+def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
+    """All regular files (or links to them) below a folder, with their names; and what is left out, which is printed.
+
+    A file whose name cannot be a key is added to `skipped`.
+    """
+    if not folder.is_dir():
+        raise Refused("NoSuchFile" if not folder.exists() else "NotAFolder", f"{folder} is not a folder")
+
+    def fail(error: OSError) -> None:
+        raise error  # else an unreadable folder would look empty
+
+    found: list[Path] = []
+    left_out: set[Path] = set()
+    for root, folders, files in folder.walk(on_error=fail):
+        for path in [root / name for name in folders + files]:
+            if path.is_file():
+                found.append(path)
+            elif path.is_symlink() or not path.is_dir():
+                left_out.add(path)
+                say(f"left out: {shown(str(path))} ({'a link to no file' if path.is_symlink() else 'no file'})")
+    prefix = names.as_folder(target.key)
+    named: list[tuple[Path, names.Name]] = []
+    for path in sorted(found):
+        with skipped.errors_of(str(path)):
+            name = names.Name(target.bucket, prefix + path.relative_to(folder).as_posix())
+            if (size := len(name.key.encode())) > KEY_BYTES_MAX:
+                raise Refused("KeyTooLong", f"its key would have {size} bytes; at most {KEY_BYTES_MAX} are allowed")
+            named.append((path, name))
+    return named, left_out
+
+
+@click.command()
+@click.argument("source", shell_complete=complete_name)
+@click.argument("target", default=".", shell_complete=complete_file)
+@click.option("-r", "--recursive", is_flag=True, help="SOURCE is a prefix; TARGET a folder.")
+@click.option("--version", metavar="ID", help="This version, not the current one.")
+@reaches_cluster
+@command
+def get(
+    source: str,
+    target: str,
+    recursive: bool,
+    version: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Download BUCKET/KEY to a file, a folder or standard output.
+
+    TARGET is by default the current folder; - is standard output.
+
+    With --recursive, an object that cannot be read, or whose key cannot be a file, does not stop the others; the
+    exit code is 8 then.
+    """
+    name = names.parse(source)
+    if recursive and target == "-":
+        raise click.UsageError("standard output (-) is no folder; leave out --recursive")
+    if not (recursive or name.key or target == "-"):
+        raise click.UsageError(f"{source!r} names no key; write BUCKET/KEY, or fetch the whole bucket with -r")
+    _refuse_version_of_many(version, recursive=recursive)
+    fetched: list[dict[str, Any]] = []
+    skipped = Skipped()
+    with (
+        _report(lambda: _fetched_lines(fetched), quiet=as_json),
+        client_of(directory, endpoint) as client,
+        meter(quiet=as_json) as progress,
+    ):
+        if target == "-":
+            objects.get_stream(client, names.with_key(source, version), progress)
+            return
+
+        def fetch(key: str, file: Path) -> None:
+            size = objects.get_file(client, names.Name(name.bucket, key, version), file, progress)
+            fetched.append({"key": key, "file": str(file), "size": size})
+
+        if recursive:
+            keys = [entry.key for entry in keys_of_files(client, name)]
+            if not keys:
+                require_objects_below(client, name)
+            fetch_each(keys, name.key, Path(target), skipped, fetch)
+        else:
+            with _suggesting_recursive(client, name):
+                fetch(*_single(name, target))
+    if as_json:
+        print_json({"fetched": fetched, "failed": skipped.as_json()} if recursive else {"fetched": fetched})
+    skipped.finish()
+
+
+def fetch_each(
+    keys: Sequence[str], prefix: str, folder: Path, skipped: Skipped, fetch: Callable[[str, Path], None]
+) -> None:
+    """Call `fetch` with each key and its file below the folder. What fails for one key only is added to `skipped`.
+
+    Raises Refused (NotAFolder).
+    """
+    _require_folder(folder)
+    folders = names.folders_for(folder, keys, prefix)
+    for key in keys:
+        with skipped.errors_of(key):
+            file = names.file_for(folder, key, prefix, folders)
+            try:
+                _require_folder(file.parent)
+                if file.is_symlink() and not file.exists():
+                    _require_folder(file.resolve().parent, exists=True)
+                fetch(key, file)
+            except OSError as error:
+                if error.errno not in _ONE_FILE:
+                    raise
+                raise Refused("CannotWrite", str(error)) from error
+
+
+def _require_folder(folder: Path, *, exists: bool = False) -> None:
+    """Raises Refused (NotAFolder) unless it is a folder or, without `exists`, can be created.
+
+    No folder is created behind a broken link: its disk may not be mounted.
+    """
+    for path in (folder, *folder.parents):
+        if path.is_dir():
+            return
+        if exists or path.exists(follow_symlinks=False):
+            raise Refused("NotAFolder", f"{path} is neither a folder nor a link to one; move it, or mount its disk")
+
+
+def keys_of_files(client: Client, name: names.Name) -> Iterator[listings.Entry]:
+    """All objects that can be files. Some programs store an empty object for a folder, with a slash at its end."""
+    return (entry for entry in listings.keys(client, name) if entry.size or not entry.key.endswith("/"))
+
+
+def require_objects_below(client: Client, prefix: names.Name) -> None:
+    """Raises Refused (NoSuchKey) if no key begins with the prefix. A whole bucket may be empty."""
+    if not prefix.key or listings.first_key(client, prefix) is not None:
+        return
+    message = f"there are no objects below {prefix}"
+    single = names.Name(prefix.bucket, prefix.key.removesuffix("/"))
+    with contextlib.suppress(Refused):  # a policy may allow to list only the folder
+        if single != prefix and listings.first_key(client, single) == single.key:
+            message += f"; {single} is one object, which `trilith get` and `trilith cp` take without -r"
+    raise Refused("NoSuchKey", message, detail={"status": "404"})
+
+
+@contextlib.contextmanager
+def _suggesting_recursive(client: Client, name: names.Name) -> Iterator[None]:
+    """If the name turns out to be a folder of keys and no object, the error says so."""
+    try:
+        yield
+    except Refused as error:
+        folder, below = names.Name(name.bucket, names.as_folder(name.key)), None
+        if error.code == "NoSuchKey" or (error.code == "UnsafeKey" and folder == name):
+            with contextlib.suppress(Refused):  # who may read need not be allowed to list
+                below = listings.first_key(client, folder)
+        if below is None:
+            raise
+        message = f"{name} is a folder of objects; `trilith get -r` fetches them"
+        raise Refused(error.code, message, detail=error.detail) from error
+
+
+def _single(name: names.Name, target: str) -> tuple[str, Path]:
+    folder = Path(target)
+    is_folder = target.endswith("/") or folder.is_dir()
+    return name.key, names.file_for(folder, name.key, name.key) if is_folder else folder
+
+
+def _fetched_lines(files: list[dict[str, Any]]) -> Iterator[str]:
+    for each in files:
+        yield f"fetched {shown(each['file'])} {human_bytes(each['size'])}"
+
+
+def _refuse_version_of_many(version: str | None, *, recursive: bool) -> None:
+    if recursive and version is not None:
+        raise click.UsageError("--version selects one version of one key; leave out --recursive")
+
+
+@contextlib.contextmanager
+def _report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, quiet: bool) -> Iterator[None]:
+    """Print what was done, even if the rest fails, and then the notes."""
+    try:
+        yield
+    finally:
+        for line in () if quiet else lines():
+            click.echo(line)
+        for note in notes:
+            say(shown(note))
+
+
+@click.command()
+@click.argument("name", shell_complete=complete_name)
+@click.option("--version", metavar="ID", help="This version, not the current one.")
+@reaches_cluster
+@command
+def cat(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
+    with client_of(directory, endpoint) as client, meter(quiet=as_json) as progress:
+        objects.get_stream(client, names.with_key(name, version), progress)
+
+
+@click.command()
+@click.argument("source", shell_complete=complete_name)
+@click.argument("target", shell_complete=complete_name)
+@click.option("-r", "--recursive", is_flag=True, help="All keys below SOURCE, to names below TARGET.")
+@click.option("--version", metavar="ID", help="This version of SOURCE, not the current one.")
+@reaches_cluster
+@command
+def cp(
+    source: str,
+    target: str,
+    recursive: bool,
+    version: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Copy BUCKET/KEY to BUCKET/KEY inside the store.
+
+    With --recursive BUCKET/a/ to BUCKET/b gives a/x the name b/x, and BUCKET/a to BUCKET/b the name b/a/x.
+    """
+    _refuse_version_of_many(version, recursive=recursive)
+    copied: list[dict[str, Any]] = []
+    pairs: list[tuple[names.Name, names.Name]] = []
+
+    def lines() -> Iterator[str]:
+        for origin, goal in pairs[: len(copied)]:
+            yield f"copied {shown(str(origin))} to {shown(str(goal))}"
+
+    with _report(lines, quiet=as_json), client_of(directory, endpoint) as client:
+        if recursive:
+            pairs += _copies_below(client, names.parse(source), names.parse(target))
+            if not pairs:
+                require_objects_below(client, names.parse(source))
+        else:
+            pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
+        for origin, goal in pairs:
+            copied.append(objects.copy(client, origin, goal))
+    if as_json:
+        print_json({"copied": copied})
+
+
+def _copies_below(client: Client, origin: names.Name, goal: names.Name) -> Iterator[tuple[names.Name, names.Name]]:
+    prefix = names.as_folder(goal.key)
+    for entry in listings.keys(client, origin):
+        key = prefix + names.relative_to(origin.key, entry.key)
+        if key:
+            yield names.Name(origin.bucket, entry.key), names.Name(goal.bucket, key)
+        else:
+            say(f"left out: {shown(entry.key)} (it would have no name)")
+
+
+@click.command()
+@click.argument("name", shell_complete=complete_name)
+@click.option("-r", "--recursive", is_flag=True, help="All keys that begin with BUCKET/PREFIX.")
+@click.option("--version", metavar="ID", help="Delete this version permanently.")
+@reaches_cluster
+@command
+def rm(
+    name: str, recursive: bool, version: str | None, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay."""
+    _refuse_version_of_many(version, recursive=recursive)
+    removed: list[str] = []
+    with client_of(directory, endpoint) as client:
+        if recursive:
+            where = names.parse(name)
+            targets = [names.Name(where.bucket, entry.key) for entry in listings.keys(client, where)]
+        else:
+            targets = [names.with_key(name, version)]
+        for target in targets:
+            objects.remove(client, target)
+            removed.append(str(target))
+    if as_json:
+        print_json({"removed": removed})
+    elif recursive:
+        say(f"removed {len(removed)} objects")
+
+
+@click.command()
+@click.argument("name", shell_complete=complete_name)
+@click.option("--version", metavar="ID", help="This version, not the current one.")
+@reaches_cluster
+@command
+def stat(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Show the metadata of BUCKET/KEY, or of BUCKET."""
+    with client_of(directory, endpoint) as client:
+        facts = objects.stat(client, names.parse(name) if version is None else names.with_key(name, version))
+    if as_json:
+        print_json(facts)
+        return
+    for fact, value in facts.items():
+        click.echo(f"{fact:<16} {shown(str(value))}")

@@ -1,0 +1,182 @@
+"""`trilith tag` and `trilith cors`: tags, and which web sites may use a bucket from a browser."""
+
+from typing import Any
+from xml.etree import ElementTree as ET
+
+import click
+import msgspec
+
+from api.cli.objects import s3_documents
+from api.cli.options import BUCKET, TEXT, Aliases, reaches_cluster, read_document
+from api.cli.output import command, print_json
+from api.cli.shell.names import complete_bucket, complete_file, complete_name
+from api.client import names
+from api.client.endpoint import find
+from api.client.progress import shown
+from cluster.errors import UNDECODABLE, Refused
+
+_version = click.option("--version", metavar="ID", help="Of this version, not the current one.")
+
+
+@click.group(cls=Aliases)
+def tag() -> None:
+    """Show, set and remove the tags of objects and buckets."""
+
+
+def _tagged(name: str, version: str | None) -> names.Name:
+    return names.parse(name) if version is None else names.with_key(name, version)
+
+
+@tag.command("show")
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@_version
+@reaches_cluster
+@command
+def show_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the tags of an object or a bucket, one KEY=VALUE a line."""
+    tags: dict[str, str] = {}
+    try:
+        document = s3_documents.request(find(directory, endpoint), "GET", _tagged(name, version), "tagging")
+        for element in s3_documents.parse(document).iter("Tag"):
+            tags[element.findtext("Key", "")] = element.findtext("Value", "")
+    except Refused as error:
+        if error.code != "NoSuchTagSet":  # of a bucket without tags
+            raise
+    if as_json:
+        print_json({"name": name, "tags": tags})
+        return
+    for key, value in tags.items():
+        click.echo(shown(f"{key}={value}"))
+
+
+@tag.command("set")
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@click.argument("tags", metavar="KEY=VALUE...", type=TEXT, nargs=-1, required=True)
+@_version
+@reaches_cluster
+@command
+def set_tags(
+    name: str, tags: tuple[str, ...], version: str | None, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Replace all tags of an object or a bucket."""
+    pairs = [each.partition("=") for each in tags]
+    if wrong := [key for key, equals, _ in pairs if not (key and equals)]:
+        raise click.UsageError(f"{wrong[0]!r} is not KEY=VALUE")
+    root = ET.Element("Tagging")
+    tag_set = ET.SubElement(root, "TagSet")
+    for key, _, value in pairs:
+        element = ET.SubElement(tag_set, "Tag")
+        ET.SubElement(element, "Key").text = key
+        ET.SubElement(element, "Value").text = value
+    s3_documents.request(find(directory, endpoint), "PUT", _tagged(name, version), "tagging", ET.tostring(root))
+    given = {key: value for key, _, value in pairs}
+    print_json({"name": name, "tags": given}) if as_json else click.echo(f"set {len(pairs)} tags of {shown(name)}")
+
+
+@tag.command("rm")
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@_version
+@reaches_cluster
+@command
+def remove_tags(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove all tags of an object or a bucket."""
+    s3_documents.request(find(directory, endpoint), "DELETE", _tagged(name, version), "tagging")
+    print_json({"name": name, "tags": {}}) if as_json else click.echo(f"removed the tags of {shown(name)}")
+
+
+@click.group(cls=Aliases)
+def cors() -> None:
+    """Show, set and remove the CORS rules of a bucket.
+
+    They say which web sites may use it from a browser.
+    """
+
+
+class _Rule(msgspec.Struct, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
+    """A rule in the JSON of the AWS CLI and console."""
+
+    allowed_methods: list[str]
+    allowed_origins: list[str]
+    allowed_headers: list[str] = []
+    expose_headers: list[str] = []
+    max_age_seconds: int | None = None
+    id: str | None = msgspec.field(default=None, name="ID")
+
+
+class _Rules(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON of `aws s3api get-bucket-cors`. The console of AWS writes only the list."""
+
+    rules: list[_Rule] = msgspec.field(name="CORSRules")
+
+
+_ELEMENTS = {
+    "ID": "ID",
+    "AllowedMethods": "AllowedMethod",
+    "AllowedOrigins": "AllowedOrigin",
+    "AllowedHeaders": "AllowedHeader",
+    "ExposeHeaders": "ExposeHeader",
+    "MaxAgeSeconds": "MaxAgeSeconds",
+}
+"""The XML element of each field in JSON."""
+
+
+@cors.command("set")
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.argument("file", shell_complete=complete_file)
+@reaches_cluster
+@command
+def set_cors(bucket: str, file: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Make FILE (or standard input, -) the CORS rules of BUCKET: JSON as for the AWS CLI, or XML."""
+    text = read_document(file, "CORS rules")
+    document = text if text.lstrip(b"\xef\xbb\xbf \t\r\n").startswith(b"<") else _to_xml(text, file)
+    s3_documents.request(find(directory, endpoint), "PUT", names.Name(bucket, ""), "cors", document)
+    print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the CORS rules of {shown(bucket)}")
+
+
+def _to_xml(text: bytes, file: str) -> bytes:
+    """The XML of a configuration in JSON. Raises Refused (MalformedCors)."""
+    try:
+        found = msgspec.json.decode(text.removeprefix(b"\xef\xbb\xbf"), type=_Rules | list[_Rule])
+    except UNDECODABLE as error:
+        raise Refused(
+            "MalformedCors", f"{file} is neither XML nor the JSON of `aws s3api put-bucket-cors`: {error}"
+        ) from error
+    root = ET.Element("CORSConfiguration")
+    for rule in found.rules if isinstance(found, _Rules) else found:
+        element = ET.SubElement(root, "CORSRule")
+        for name, value in msgspec.to_builtins(rule).items():
+            for each in value if isinstance(value, list) else [value]:
+                ET.SubElement(element, _ELEMENTS[name]).text = str(each)
+    return ET.tostring(root)
+
+
+@cors.command("show")
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@reaches_cluster
+@command
+def show_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the CORS rules of BUCKET as JSON, which `set` accepts."""
+    del as_json  # it is JSON anyway
+    document = s3_documents.request(find(directory, endpoint), "GET", names.Name(bucket, ""), "cors")
+    print_json({"CORSRules": [_rule(element) for element in s3_documents.parse(document).iter("CORSRule")]})
+
+
+def _rule(element: ET.Element) -> dict[str, Any]:
+    found: dict[str, Any] = {}
+    for name, child in _ELEMENTS.items():
+        values = [each.text or "" for each in element.findall(child)]
+        if values:
+            found[name] = values if name.endswith("s") and name != "MaxAgeSeconds" else values[0]
+    return found | ({"MaxAgeSeconds": int(found["MaxAgeSeconds"])} if "MaxAgeSeconds" in found else {})
+
+
+@cors.command("rm")
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@reaches_cluster
+@command
+def remove_cors(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove the CORS rules of BUCKET."""
+    s3_documents.request(find(directory, endpoint), "DELETE", names.Name(bucket, ""), "cors")
+    print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(
+        f"removed the CORS rules of {shown(bucket)}"
+    )

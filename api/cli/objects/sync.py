@@ -1,0 +1,268 @@
+"""`trilith sync`: makes a prefix of a bucket like a folder, or a folder like a prefix.
+
+A file and an object of the same size count as equal without reading them
+
+* if the file has the object's time: `sync` gives it to the files that it downloads;
+* for an upload, if a former run has stored or compared it, and neither it nor the object has changed (`equal_files`).
+
+Otherwise, and for all files with --checksum, their checksums are compared. That a file is older than its object proves
+nothing: so is each file of a backup. Nothing is deleted before all else has succeeded.
+
+What is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content: --delete keeps
+it, and all objects at and below its name.
+"""
+
+import os
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Literal
+
+import click
+
+from api.cli.objects.equal_files import EqualFiles, equal_files
+from api.cli.objects.objects import fetch_each, files_below, keys_of_files, require_objects_below
+from api.cli.options import reaches_cluster
+from api.cli.output import Skipped, command, human_bytes, meter, print_json, say
+from api.cli.shell.names import complete_name_or_file
+from api.client import comparison, multipart, names, objects
+from api.client.endpoint import Access, find
+from api.client.http import Client
+from api.client.listings import Entry
+from api.client.names import Name
+from api.client.progress import Meter, shown
+from cluster.errors import Refused
+
+LONG_UPLOAD_S = 150
+"""A file that changed during a longer upload is stored again at once, else by the next run (chosen, not measured)."""
+
+_STORES_MAX = 3
+
+type Action = Literal["store", "fetch", "delete"]
+
+
+@dataclass(frozen=True)
+class Options:
+    """Options of the command line."""
+
+    checksum: bool
+    delete: bool
+    dry_run: bool
+
+
+@dataclass
+class Result:
+    """What was done, or would be done by a dry run."""
+
+    done: list[tuple[Action, str, int]] = field(default_factory=list)
+    unchanged: int = 0
+    skipped: Skipped = field(default_factory=Skipped)
+
+
+@click.command()
+@click.argument("source", shell_complete=complete_name_or_file)
+@click.argument("target", shell_complete=complete_name_or_file)
+@click.option("--delete", is_flag=True, help="Delete from TARGET what SOURCE does not have.")
+@click.option("--checksum", is_flag=True, help="Compare all files by checksum; else those that may have changed.")
+@click.option("-n", "--dry-run", is_flag=True, help="Print what would be done, and change nothing.")
+@reaches_cluster
+@command
+def sync(
+    source: str,
+    target: str,
+    delete: bool,
+    checksum: bool,
+    dry_run: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Transfer new and changed files between a folder and a bucket.
+
+    \b
+    trilith sync FOLDER BUCKET/PREFIX
+    trilith sync BUCKET/PREFIX FOLDER
+
+    After an interruption, the same command continues. Where FOLDER could be the name of a bucket, write ./FOLDER.
+    """
+    options = Options(checksum, delete, dry_run)
+    uploads = _is_upload(source, target)
+    access = find(directory, endpoint)
+    result = Result()
+    try:
+        with Client(access) as client, meter(quiet=as_json) as progress:
+            if uploads:
+                _upload(access, client, Path(source), names.parse(target), options, result, progress)
+            else:
+                _download(client, names.parse(source), Path(target), options, result, progress)
+    finally:
+        for line in () if as_json else _lines(result, dry_run=dry_run):
+            click.echo(line)
+    if as_json:
+        changes = [{"action": action, "name": name, "size": size} for action, name, size in result.done]
+        failed = result.skipped.as_json()
+        print_json({"changes": changes, "unchanged": result.unchanged, "failed": failed, "dry_run": dry_run})
+    else:
+        say(f"{len(result.done)} changed, {result.unchanged} unchanged{' (dry run)' if dry_run else ''}")
+    result.skipped.finish()
+
+
+def _lines(result: Result, *, dry_run: bool) -> Iterator[str]:
+    words = {"store": "stored", "fetch": "fetched", "delete": "deleted"}
+    for action, name, size in result.done:
+        yield f"{f'would {action}' if dry_run else words[action]} {shown(name)} {human_bytes(size)}"
+
+
+def _is_upload(source: str, target: str) -> bool:
+    """Whether the source is the folder. Raises click.UsageError if that is not certain."""
+    kinds = [_kind(source), _kind(target)]
+    if None in kinds and kinds != [None, None]:
+        known = next(kind for kind in kinds if kind)
+        kinds = [kind or ("bucket" if known == "folder" else "folder") for kind in kinds]
+    elif kinds == [None, None]:
+        kinds = ["folder" if Path(text).is_dir() else "bucket" for text in (source, target)]
+    if kinds[0] == kinds[1]:
+        raise click.UsageError(
+            f"one of {source!r} and {target!r} must be a folder and the other a bucket; write ./FOLDER or "
+            "s3://BUCKET/PREFIX (`trilith cp -r` copies between buckets)"
+        )
+    return kinds[0] == "folder"
+
+
+def _kind(text: str) -> Literal["folder", "bucket"] | None:
+    """What a name must be by its form, or None."""
+    if text in (".", "..") or text.startswith(("/", "./", "../")):
+        return "folder"
+    return "bucket" if text.startswith(("s3://", "trilith://")) else None
+
+
+def _upload(
+    access: Access, client: Client, folder: Path, target: Name, options: Options, result: Result, progress: Meter
+) -> None:
+    there = _objects_below(client, target)
+    files, left_out = files_below(folder, target, result.skipped)
+    if options.delete and not files and not result.skipped.errors and there:
+        raise Refused(
+            "EmptyFolder",
+            f"{folder} has no files, perhaps because its disk is not mounted; nothing was "
+            f"deleted. `trilith rm -r {target}` deletes all",
+        )
+    with equal_files(access.endpoint, folder, target, read_only=options.dry_run) as equal:
+        for file, name in files:
+            entry = there.pop(name.key, None)
+            with result.skipped.errors_of(str(file)):
+                try:
+                    if entry is not None and _is_uploaded(client, target.bucket, entry, file, options, equal):
+                        result.unchanged += 1
+                        continue
+                    if not options.dry_run:
+                        _store(access, client, file, name, progress, equal)
+                    result.done.append(("store", str(name), file.stat().st_size))
+                except OSError as error:
+                    raise Refused("CannotRead", str(error)) from error
+    prefix = names.as_folder(target.key)
+    for entry in there.values() if options.delete and not result.skipped.errors else ():
+        path = folder / entry.key.removeprefix(prefix)
+        if not left_out.isdisjoint((path, *path.parents)):
+            continue
+        if not options.dry_run:
+            objects.remove(client, Name(target.bucket, entry.key))
+        result.done.append(("delete", f"{target.bucket}/{entry.key}", entry.size))
+
+
+def _store(access: Access, client: Client, file: Path, name: Name, progress: Meter, equal: EqualFiles) -> None:
+    """Store a file, and again if it changed during a long upload. Raises Refused (FileChanged)."""
+    for _ in range(_STORES_MAX):
+        before, started = file.stat(), time.monotonic()
+        stored = multipart.put_file(access, client, file, name, progress, {}, multipart.UploadOptions(), say)
+        after = file.stat()
+        is_same = (before.st_ctime_ns, before.st_ino) == (after.st_ctime_ns, after.st_ino)
+        if is_same:
+            equal.add(before, name.key, stored["etag"])
+        if is_same or time.monotonic() - started < LONG_UPLOAD_S:
+            return
+    raise Refused("FileChanged", f"{file} changed whenever it was stored; sync it later")
+
+
+def _is_uploaded(client: Client, bucket: str, entry: Entry, file: Path, options: Options, equal: EqualFiles) -> bool:
+    facts = file.stat()
+    if facts.st_size != entry.size:
+        return False
+    if not options.checksum and _has_time(facts, _created_s(entry)):
+        return True
+    is_known = not options.checksum and equal.has(facts, entry.key, entry.etag)
+    if not is_known and not comparison.has_bytes_of(client, bucket, entry, file):
+        return False
+    equal.add(facts, entry.key, entry.etag)
+    return True
+
+
+def _download(client: Client, source: Name, folder: Path, options: Options, result: Result, progress: Meter) -> None:
+    prefix = names.as_folder(source.key)
+    there = _objects_below(client, source)
+    if options.delete and not there:
+        message = f"there are no objects below {source}; nothing was deleted"
+        raise Refused("NoSuchKey", message, detail={"status": "404"})
+    if not there:
+        require_objects_below(client, Name(source.bucket, prefix))
+    kept: list[Path] = []
+
+    def fetch(key: str, file: Path) -> None:
+        entry = there[key]
+        kept.append(file)
+        if file.is_file() and _is_downloaded(client, source.bucket, entry, file, options):
+            result.unchanged += 1
+            return
+        if not options.dry_run:
+            objects.get_file(client, Name(source.bucket, key), file, progress)
+            time_ns = round(_created_s(entry) * 1000) * 1_000_000
+            os.utime(file, ns=(time_ns, time_ns))
+        result.done.append(("fetch", str(file), entry.size))
+
+    fetch_each(list(there), prefix, folder, result.skipped, fetch)
+    if options.delete and not result.skipped.errors and folder.is_dir():  # a dry run does not create it
+        _delete_files(folder, kept, options, result)
+
+
+def _is_downloaded(client: Client, bucket: str, entry: Entry, file: Path, options: Options) -> bool:
+    facts = file.stat()
+    if facts.st_size != entry.size:
+        return False
+    if not options.checksum and _has_time(facts, _created_s(entry)):
+        return True
+    return comparison.has_bytes_of(client, bucket, entry, file)
+
+
+def _delete_files(folder: Path, kept: list[Path], options: Options, result: Result) -> None:
+    """Delete all other files below the folder, and the folders that this leaves empty."""
+
+    def leave_out(error: OSError) -> None:
+        say(f"left out: {shown(str(error.filename))} ({error.strerror})")
+
+    needed = {file.resolve() for file in kept}  # a link may lead to another place in the folder
+    plan = [  # before any deletion, which would break links
+        (root, [file for file in map(root.joinpath, files) if file.is_file() and file.resolve() not in needed])
+        for root, _, files in folder.walk(top_down=False, on_error=leave_out)
+    ]
+    for root, others in plan:
+        for file in others:
+            result.done.append(("delete", str(file), file.lstat().st_size))
+            if not options.dry_run:
+                file.unlink()
+        if others and root != folder and not options.dry_run and not any(root.iterdir()):
+            root.rmdir()
+
+
+def _objects_below(client: Client, target: Name) -> dict[str, Entry]:
+    below = Name(target.bucket, names.as_folder(target.key))
+    return {entry.key: entry for entry in keys_of_files(client, below)}
+
+
+def _created_s(entry: Entry) -> float:
+    return datetime.fromisoformat(entry.created).timestamp()
+
+
+def _has_time(facts: os.stat_result, created_s: float) -> bool:
+    return facts.st_mtime_ns // 1_000_000 == round(created_s * 1000)

@@ -1,0 +1,218 @@
+"""Options that several commands share."""
+
+import functools
+import re
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from api.cli.shell.names import complete_folder
+from api.client.endpoint import find
+from api.client.http import Client
+from api.client.names import without_scheme
+from cluster.errors import Refused
+
+if TYPE_CHECKING:
+    from cluster.local.create import Shape
+
+_SIZE = re.compile(r"(\d{1,15})\s*(?:([kmgt])(?:i?b)?|b)?", re.ASCII | re.IGNORECASE)
+_DURATION = re.compile(r"([0-9]{1,9})\s*(s|seconds?|m|min|minutes?|h|hours?|d|days?|w|weeks?)")
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
+_UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
+
+
+_DIRECTORY_HELP = "Folder of a local cluster (or TRILITH_DIR; default ./data)."
+
+
+class Size(click.ParamType[int]):
+    """A number of bytes: 16777216, 16M, 16MiB."""
+
+    name = "size"
+
+    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Parse the value."""
+        match = _SIZE.fullmatch(str(value))
+        if match is None:
+            self.fail(f"{value!r} is not a size such as 16M or 16777216", param, ctx)
+        return int(match[1]) * _UNITS[(match[2] or "").lower()]
+
+
+class Duration(click.ParamType[int]):
+    """A duration in seconds: 90s, 15m, 12h, 30d, 2 weeks. With `never`, that word is 0."""
+
+    name = "duration"
+
+    def __init__(self, *, never: bool = False) -> None:
+        self._never = never
+
+    def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
+        """Parse the value."""
+        text = str(value).strip().lower()
+        if self._never and text == "never":
+            return 0
+        match = _DURATION.fullmatch(text)
+        if match is None or int(match[1]) == 0:
+            others = ", or never" if self._never else ""
+            self.fail(f"{value!r} is not a duration such as 15m, 12h or 30d{others}", param, ctx)
+        return int(match[1]) * _SECONDS[match[2][0]]
+
+
+class Text(click.ParamType[str]):
+    """A text argument that is valid UTF-8: command lines may have any bytes."""
+
+    name = "text"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """Check the value."""
+        try:
+            value.encode()
+        except UnicodeEncodeError:
+            self.fail("it is not UTF-8", param, ctx)
+        return value
+
+
+TEXT = Text()
+
+
+class Bucket(Text):
+    """The name of a bucket: photos, s3://photos, s3://photos/."""
+
+    name = "bucket"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
+        """The name alone. The server checks it."""
+        bucket = without_scheme(super().convert(value, param, ctx)).removesuffix("/")
+        if not bucket:
+            self.fail(f"{value!r} names no bucket", param, ctx)
+        return bucket
+
+
+BUCKET = Bucket()
+
+
+class Aliases(click.Group):
+    """A group whose commands `ls` and `rm` are also called `list` and `remove`."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """The command of that name."""
+        return super().get_command(ctx, {"list": "ls", "remove": "rm"}.get(cmd_name, cmd_name))
+
+
+def directory_argument(*, required: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
+    """The argument DIRECTORY, which can also be given by --dir, as for all other commands."""
+
+    def decorate(function: Callable[..., None]) -> Callable[..., None]:
+        @functools.wraps(function)
+        def run(*, directory: str | None, dir_option: str | None, **others: Any) -> None:
+            given = [text for text in (directory, dir_option) if text is not None]
+            if len(set(map(Path, given))) > 1:
+                raise click.UsageError("DIRECTORY and --dir name two clusters; give one of them")
+            if required and not given:
+                raise click.UsageError("Missing argument 'DIRECTORY'.")
+            function(directory=given[0] if given else None, **others)
+
+        option = click.option("--dir", "dir_option", shell_complete=complete_folder, help="The same as DIRECTORY.")
+        metavar = "DIRECTORY" if required else None
+        return click.argument("directory", required=False, metavar=metavar, shell_complete=complete_folder)(option(run))
+
+    return decorate
+
+
+def reaches_operator[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Options of every command that uses the operator port of a running cluster."""
+    for option in (
+        click.option("--json", "as_json", is_flag=True, help="Print JSON."),
+        click.option(
+            "--endpoint", help="URL of the operator port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
+        ),
+        click.option("--dir", "directory", shell_complete=complete_folder, help=_DIRECTORY_HELP),
+    ):
+        function = option(function)
+    return function
+
+
+def operator_client(directory: str | None, endpoint: str | None) -> Client:
+    """A client of the operator port that these options name."""
+    return Client(find(directory, endpoint, operator=True))
+
+
+def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Options of every command that uses the object port of a running cluster."""
+    for option in (
+        click.option("--json", "as_json", is_flag=True, help="Print JSON."),
+        click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."),
+        click.option("--dir", "directory", shell_complete=complete_folder, help=_DIRECTORY_HELP),
+    ):
+        function = option(function)
+    return function
+
+
+def client_of(directory: str | None, endpoint: str | None) -> Client:
+    """A client of the cluster that these options name."""
+    return Client(find(directory, endpoint))
+
+
+def shape_options[**P, R](
+    chunkds: str = "Chunk daemons (default 3).",
+) -> Callable[[Callable[P, R]], Callable[P, R]]:
+    """Options for each field of a `Shape`, for commands that create a cluster. `chunkds` is the help text of that
+    option."""
+    options = (
+        click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),
+        click.option("--chunkds", type=click.IntRange(1, 64), help=chunkds),
+        click.option(
+            "--apis",
+            type=click.IntRange(1, 64),
+            help="API processes, sharing the ports (default: one for two cores, up to 4).",
+        ),
+        click.option(
+            "--transport",
+            type=click.Choice(["unix", "tcp"]),
+            help="Between nodes: Unix sockets (default), or loopback TCP with mutual TLS.",
+        ),
+        click.option(
+            "--port", type=click.IntRange(0, 65535), help="S3 and native objects (default 9000; 0: any free one)."
+        ),
+        click.option(
+            "--admin-port", type=click.IntRange(0, 65535), help="Operator API (default 9001; 0: any free one)."
+        ),
+        click.option("--listen", help="Address of the object port (default 127.0.0.1)."),
+        click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
+        click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback."),
+    )
+
+    def decorate(function: Callable[P, R]) -> Callable[P, R]:
+        for option in reversed(options):
+            function = option(function)
+        return function
+
+    return decorate
+
+
+def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":
+    """The shape given by the options, for this machine."""
+    from cluster.local.create import Shape, default_apis  # many commands have options, few need it
+
+    values = {"apis": default_apis()} | defaults | {name: value for name, value in given.items() if value is not None}
+    if "members" in values:
+        values["members"] = int(values["members"])
+    return Shape(**values)
+
+
+_DOCUMENT_BYTES_MAX = 1024 * 1024
+"""Far more than a document can have: the server refuses it with the limit in force."""
+
+
+def read_document(file: str, what: str) -> bytes:
+    """The bytes of a file, or of standard input (-): the server knows its encodings. Raises Refused (EmptyFile)."""
+    if file == "-":
+        document = sys.stdin.buffer.read(_DOCUMENT_BYTES_MAX)
+    else:
+        with Path(file).open("rb") as opened:
+            document = opened.read(_DOCUMENT_BYTES_MAX)
+    if not document.strip():
+        raise Refused("EmptyFile", f"{'standard input' if file == '-' else file} has no {what} in it")
+    return document

@@ -1,0 +1,209 @@
+"""Output of the commands: text or JSON on standard output, messages and progress on standard error.
+
+Text has unprintable characters escaped; JSON is exact. A progress bar appears only on a terminal. An error ends the
+command with a code of `CommandExit` and a one-line message, with `--json` also as JSON.
+"""
+
+import contextlib
+import functools
+import os
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import click
+import msgspec
+
+from api.client.progress import Meter, shown
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.exit_codes import CommandExit
+
+
+@contextlib.contextmanager
+def unwrap_interrupt() -> Iterator[None]:
+    """Unwraps KeyboardInterrupt and click.Abort from exception groups, in which a trio nursery wraps them."""
+    try:
+        yield
+    except BaseExceptionGroup as group:
+        for kind in (KeyboardInterrupt, click.Abort):
+            if group.split(kind)[1] is None:
+                raise kind from None
+        raise
+
+
+def exit_code(error: TrilithError | OSError) -> CommandExit:
+    """The exit code for an error."""
+    if isinstance(error, OSError):
+        return CommandExit.NOT_FOUND if isinstance(error, FileNotFoundError) else CommandExit.REFUSED
+    status = (error.detail or {}).get("status", "")
+    match error:
+        case OutcomeUnknown():
+            return CommandExit.UNKNOWN
+        case Unavailable():
+            return CommandExit.UNAVAILABLE
+        case Corrupt():
+            return CommandExit.CORRUPT
+        case _ if status in ("401", "403") or error.code == "NoKeys":
+            return CommandExit.UNAUTHORISED
+        case _ if status == "404" or error.code == "NoSuchFile":
+            return CommandExit.NOT_FOUND
+        case _:
+            return CommandExit.REFUSED
+
+
+def command[**P](function: Callable[P, None]) -> Callable[P, None]:
+    """Decorate the body of a command: its errors become a message and an exit code."""
+
+    @functools.wraps(function)
+    def run(*args: P.args, **kwargs: P.kwargs) -> None:
+        try:
+            try:
+                with unwrap_interrupt():
+                    function(*args, **kwargs)
+            except BrokenPipeError:
+                raise
+            except (TrilithError, OSError) as error:
+                _print_error(error, as_json=bool(kwargs.get("as_json")))
+                sys.exit(exit_code(error))
+        except BrokenPipeError:  # the reader is gone; also the flush at exit must not fail
+            with open(os.devnull, "wb") as nowhere:
+                os.dup2(nowhere.fileno(), 1)
+            sys.exit(CommandExit.BROKEN_PIPE)
+        except KeyboardInterrupt:
+            sys.exit(CommandExit.INTERRUPTED)
+
+    return run
+
+
+_WAYS_OUT = {
+    "NoSuchBucket": "`trilith mb NAME` makes a bucket, `trilith ls` lists yours",
+    "InvalidCredentials": "`trilith user add NAME` on a host of the cluster creates a key and prints its secret",
+}
+"""What to do after an error of the server, by its code. It does not know the commands."""
+
+
+def _print_error(error: TrilithError | OSError, *, as_json: bool) -> None:
+    if isinstance(error, OSError):
+        if as_json:
+            print_json({"error": {"kind": "refused", "code": type(error).__name__, "message": str(error)}})
+        say(f"trilith: {shown(str(error))}")
+        return
+    request_id = (error.detail or {}).get("request_id")
+    if as_json:
+        facts = {"kind": error.kind, "code": error.code, "message": error.message, "request_id": request_id}
+        print_json({"error": facts})
+    way_out = f"; {_WAYS_OUT[error.code]}" if error.code in _WAYS_OUT else ""
+    say(f"trilith: {error.code}: {shown(error.message)}{way_out}{f' (request {request_id})' if request_id else ''}")
+
+
+_ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGone", "ChunkShort"})
+"""Codes of Unavailable that concern one object. After others, such as NoQuorum, the next object would fail too."""
+
+
+class Skipped:
+    """What a command for many objects could not transfer, while it went on with the others."""
+
+    def __init__(self) -> None:
+        self.errors: dict[str, TrilithError] = {}
+
+    @contextlib.contextmanager
+    def errors_of(self, name: str) -> Iterator[None]:
+        """Record an error that concerns only this object; others are raised."""
+        try:
+            yield
+        except TrilithError as error:
+            if isinstance(error, Unavailable) and error.code not in _ONE_OBJECT:
+                raise
+            if exit_code(error) == CommandExit.UNAUTHORISED and error.code != "AccessDenied":
+                raise
+            self.errors[name] = error
+
+    def as_json(self) -> list[dict[str, str]]:
+        """The errors for JSON output."""
+        return [{"name": name, "code": error.code, "message": error.message} for name, error in self.errors.items()]
+
+    def finish(self) -> None:
+        """List the errors on standard error, and end the command with INCOMPLETE if there are any."""
+        if self.errors:
+            say(f"trilith: {len(self.errors)} could not be transferred:")
+            for name, error in self.errors.items():
+                say(f"  {shown(name)}: {error.code}: {shown(error.message)}")
+            sys.exit(CommandExit.INCOMPLETE)
+
+
+def print_json(value: Any) -> None:
+    """Print a JSON document, in UTF-8 whatever the terminal's encoding. Bytes of a file name that are not UTF-8 are
+    written as `\\xff`."""
+    try:
+        document = msgspec.json.encode(value)
+    except UnicodeEncodeError:
+        document = msgspec.json.encode(_as_utf8(msgspec.to_builtins(value)))
+    click.echo(msgspec.json.format(document))
+
+
+def _as_utf8(value: Any) -> Any:
+    match value:
+        case str():
+            return value.encode(errors="surrogateescape").decode(errors="backslashreplace")
+        case dict():
+            return {_as_utf8(name): _as_utf8(each) for name, each in value.items()}
+        case list() | tuple():
+            return [_as_utf8(each) for each in value]
+        case _:
+            return value
+
+
+def say(text: str) -> None:
+    """Print a message to standard error, which may be closed."""
+    with contextlib.suppress(OSError):
+        click.echo(text, err=True)
+
+
+def confirm(otherwise: str = "nothing was changed") -> None:
+    """Ask the user to confirm what was printed. Raises Refused (NotConfirmed) with the text `otherwise`, also without a
+    terminal. No connection should be open meanwhile, because the user may take long."""
+    with contextlib.suppress(click.Abort):  # Ctrl-C, or no terminal
+        if click.confirm("Continue?", err=True):
+            return
+    raise Refused("NotConfirmed", otherwise)
+
+
+@contextlib.contextmanager
+def meter(*, quiet: bool = False) -> Iterator[Meter]:
+    """A progress bar on standard error, if that is a terminal."""
+    if quiet or sys.stderr is None or not sys.stderr.isatty():
+        yield Meter(None)
+        return
+    from rich.console import Console
+    from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
+
+    columns = (
+        TextColumn("{task.description}", markup=False),
+        BarColumn(),
+        DownloadColumn(),
+        TransferSpeedColumn(),
+        TimeRemainingColumn(),
+    )
+    # Not redirected: rich would print standard output on the terminal of standard error.
+    with Progress(
+        *columns, console=Console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False
+    ) as progress:
+        yield Meter(progress)
+
+
+def human_bytes(count: int) -> str:
+    """A size such as 1.5 MiB."""
+    size = float(count)
+    for unit in ("B", "KiB", "MiB", "GiB"):
+        if size < 1024:
+            return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
+        size /= 1024
+    return f"{size:.1f} TiB"
+
+
+def human_seconds(seconds: float) -> str:
+    """A duration such as 3 minutes."""
+    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds / size:.0f} {unit}"
+    return f"{seconds:.0f} seconds"

@@ -1,0 +1,111 @@
+"""`trilith man`: the manual page, made from the commands and their options. Source: man(7)."""
+
+import re
+import textwrap
+import time
+from collections.abc import Iterator
+from importlib.metadata import version
+
+import click
+
+WHICH_CLUSTER = (
+    "--endpoint URL, with the keys AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or else those of the profile "
+    "AWS_PROFILE",
+    "--dir FOLDER, or else TRILITH_DIR: the folder of a cluster on this host, with its root key",
+    "the folder ./data, if it has a cluster",
+    "for buckets and objects: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or the endpoint_url of the profile AWS_PROFILE, "
+    "with the keys as for --endpoint",
+)
+"""What decides which cluster a command uses, the first one that is given (`api.client.endpoint`)."""
+
+_WIDTH = 72
+_SUMMARY_ONLY = ("chaos",)
+"""For developers: it has pages of options."""
+
+
+@click.command()
+def man() -> None:
+    """Print the manual page.
+
+    \b
+    trilith man > ~/.local/share/man/man1/trilith.1
+    """
+    root = click.get_current_context().find_root()
+    for line in _page(root.command):
+        click.echo(line)
+
+
+def _page(root: click.Command) -> Iterator[str]:
+    date = time.strftime("%Y-%m-%d", time.gmtime())
+    yield f'.TH TRILITH 1 "{date}" "Trilith {version("trilith")}"'
+    yield ".SH NAME"
+    yield r"trilith \- S3\-compatible distributed object store"
+    yield ".SH SYNOPSIS"
+    yield ".B trilith"
+    yield r"\fICOMMAND\fR [\fIOPTIONS\fR] [\fIARGUMENTS\fR]"
+    yield ".SH DESCRIPTION"
+    yield from _text(root.help or "")
+    yield ".SH COMMANDS"
+    yield from _commands(click.Context(root, info_name="trilith", resilient_parsing=True))
+    yield ".SH ENVIRONMENT"
+    yield "A command uses the first cluster that is given by:"
+    for number, choice in enumerate(WHICH_CLUSTER, 1):
+        yield f".IP {number}. 4"
+        yield from _wrapped(choice)
+    yield ".PP"
+    yield from _wrapped("AWS_CA_BUNDLE has the certificate authorities for an HTTPS endpoint.")
+
+
+def _commands(context: click.Context) -> Iterator[str]:
+    """All commands below a group, each with its options."""
+    group = context.command
+    assert isinstance(group, click.Group)
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        if command is None or command.hidden:
+            continue
+        if name in _SUMMARY_ONLY:
+            yield f".SS {context.command_path} {name}"
+            yield from _wrapped(f"{command.get_short_help_str()} See {context.command_path} {name} --help.")
+            continue
+        inner = command.make_context(name, [], parent=context, resilient_parsing=True)
+        if isinstance(inner.command, click.Group):
+            yield from _commands(inner)
+        else:
+            yield from _command(inner)
+
+
+def _command(context: click.Context) -> Iterator[str]:
+    usage = " ".join(context.command.collect_usage_pieces(context)).removeprefix("[OPTIONS]").strip()
+    yield f".SS {_escaped(f'{context.command_path} {usage}'.strip())}"
+    yield from _text(context.command.help or "")
+    for parameter in context.command.get_params(context):
+        record = parameter.get_help_record(context) if isinstance(parameter, click.Option) else None
+        if record is not None and "--help" not in parameter.opts:
+            yield ".TP"
+            yield f".B {_escaped(record[0])}"
+            yield from _wrapped(record[1])
+
+
+def _text(text: str) -> Iterator[str]:
+    """Paragraphs of a help text. One that begins with \\b has its lines kept, as in click."""
+    for number, paragraph in enumerate(re.split(r"\n\s*\n", text.strip())):
+        lines = [line.strip() for line in paragraph.splitlines()]
+        if number:
+            yield ".PP"
+        if lines[0] == "\b":
+            yield ".nf"
+            yield from map(_escaped, lines[1:])
+            yield ".fi"
+        else:
+            yield from _wrapped(paragraph)
+
+
+def _wrapped(text: str) -> Iterator[str]:
+    return map(_escaped, textwrap.wrap(" ".join(text.split()), _WIDTH, break_on_hyphens=False))
+
+
+def _escaped(text: str) -> str:
+    """Text without control characters of roff."""
+    text = text.replace("\\", r"\e").replace("-", r"\-").replace('"', r"\(dq")
+    return r"\&" + text if text.startswith((".", "'")) else text

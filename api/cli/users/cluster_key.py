@@ -1,0 +1,217 @@
+"""`trilith cluster-key`: replaces the cluster key.
+
+A new key is first read by all API processes, then it encrypts, and then the stored secrets are encrypted with it. The
+former one still decrypts temporary credentials. So no process meets a secret that it cannot decrypt, also while hosts
+are changed one after the other.
+"""
+
+import secrets
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from itertools import batched
+from pathlib import Path
+
+import click
+import msgspec
+import trio
+
+from api.cli.options import Aliases
+from api.cli.output import command, say
+from api.cli.session import operate
+from api.client.endpoint import directory_of
+from api.data.space import disks_in_use
+from api.iam.sts.credentials import USER_SESSION_S_MAX
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Corrupt, Refused
+from cluster.identity import read_cluster_keys, write_cluster_keys
+from cluster.local.hosts import is_this_host, local_nodes_only
+from cluster.local.key_files import wait_until_loaded
+from cluster.local.sections import locked_for_change
+from cluster.ports import parse_listen
+from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
+from metaraft.protocol.client import AccessMetadata, MetaClient, Metadata
+from metaraft.protocol.iam.commands import ReplaceSealedSecrets
+from metaraft.protocol.queries import GetAccessKey, GetSpace, ListUsers
+
+FORMER_MAX = 8
+"""Former keys in the file (chosen)."""
+
+_BATCH = 1000
+"""Secrets in one command, the most that the metadata accepts."""
+
+_directory = click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
+
+
+@click.group(cls=Aliases, context_settings={"help_option_names": ["-h", "--help"]})
+def main() -> None:
+    """Replace the cluster key, which encrypts users' secret keys and temporary credentials."""
+
+
+@main.command("ls")
+@_directory
+@command
+def show(directory: str | None) -> None:
+    """List the cluster keys of this host, by a hash of each, once all its API processes use them."""
+    config = load(directory_of(directory) / FILE_NAME)
+    wait_until_loaded(config)
+    keys = read_cluster_keys(_file(config))
+    click.echo(f"{key_id(keys.current).hex()}  encrypts")
+    if keys.next is not None:
+        click.echo(f"{key_id(keys.next).hex()}  next")
+    for former in keys.former:
+        click.echo(f"{key_id(former.key).hex()}  former, since {_minute(former.since)}")
+
+
+@main.command()
+@_directory
+@command
+def add(directory: str | None) -> None:
+    """Add the next key, on a cluster with API processes on several hosts.
+
+    Copy the file to the others, then run `trilith cluster-key rotate` on each.
+    """
+    config = load(directory_of(directory) / FILE_NAME)
+    file = _file(config)
+    with locked_for_change(file.with_name(f"{file.name}.lock")):
+        _add(config, read_cluster_keys(file))
+    click.echo(f"{file} has the next key; copy it to each host with an API process")
+
+
+@main.command()
+@_directory
+@command
+def rotate(directory: str | None) -> None:
+    """Replace the cluster key on this host, and encrypt all secret keys of users with the new one."""
+    config = load(directory_of(directory) / FILE_NAME)
+    file = _file(config)
+    with locked_for_change(file.with_name(f"{file.name}.lock")):
+        _with_metadata(config, lambda meta: _require_level(meta, config))
+        keys = read_cluster_keys(file)
+        if keys.next is None and keys.former:  # an earlier attempt may have ended after the switch
+            wait_until_loaded(config)
+            if count := _with_metadata(config, lambda meta: encrypt_again(meta, keys, config)):
+                click.echo(f"{file} has had a new key already; {count} more secret keys were encrypted with it")
+                return
+        if keys.next is None:
+            if others := _with_metadata(config, lambda meta: _elsewhere(meta, config)):
+                message = (
+                    f"other hosts ({', '.join(others)}) must have the new key first: see `trilith cluster-key add`"
+                )
+                raise Refused("OtherHosts", message)
+            keys = _add(config, keys)
+        wait_until_loaded(config)  # the file may just have been copied here
+        keys = keys.switched(datetime.now(UTC))
+        write_cluster_keys(file, keys)
+        wait_until_loaded(config)
+        count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
+    click.echo(f"{file} has a new key; {count} secret keys were encrypted with it. Keep a copy of the file")
+    click.echo(f"run `trilith cluster-key remove` after {_minute(_needed_until(keys))}, to remove the old key")
+
+
+@main.command("rm")
+@_directory
+@click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them, up to 36 hours old.")
+@command
+def remove(directory: str | None, end_sessions: bool) -> None:
+    """Remove the former keys from this host, once nothing needs them."""
+    config = load(directory_of(directory) / FILE_NAME)
+    file = _file(config)
+    with locked_for_change(file.with_name(f"{file.name}.lock")):
+        keys = read_cluster_keys(file)
+        if not keys.former:
+            raise Refused("NoFormerKey", f"{file} has no former key")
+        if not end_sessions and datetime.now(UTC) < _needed_until(keys):
+            message = f"temporary credentials may need the former key until {_minute(_needed_until(keys))}"
+            raise Refused("KeyInUse", f"{message}; --end-sessions ends them now")
+        count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
+        if count:
+            message = (
+                f"{count} secret keys were still encrypted with a former key, and are encrypted with the new one now"
+            )
+            advice = "run `trilith cluster-key rotate` on each host where it did not run, then this again"
+            raise Refused("KeyInUse", f"{message}; {advice}")
+        write_cluster_keys(file, replace(keys, former=()))
+        wait_until_loaded(config)
+    click.echo(f"{file} has no former key; secrets and temporary credentials encrypted with one are refused")
+
+
+async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> int:
+    """Encrypt all secret keys of users with the current key; returns how many were not. Raises Refused, Unavailable,
+    OutcomeUnknown."""
+    sealer, after, more, count = Sealer(*keys.all), "", True, 0
+
+    def deadline() -> float:
+        return trio.current_time() + config.timings.metadata_deadline_s
+
+    while more:
+        page = await meta.read(ListUsers(after, _BATCH), deadline=deadline())
+        more, after = page.more, page.users[-1][0].name if page.users else ""
+        changed: dict[str, tuple[bytes, bytes]] = {}
+        for access_key in (name for _, names in page.users for name in names):
+            try:
+                found = await meta.read(GetAccessKey(access_key), deadline=deadline())
+                sealed = found.key.sealed_secret
+                if not sealer.is_current(sealed):
+                    changed[access_key] = (sealed, sealer.seal(sealer.unseal(sealed, access_key), access_key))
+            except Refused as error:
+                if error.code != "NoSuchAccessKey":  # removed meanwhile
+                    raise
+            except Corrupt as error:
+                say(error.message)
+        for batch in batched(changed.items(), _BATCH, strict=False):
+            await meta.commit(ReplaceSealedSecrets(dict(batch)), deadline=deadline())
+        count += len(changed)
+    return count
+
+
+async def _require_level(meta: AccessMetadata, config: Config) -> None:
+    await meta.read(ListUsers(limit=1), deadline=trio.current_time() + config.timings.metadata_deadline_s)
+    if not meta.access_revision:  # level 1 has none
+        message = "the cluster key can be replaced from feature level 2 on; `trilith level --raise` raises it"
+        raise Refused("LevelTooLow", message)
+
+
+async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
+    """The configured APIs of other hosts, or else the other hosts with disks: one that has joined has an API that is in
+    its own configuration alone."""
+    here = local_nodes_only(config).api
+    if apis := [node.name for node in config.api if node not in here]:
+        return apis
+    space = (await meta.read(GetSpace(), deadline=trio.current_time() + config.timings.metadata_deadline_s)).space
+    places = {disk.address.removeprefix("tcp:") for disk in disks_in_use(space) if disk.address.startswith("tcp:")}
+    return sorted(host for host in {parse_listen(each)[0] for each in places} if not is_this_host(host))
+
+
+def _add(config: Config, keys: ClusterKeys) -> ClusterKeys:
+    """Add the next key to the file, and wait until the processes of this host have it."""
+    if keys.next is not None:
+        raise Refused("KeyExists", f"{_file(config)} has the next key already")
+    if len(keys.former) >= FORMER_MAX:
+        raise Refused("TooManyKeys", f"{_file(config)} has {FORMER_MAX} former keys: `trilith cluster-key remove`")
+    keys = replace(keys, next=secrets.token_bytes(CLUSTER_KEY_BYTES))
+    write_cluster_keys(_file(config), keys)
+    wait_until_loaded(config)
+    return keys
+
+
+def _with_metadata[T](config: Config, act: Callable[[MetaClient], Awaitable[T]]) -> T:
+    """Run `act` with connections to the metadata. Raises what it raises; Refused (BadKeys)."""
+    return operate(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
+
+
+def _file(config: Config) -> Path:
+    return config.path(config.identity.cluster_key)
+
+
+def _needed_until(keys: ClusterKeys) -> datetime:
+    """When the last temporary credentials that a former key encrypted have ended."""
+    return max(former.since for former in keys.former) + timedelta(seconds=USER_SESSION_S_MAX)
+
+
+def _minute(time: datetime) -> str:
+    return f"{time:%Y-%m-%d %H:%M} UTC"
+
+
+if __name__ == "__main__":
+    main(prog_name="trilith cluster-key")

@@ -1,0 +1,234 @@
+"""`trilith key`: access keys of users. Needs the root key.
+
+Secrets are read from files or standard input, never from the command line, where other processes can see them. Omitted
+values are generated here and sent, so that a retry sends the same request. A generated secret is printed once, a given
+one never.
+"""
+
+import io
+import re
+import sys
+import time
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from api.cli.options import TEXT, Aliases, Duration, operator_client, reaches_operator
+from api.cli.output import command, print_json
+from api.client.endpoint import directory_of
+from api.client.http import Client, decode
+from api.client.progress import shown
+from cluster.config import FILE_NAME, load
+from cluster.errors import Refused
+from cluster.identity import random_credentials
+from cluster.local.key_files import replace_root_secret
+
+RIGHTS = ("read", "write", "delete", "list", "all")
+_SECRET_CHARS_MAX = 128
+_ROOT_SECRET = re.compile(r"[!-~]{8,128}")
+
+
+class _Rights(click.ParamType[list[str]]):
+    """Rights, separated by commas."""
+
+    name = "rights"
+
+    def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> list[str]:
+        """Split and check the value."""
+        rights = [right.strip().lower() for right in value.split(",")]
+        for right in rights:
+            if right not in RIGHTS:
+                self.fail(f"{right!r} is none of {', '.join(RIGHTS)}", param, ctx)
+        return rights
+
+
+def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Options of rights on buckets. The command passes them to `rights_body`."""
+    for option in (
+        click.option("--rights", type=_Rights(), metavar="RIGHTS", help=f"Any of {','.join(RIGHTS)}."),
+        click.option(
+            "--bucket",
+            "buckets",
+            type=TEXT,
+            multiple=True,
+            metavar="BUCKET[/PREFIX]",
+            help="Where it has --rights, and no others anywhere. Repeat it for several.",
+        ),
+    ):
+        function = option(function)
+    return function
+
+
+def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Options of a new key with rights. The command passes them to `key_body`."""
+    for option in (
+        click.option("--description", type=TEXT, help="What the key is for."),
+        click.option("--expires", type=Duration(), metavar="TIME", help="The key ends after 12h, 30d, ..."),
+        click.option(
+            "--secret-key-file", help="File with the secret key, or - for standard input (default: generated)."
+        ),
+        click.option("--access-key", type=TEXT, help="The access key (default: generated)."),
+    ):
+        function = option(function)
+    return takes_rights(function)
+
+
+@click.group(cls=Aliases)
+def key() -> None:
+    """Add, change and remove access keys."""
+
+
+@key.command()
+@click.argument("name", type=TEXT)
+@takes_key
+@reaches_operator
+@command
+def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+    """Add a key to user NAME. A generated secret is shown only once.
+
+    With --bucket and --rights, the key may do only that part of what the user may.
+    """
+    body = key_body(**options)
+    with operator_client(directory, endpoint) as client:
+        made = post(client, f"/users/{quote(name, safe='')}/keys", body)
+    print_created(made, body, options["secret_key_file"], as_json=as_json)
+
+
+@key.command("set")
+@click.argument("access_key", type=TEXT)
+@click.option("--active/--inactive", default=None, help="Whether requests with it are accepted.")
+@click.option("--expires", type=Duration(never=True), metavar="TIME", help="It ends after 12h, 30d, ..., or never.")
+@reaches_operator
+@command
+def change(
+    access_key: str,
+    active: bool | None,
+    expires: int | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Deactivate the key ACCESS_KEY, activate it again, or change when it expires."""
+    body: dict[str, Any] = {} if active is None else {"active": active}
+    if expires is not None:
+        body["expires"] = _time_in(expires) if expires else None
+    if not body:
+        raise click.UsageError("nothing to change; give --inactive, --active or --expires")
+    with operator_client(directory, endpoint) as client:
+        send(client, "PUT", _path(access_key), body).body()
+    print_json({"access_key": access_key, **body}) if as_json else click.echo(f"changed {shown(access_key)}")
+
+
+@key.command()
+@click.argument("access_key", type=TEXT)
+@reaches_operator
+@command
+def rm(access_key: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove the key ACCESS_KEY."""
+    with operator_client(directory, endpoint) as client:
+        client.call("DELETE", _path(access_key)).body()
+    print_json({"access_key": access_key, "removed": True}) if as_json else click.echo(f"removed {shown(access_key)}")
+
+
+@key.command("rotate-root")
+@click.option("--secret-key-file", help="File with the new secret key, or - for standard input (default: generated).")
+@click.option("--revoke", is_flag=True, help="End the old secret key at once, and all that was made with it.")
+@click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
+@command
+def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None) -> None:
+    """Replace the secret key of the root key on this host, while the cluster runs.
+
+    The old one works for two more hours. On several hosts, give each the same --secret-key-file.
+    """
+    config = load(directory_of(directory) / FILE_NAME)
+    secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
+    if not _ROOT_SECRET.fullmatch(secret):
+        raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
+    until_s = replace_root_secret(config, secret, revoke=revoke)
+    until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
+    click.echo(f"the root key has a new secret key, in {config.path(config.identity.credentials)}")
+    click.echo("the old one is refused" if revoke else f"the old one works until {until}")
+
+
+def rights_body(buckets: tuple[str, ...], rights: list[str] | None) -> dict[str, Any]:
+    """The fields of a request for rights; empty if there are none. Raises click.UsageError."""
+    if buckets and not rights:
+        raise click.UsageError(f"--bucket needs --rights: any of {','.join(RIGHTS)}")
+    if rights and not buckets:
+        raise click.UsageError("--rights needs --bucket BUCKET[/PREFIX]: where they apply")
+    return {"buckets": buckets, "rights": rights} if buckets else {}
+
+
+def key_body(
+    access_key: str | None,
+    secret_key_file: str | None,
+    expires: int | None,
+    description: str | None,
+    buckets: tuple[str, ...],
+    rights: list[str] | None,
+) -> dict[str, Any]:
+    """The fields of a request for a new key. Raises Refused (BadSecret), click.UsageError."""
+    granted = rights_body(buckets, rights)
+    made = random_credentials()
+    body: dict[str, Any] = {
+        "access_key": made.access_key if access_key is None else access_key,
+        "secret_key": made.secret_key if secret_key_file is None else _read_secret(secret_key_file),
+    }
+    if expires is not None:
+        body["expires"] = _time_in(expires)
+    if description is not None:
+        body["description"] = description
+    return body | granted
+
+
+def send(client: Client, method: str, path: str, body: dict[str, Any]) -> Any:
+    """Send a JSON object; the response."""
+    data = msgspec.json.encode(body)
+    headers = {"Content-Type": "application/json"}
+    return client.call(method, path, headers=headers, body=lambda: io.BytesIO(data), size=len(data))
+
+
+def post(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+    """Create something. Returns what the server says of it."""
+    return decode(send(client, "POST", path, body), dict[str, Any])
+
+
+def print_created(made: dict[str, Any], body: dict[str, Any], secret_key_file: str | None, *, as_json: bool) -> None:
+    """Print the new user or key; its secret only if it was generated."""
+    if secret_key_file is None:
+        made = made | {"secret_key": body["secret_key"]}
+    if "warning" in made:
+        click.echo(f"warning: {shown(made['warning'])}", err=True)
+    if as_json:
+        print_json(made)
+        return
+    for name, value in made.items():
+        if value and name != "warning":
+            click.echo(f"{name.replace('_', ' '):<13} {shown(value)}")
+
+
+def _path(access_key: str) -> str:
+    return f"/keys/{quote(access_key, safe='')}"
+
+
+def _time_in(seconds: int) -> str:
+    return datetime.fromtimestamp(time.time() + seconds, UTC).isoformat(timespec="seconds")
+
+
+def _read_secret(source: str) -> str:
+    """The first line of a file, or of standard input (-). Raises Refused (BadSecret), without quoting it."""
+    if source == "-":
+        text = sys.stdin.readline(_SECRET_CHARS_MAX + 2)
+    else:
+        with Path(source).open(encoding="utf-8", errors="replace") as file:
+            text = file.readline(_SECRET_CHARS_MAX + 2)
+    secret = text.removesuffix("\n")
+    if not secret or len(secret) > _SECRET_CHARS_MAX:
+        name = "standard input" if source == "-" else source
+        raise Refused("BadSecret", f"the first line of {name} is not a secret key: 8 to {_SECRET_CHARS_MAX} characters")
+    return secret

@@ -1,0 +1,136 @@
+"""`trilith policy`: policies of buckets, and what decides about a request."""
+
+import io
+from typing import Any
+
+import click
+
+from api.cli.options import (
+    BUCKET,
+    TEXT,
+    Aliases,
+    client_of,
+    operator_client,
+    reaches_cluster,
+    reaches_operator,
+    read_document,
+)
+from api.cli.output import command, print_json
+from api.cli.shell.names import complete_bucket, complete_file
+from api.client.http import Client, Response, decode
+from api.client.paths import bucket_path
+from api.client.progress import shown
+
+
+@click.group(cls=Aliases)
+def policy() -> None:
+    """Set and check policies of buckets, and explain who may do what."""
+
+
+@policy.command("set")
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.argument("file", shell_complete=complete_file)
+@click.option(
+    "--confirm-remove-self-bucket-access", "confirmed", is_flag=True, help="Even if you cannot change it again then."
+)
+@reaches_cluster
+@command
+def set_policy(
+    bucket: str, file: str, confirmed: bool, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Make FILE (or standard input, -) the policy of BUCKET."""
+    document = read_document(file, "policy")
+    headers = {"x-amz-confirm-remove-self-bucket-access": "true"} if confirmed else {}
+    with client_of(directory, endpoint) as client:
+        _send(client, "PUT", _path(bucket), document, headers=headers).body()
+    print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the policy of {shown(bucket)}")
+
+
+@policy.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@reaches_cluster
+@command
+def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the policy of BUCKET, as it was set."""
+    with client_of(directory, endpoint) as client:
+        document = client.call("GET", _path(bucket)).body()
+    click.echo(document.decode("utf-8-sig").rstrip("\n") if not as_json else document)
+
+
+@policy.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@reaches_cluster
+@command
+def rm(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove the policy of BUCKET."""
+    with client_of(directory, endpoint) as client:
+        client.call("DELETE", _path(bucket)).body()
+    print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(f"removed the policy of {shown(bucket)}")
+
+
+@policy.command()
+@click.argument("file")
+@click.option("--bucket", type=BUCKET, help="Check it as the policy of this bucket; default: of a user.")
+@reaches_operator
+@command
+def check(file: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Say what is wrong in the policy FILE (or standard input, -), and where. Changes nothing."""
+    document = read_document(file, "policy")
+    with operator_client(directory, endpoint) as client:
+        query = {} if bucket is None else {"bucket": bucket}
+        found = decode(_send(client, "POST", "/access/check", document, query), dict[str, Any])
+    print_json(found) if as_json else click.echo(f"valid, statements: {found['statements']}")
+
+
+@policy.command()
+@click.option("--action", type=TEXT, required=True, help="Such as s3:GetObject.")
+@click.option("--resource", type=TEXT, default="", metavar="BUCKET[/KEY]", help="What the request is about.")
+@click.option("--user", type=TEXT, help="Who sends it, or root. Without --user and --key: somebody without a key.")
+@click.option("--key", "access_key", type=TEXT, help="The access key that signs it.")
+@click.option("--policy", "file", help="As if this file were the policy of the bucket.")
+@click.option(
+    "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."
+)
+@reaches_operator
+@command
+def explain(
+    action: str,
+    resource: str,
+    user: str | None,
+    access_key: str | None,
+    file: str | None,
+    context: tuple[str, ...],
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Say whether a request is allowed, and which statement, grant or rule decides. Changes nothing."""
+    named = {"action": action, "resource": resource, "user": user, "access_key": access_key}
+    query = {name: value for name, value in named.items() if value is not None}
+    for each in context:
+        name, equals, value = each.partition("=")
+        if not equals or ":" not in name:
+            raise click.UsageError(f"--context {each!r} is not KEY=VALUE, such as aws:SourceIp=10.0.0.1")
+        query[name] = value
+    document = b"" if file is None else read_document(file, "policy")
+    with operator_client(directory, endpoint) as client:
+        found = decode(_send(client, "POST", "/access/explain", document, query), dict[str, Any])
+    print_json(found) if as_json else click.echo(shown(found["reason"]))
+    if "note" in found and not as_json:
+        click.echo(f"note: {shown(found['note'])}", err=True)
+
+
+def _path(bucket: str) -> str:
+    return f"{bucket_path(bucket)}/policy"
+
+
+def _send(
+    client: Client,
+    method: str,
+    path: str,
+    document: bytes,
+    query: dict[str, str] | None = None,
+    headers: dict[str, str] | None = None,
+) -> Response:
+    sent = {"Content-Type": "application/json", **(headers or {})}
+    return client.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(document), size=len(document))

@@ -1,0 +1,170 @@
+"""`trilith user`: users and what they may do. Needs the root key."""
+
+import secrets
+from collections.abc import Iterator
+from typing import Any
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from api.cli.options import TEXT, Aliases, operator_client, reaches_operator
+from api.cli.output import command, print_json
+from api.cli.users.keys import (
+    key,
+    key_body,
+    post,
+    print_created,
+    rights_body,
+    send,
+    takes_key,
+    takes_rights,
+)
+from api.client.http import Client, decode
+from api.client.progress import shown
+
+
+class _Key(msgspec.Struct):
+    """An access key in a listing."""
+
+    access_key: str
+    active: bool
+    created: str
+    expires: str | None
+    used: str | None
+    description: str
+    rights: str | None
+
+
+class _User(msgspec.Struct):
+    """A user in a listing."""
+
+    name: str
+    id: str
+    display_name: str
+    email: str
+    created: str
+    access_keys: list[str]
+    rights: list[str] | None
+    keys: list[_Key]
+    arn: str = ""
+
+
+class _Page(msgspec.Struct):
+    """One page of users."""
+
+    users: list[_User]
+    next: str | None
+
+
+@click.group(cls=Aliases)
+def user() -> None:
+    """Users and their keys."""
+
+
+user.add_command(key)
+
+
+@user.command()
+@click.argument("name", type=TEXT)
+@takes_key
+@click.option("--id", "canonical_id", type=TEXT, help="Canonical id, recorded as owner (default: generated).")
+@click.option("--display-name", type=TEXT, help="Name shown to other users (default: NAME).")
+@click.option("--email", type=TEXT, help="Email address.")
+@reaches_operator
+@command
+def add(
+    name: str,
+    canonical_id: str | None,
+    display_name: str | None,
+    email: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+    **options: Any,
+) -> None:
+    """Create a user with a key. A generated secret is shown only once.
+
+    With --bucket and --rights, the user may do that and nothing else. Without, it has an account of its own: it may
+    create buckets, and do everything with them.
+    """
+    body = key_body(**options)
+    body |= {"name": name, "id": secrets.token_hex(32) if canonical_id is None else canonical_id}
+    body |= {key: value for key, value in (("display_name", display_name), ("email", email)) if value is not None}
+    with operator_client(directory, endpoint) as client:
+        made = post(client, "/users", body)
+    print_created(made, body, options["secret_key_file"], as_json=as_json)
+
+
+@user.command("set")
+@click.argument("name", type=TEXT)
+@takes_rights
+@reaches_operator
+@command
+def change(
+    name: str,
+    buckets: tuple[str, ...],
+    rights: list[str] | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Replace the rights of user NAME, who was added with --bucket and --rights."""
+    body = rights_body(buckets, rights)
+    if not body:
+        raise click.UsageError("nothing to change; give --bucket and --rights")
+    with operator_client(directory, endpoint) as client:
+        send(client, "PUT", f"/users/{quote(name, safe='')}", body).body()
+    print_json({"name": name, **body}) if as_json else click.echo(f"changed {shown(name)}")
+
+
+@user.command()
+@reaches_operator
+@command
+def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List users with their rights, ARNs and access keys."""
+    with operator_client(directory, endpoint) as client:
+        found = _users(client)
+        if as_json:
+            print_json({"users": list(found)})
+            return
+        for each in found:
+            shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
+            rights = "; ".join(each.rights or ()) or "no rights"
+            click.echo(shown(f"{each.name}{shown_name}  {rights if each.keys else 'no key'}  {each.arn}".rstrip()))
+            for access_key in each.keys:
+                click.echo(shown(f"  {'  '.join(_facts(access_key))}"))
+
+
+@user.command()
+@click.argument("name", type=TEXT)
+@reaches_operator
+@command
+def rm(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove a user and its keys. Its buckets stay, managed by root."""
+    with operator_client(directory, endpoint) as client:
+        client.call("DELETE", f"/users/{quote(name, safe='')}").body()
+    print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
+
+
+def _facts(access_key: _Key) -> Iterator[str]:
+    yield access_key.access_key
+    if not access_key.active:
+        yield "inactive"
+    if access_key.rights is not None:
+        yield f"only {access_key.rights}"
+    if access_key.expires is not None:
+        yield f"expires {access_key.expires}"
+    if access_key.used is not None:
+        yield f"last used {access_key.used}"
+    if access_key.description:
+        yield f"({access_key.description})"
+
+
+def _users(client: Client) -> Iterator[_User]:
+    after: str | None = ""
+    while after is not None:
+        query = {"details": "true"} | ({"after": after} if after else {})
+        page = decode(client.call("GET", "/users", query=query), _Page)
+        yield from page.users
+        after = page.next

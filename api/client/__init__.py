@@ -1,0 +1,1 @@
+"""Blocking client of the HTTP APIs, used by the commands."""

@@ -1,0 +1,74 @@
+"""Compares files with objects: by size, and by a checksum of all bytes."""
+
+import hashlib
+from collections.abc import Callable
+from pathlib import Path
+from typing import BinaryIO
+
+import msgspec
+
+from api.client import listings, objects
+from api.client.http import PIECE_BYTES, Client
+from api.client.listings import Entry
+from api.client.names import Name, as_folder
+from cluster.errors import Refused
+from cluster.limits import MIB
+
+_LONG_BYTES = 64 * MIB
+
+
+def finder(client: Client, target: Name) -> Callable[[Name], Entry | None]:
+    """A function that finds an object below a folder of keys. It returns None for a missing one, and for all if the
+    user may not list the keys. Raises Refused (NoSuchBucket).
+
+    One page of the listing answers for up to 1,000 objects. If there are more, each is a request, because the bucket
+    may have far more objects than are looked for."""
+    try:
+        page = next(listings.objects(client, Name(target.bucket, as_folder(target.key))))
+    except Refused as error:
+        if error.code != "AccessDenied":
+            raise
+        return lambda _: None
+    there = {entry.key: entry for entry in page.objects}
+    return _stat_finder(client) if page.cursor else lambda name: there.get(name.key)
+
+
+def _stat_finder(client: Client) -> Callable[[Name], Entry | None]:
+    def find(name: Name) -> Entry | None:
+        try:
+            return msgspec.convert(objects.stat(client, name), Entry)
+        except Refused as error:
+            if error.code not in ("NoSuchKey", "AccessDenied"):
+                raise
+            return None
+
+    return find
+
+
+def has_bytes_of(client: Client, bucket: str, entry: Entry, file: Path) -> bool:
+    """Whether an object has the bytes of a file. Reads the whole file if it has the object's size. False if the object
+    has no checksum to compare, or was replaced since it was listed."""
+    if file.stat().st_size != entry.size:
+        return False
+    crc: str | None = None
+    if entry.sha256 is None:  # objects that were stored in parts have another checksum, which is not in listings
+        facts = objects.stat(client, Name(bucket, entry.key))
+        crc = facts.get("crc64nvme")
+        if crc is None or facts["etag"] != entry.etag:
+            return False
+    if entry.size > _LONG_BYTES:
+        client.close()  # the server would close it before the file is read
+    with file.open("rb") as opened:
+        if crc is not None:
+            return f"{_crc64nvme(opened):016x}" == crc
+        return hashlib.file_digest(opened, "sha256").hexdigest() == entry.sha256
+
+
+def _crc64nvme(opened: BinaryIO) -> int:
+    from awscrt.checksums import crc64nvme
+
+    add: Callable[[bytes, int], int] = crc64nvme
+    value = 0
+    while piece := opened.read(PIECE_BYTES):
+        value = add(piece, value)
+    return value

@@ -1,0 +1,394 @@
+"""A small blocking HTTP client for the commands, with one connection and streamed bodies.
+
+Each error response becomes one of the four kinds of errors. Unavailable and OutcomeUnknown are retried if the call is
+repeatable: reads always, writes under one Idempotency-Key. Once an attempt of a write may have happened, the call ends
+with the result of the command or with OutcomeUnknown, whatever later attempts return.
+"""
+
+import contextlib
+import hashlib
+import http.client
+import re
+import secrets
+import select
+import shlex
+import socket
+import ssl
+import time
+from base64 import b64encode
+from collections.abc import Callable, Iterator
+from html import unescape
+from typing import Any, Protocol, Self
+from urllib.parse import quote, urlencode, urlsplit
+
+import msgspec
+
+from api.client.endpoint import Access
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+
+PIECE_BYTES = 1024 * 1024
+ATTEMPTS = 4
+_TIMEOUT_S = 90.0  # without a byte; the limits of the server are shorter
+_BACKOFF_S_MAX = 10.0  # also where Retry-After is longer
+_ERROR_BYTES_MAX = 64 * 1024
+
+http.client._MAXHEADERS = 2000  # type: ignore[attr-defined]  # its 100 are too few for the metadata of an object
+
+
+class Source(Protocol):
+    """The source of an upload: a binary file."""
+
+    def read(self, size: int, /) -> bytes:
+        """Up to `size` bytes, empty at the end."""
+        ...
+
+
+class ErrorBody(msgspec.Struct):
+    """The JSON body of an error response."""
+
+    code: str
+    message: str = ""
+    request_id: str = ""
+
+
+class Response:
+    """Status, headers and the open body of a response."""
+
+    def __init__(self, response: http.client.HTTPResponse) -> None:
+        self.status = response.status
+        self.headers = response.headers
+        self._response = response
+
+    def pieces(self) -> Iterator[bytes]:
+        """The body in pieces. Raises Unavailable (BrokenBody) if it ends early."""
+        while True:
+            try:
+                piece = self._response.read(PIECE_BYTES)
+            except (http.client.HTTPException, OSError) as error:
+                raise Unavailable("BrokenBody", f"the download was interrupted: {error}") from error
+            if not piece:
+                break
+            yield piece
+        left = self._response.length  # missing bytes of Content-Length
+        if left:
+            raise Unavailable("BrokenBody", f"the download was interrupted {left} bytes before its end")
+
+    def body(self) -> bytes:
+        """The whole body (of JSON responses)."""
+        return b"".join(self.pieces())
+
+    def beginning(self, bytes_max: int) -> bytes:
+        """The first bytes of the body, or as many as there were."""
+        try:
+            return self._response.read(bytes_max)
+        except (http.client.HTTPException, OSError):
+            return b""
+
+
+class Client:
+    """Calls one endpoint. Not thread-safe, except `interrupt`."""
+
+    def __init__(
+        self,
+        access: Access,
+        *,
+        timeout_s: float = _TIMEOUT_S,
+        attempts: int = ATTEMPTS,
+        pause: Callable[[float], None] = time.sleep,
+    ) -> None:
+        self._url = urlsplit(access.endpoint)
+        self._access = access
+        self._timeout_s = timeout_s
+        self._attempts = attempts
+        self._pause = pause
+        self._connection: http.client.HTTPConnection | None = None
+        self._confirmed = access.confirmed
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Close the connection; the next call opens another."""
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+
+    def interrupt(self) -> None:
+        """Shut the connection down from another thread, so that a pending call fails at once."""
+        connection = self._connection
+        sock = None if connection is None else connection.sock
+        if sock is not None:
+            with contextlib.suppress(OSError):  # closed meanwhile
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # also under TLS, whose own shutdown is not thread-safe
+
+    def call(
+        self,
+        method: str,
+        path: str,
+        *,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+        body: Callable[[], Source] | None = None,
+        size: int | None = None,
+        repeatable: bool = True,
+        presigned: bool = False,
+    ) -> Response:
+        """Send a request, with retries if `repeatable`. `body` opens the source again for each attempt; with `size`
+        None it is sent chunked. A `presigned` path has its signature. Raises one of the four kinds."""
+        sent = dict(headers or {})
+        _refuse_bad_headers(sent)
+        writes = method not in ("GET", "HEAD")
+        if writes:
+            sent.setdefault("Idempotency-Key", secrets.token_hex(16))
+        if not presigned:
+            sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
+        target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
+        unknown: OutcomeUnknown | None = None
+        for attempt in range(1, self._attempts + 1):
+            try:
+                return self._once(method, target, sent, body, size)
+            except (Unavailable, OutcomeUnknown) as error:
+                self.close()
+                if isinstance(error, OutcomeUnknown):
+                    unknown = error
+                if attempt == self._attempts or not repeatable or _status(error) == "507":
+                    raise unknown or error from None
+                self.pause(attempt, error.retry_after_s)
+            except Refused as error:
+                self.close()
+                if unknown is not None and _status(error) in (
+                    "404",
+                    "409",
+                    "412",
+                ):  # possibly caused by the earlier attempt
+                    raise OutcomeUnknown(
+                        error.code,
+                        f"{error.message}; but an earlier attempt may have happened ({unknown.message})",
+                        detail=error.detail,
+                    ) from error
+                raise
+            except BaseException:
+                self.close()
+                raise
+        raise AssertionError("the last attempt returns or raises")
+
+    def pause(self, attempt: int, retry_after_s: float | None = None) -> None:
+        """Back off before the next attempt."""
+        self._pause(min(_BACKOFF_S_MAX, 0.25 * 2**attempt if retry_after_s is None else retry_after_s))
+
+    def _once(
+        self, method: str, target: str, headers: dict[str, str], body: Callable[[], Source] | None, size: int | None
+    ) -> Response:
+        try:
+            connection = self._connected()
+            connection.putrequest(method, target, skip_accept_encoding=True)
+            for name, value in self.sign(method, target, headers).items():
+                connection.putheader(name, value)
+            if body is not None and size is None:
+                connection.putheader("Transfer-Encoding", "chunked")
+            elif body is not None or method in ("PUT", "POST"):
+                connection.putheader("Content-Length", str(size or 0))
+            connection.endheaders()
+        except (OSError, http.client.HTTPException) as error:
+            way_out = (
+                f"; `trilith up {shlex.quote(str(folder))}` starts it" if (folder := self._access.directory) else ""
+            )
+            raise Unavailable("CannotConnect", f"{self._url.geturl()} cannot be reached: {error}{way_out}") from error
+        lost: OSError | None = None
+        whole = True
+        if body is not None:
+            try:
+                whole = _send(connection, body(), size)
+            except _Lost as error:
+                whole, lost = False, error.cause
+        # A server may refuse and close before it has read the body: its response is still readable then.
+        try:
+            received = connection.getresponse()
+        except (OSError, http.client.HTTPException) as error:
+            message = f"the connection was lost before the response: {lost or error!r}"
+            if method in ("GET", "HEAD") or not whole:  # an incomplete body is never stored
+                raise Unavailable("ConnectionLost", message) from error
+            raise OutcomeUnknown("ConnectionLost", message) from error
+        response = Response(received)
+        if response.status >= 300:
+            raise self.error_of(method, target, response)
+        return response
+
+    def sign(self, _method: str, _target: str, headers: dict[str, str]) -> dict[str, str]:
+        """The headers of one attempt, for clients that sign each."""
+        return headers
+
+    def error_of(self, method: str, target: str, response: Response) -> TrilithError:
+        """The error that an error response means."""
+        return _error(method, target, response)
+
+    def _connected(self) -> http.client.HTTPConnection:
+        if self._connection is not None and self._connection.sock is not None:
+            return self._connection
+        host, port = self._url.hostname or "", self._url.port
+        if self._url.scheme == "https":
+            secure = http.client.HTTPSConnection(
+                host, port or 443, timeout=self._timeout_s, context=_context(self._access)
+            )
+            secure.connect()
+            received = secure.sock.getpeercert(True) if isinstance(secure.sock, ssl.SSLSocket) else None
+            if self._access.certificate is not None and received != self._access.certificate:
+                secure.close()
+                raise Refused("WrongCertificate", f"{self._url.geturl()} has another certificate than the cluster")
+            self._connection = secure
+        else:
+            self._connection = http.client.HTTPConnection(host, port or 80, timeout=self._timeout_s)
+            self._connection.connect()
+        self._connection.auto_open = 0  # reconnecting would bypass the check above
+        if not self._confirmed:
+            self._confirm(self._connection)
+            return self._connected()  # the server may have closed it
+        return self._connection
+
+    def _confirm(self, connection: http.client.HTTPConnection) -> None:
+        """Raises Refused (NotTrilith) if the answer to a request without a key is not that of Trilith."""
+        connection.request("GET", "/")
+        response = connection.getresponse()
+        response.read(_ERROR_BYTES_MAX)
+        if "X-Error-Code" not in response.headers:
+            raise Refused(
+                "NotTrilith",
+                f"{self._url.geturl()} is not Trilith, so it did not get the key; set "
+                "AWS_ENDPOINT_URL to the endpoint of a cluster, or name one by --endpoint or --dir",
+            )
+        self._confirmed = True
+
+
+class _Lost(Exception):
+    """The connection failed while a body was sent, as opposed to an unreadable source."""
+
+    def __init__(self, cause: OSError) -> None:
+        super().__init__(str(cause))
+        self.cause = cause
+
+
+def _send(connection: http.client.HTTPConnection, source: Source, size: int | None) -> bool:
+    """Send a body; False if the server responded before its end. Raises _Lost, Refused."""
+    left = size
+    while left is None or left > 0:
+        try:
+            piece = source.read(PIECE_BYTES if left is None else min(PIECE_BYTES, left))
+        except OSError as error:
+            raise Refused("CannotRead", f"the source cannot be read: {error}") from error
+        if not piece:
+            break
+        if _has_response(connection):
+            return False
+        _send_piece(connection, b"%x\r\n%b\r\n" % (len(piece), piece) if left is None else piece)
+        left = None if left is None else left - len(piece)
+    if left is None:
+        _send_piece(connection, b"0\r\n\r\n")
+    elif left:
+        raise Refused("FileChanged", f"the file became {left} bytes shorter while it was read")
+    return True
+
+
+def _send_piece(connection: http.client.HTTPConnection, piece: bytes) -> None:
+    try:
+        connection.send(piece)
+    except OSError as error:
+        raise _Lost(error) from error
+
+
+def _has_response(connection: http.client.HTTPConnection) -> bool:
+    """Whether the server has responded already. Always False for TLS, where readable bytes may be a session ticket."""
+    if connection.sock is None or isinstance(connection.sock, ssl.SSLSocket):
+        return False
+    poll = select.poll()
+    poll.register(connection.sock, select.POLLIN)
+    return bool(poll.poll(0))
+
+
+def _context(access: Access) -> ssl.SSLContext:
+    if access.certificate is not None:
+        context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        context.check_hostname = False  # the certificate itself is compared instead
+        context.verify_mode = ssl.CERT_NONE
+        return context
+    try:
+        context = ssl.create_default_context(cafile=access.ca_file)
+    except (OSError, ssl.SSLError) as error:
+        raise Refused("BadAuthorities", f"AWS_CA_BUNDLE {access.ca_file!r} cannot be used: {error}") from error
+    # Python 3.13 requires key identifiers, which many private authorities omit; curl and botocore do not require them.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
+def decode[T](response: Response, shape: type[T]) -> T:
+    """Decode a JSON response. Raises Corrupt (BadAnswer)."""
+    try:
+        return msgspec.json.decode(response.body(), type=shape)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise Corrupt("BadAnswer", f"the response of the server cannot be decoded: {error}") from error
+
+
+def digest_header(sha256: Any) -> str:
+    """`Repr-Digest` of RFC 9530 for a finished hash."""
+    return f"sha-256=:{b64encode(sha256.digest()).decode()}:"
+
+
+def new_sha256() -> Any:
+    """A new SHA-256 hash object."""
+    return hashlib.sha256()
+
+
+def _refuse_bad_headers(headers: dict[str, str]) -> None:
+    for name, value in headers.items():
+        if not value.isprintable() or not value.isascii():
+            raise Refused("InvalidHeader", f"{name} {value!r} has characters that are not allowed in a header")
+
+
+def _status(error: TrilithError) -> str:
+    return (error.detail or {}).get("status", "")
+
+
+def _error(method: str, target: str, response: Response) -> TrilithError:
+    """The error of an error response. One without our JSON is from a proxy or from another server."""
+    raw = response.beginning(_ERROR_BYTES_MAX)
+    body: ErrorBody | None
+    try:
+        body = msgspec.json.decode(raw, type=ErrorBody)
+    except (msgspec.DecodeError, UnicodeDecodeError):  # errors before a request was parsed are XML, as in S3
+        code = response.headers.get("X-Error-Code")
+        found = _XML_MESSAGE.search(raw)
+        message = unescape(found[1].decode("utf-8", "replace")) if found else ""
+        body = None if code is None else ErrorBody(code, message, response.headers.get("X-Request-Id", ""))
+    status = response.status
+    path = target.partition("?")[0]
+    detail = {"status": str(status)}
+    after = response.headers.get("Retry-After", "")
+    retry_after_s = float(after) if after.isascii() and after.isdigit() else None
+    if body is None:
+        text = raw[:200].decode("utf-8", "replace").strip()
+        message = f"{method} {path} was answered with {status}{': ' + text if text else ''}"
+        return _by_status(method, status)(_STATUS_CODES.get(status, f"Http{status}"), message, detail=detail)
+    if body.request_id:
+        detail["request_id"] = body.request_id
+    kind: type[TrilithError] = Refused
+    if status == 503 and body.code == "OutcomeUnknown":
+        kind = OutcomeUnknown
+    elif status in (503, 507):
+        kind = Unavailable
+    elif status >= 500:
+        kind = _by_status(method, status) if body.code == "InternalError" else Corrupt
+    message = body.message or f"{method} {path} was answered with {status}"
+    return kind(body.code, message, detail=detail, retry_after_s=retry_after_s)
+
+
+_XML_MESSAGE = re.compile(rb"<Message>([^<]*)</Message>")
+_STATUS_CODES = {401: "Unauthorized", 403: "AccessDenied", 404: "NotFound"}
+
+
+def _by_status(method: str, status: int) -> type[TrilithError]:
+    """The kind of an error response that has only a status."""
+    if status < 500:
+        return Refused
+    return Unavailable if method in ("GET", "HEAD") else OutcomeUnknown

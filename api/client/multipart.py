@@ -1,0 +1,224 @@
+"""Stores a large file in parts, and resumes an interrupted upload.
+
+The state of an upload (`api.client.resume_state`) describes the file: if the file has changed or the upload is
+gone, the upload starts from scratch. The object becomes visible when all parts are stored. It is completed with the
+MD5s computed here, and the server's response is checked against them.
+"""
+
+import contextlib
+import hashlib
+import io
+import os
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, BinaryIO
+
+import msgspec
+
+from api.client import objects, resume_state
+from api.client.endpoint import Access
+from api.client.http import Client, decode
+from api.client.listings import LIST_PAGE, pages
+from api.client.names import Name
+from api.client.parts import ATTEMPTS, JOBS, PartEntry, Sender, Upload, part_bytes_for, pieces
+from api.client.paths import upload_path, uploads_path
+from api.client.progress import Meter
+from api.client.resume_state import ResumeFile, State
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
+from cluster.limits import MIB
+
+LARGE_BYTES = 64 * MIB
+"""Larger files are stored in parts. A smaller one needs fewer requests as a whole, and is resent within seconds."""
+
+_GONE = ("NoSuchUpload", "NoSuchBucket")
+
+
+@dataclass(frozen=True, slots=True)
+class UploadOptions:
+    """Options of the command line. `part_bytes` None: derived from the file's size. Without `resume` an interrupted
+    upload is aborted and a new one begun."""
+
+    part_bytes: int | None = None
+    jobs: int = JOBS
+    resume: bool = True
+
+
+class PartPage(msgspec.Struct):
+    """One page of an upload's parts."""
+
+    parts: list[PartEntry]
+    cursor: str | None
+
+
+def put_file(
+    access: Access,
+    client: Client,
+    file: Path,
+    target: Name,
+    meter: Meter,
+    headers: dict[str, str],
+    options: UploadOptions,
+    note: Callable[[str], None],
+) -> dict[str, Any]:
+    """Store a file: in parts if it is larger than LARGE_BYTES, else by one request of `client`."""
+    if file.is_file() and file.stat().st_size > LARGE_BYTES:
+        return put_parts(access, file, target, meter, headers, options, note)
+    return objects.put_file(client, file, target, meter, headers)
+
+
+def put_parts(
+    access: Access,
+    file: Path,
+    target: Name,
+    meter: Meter,
+    headers: dict[str, str],
+    options: UploadOptions,
+    note: Callable[[str], None],
+) -> dict[str, Any]:
+    """Store a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
+
+    `note` is called with advice for the user when this raises. Raises Refused (FileChanged) and what `Client.call`
+    raises; the upload then remains, to be resumed.
+    """
+    with (
+        file.open("rb") as opened,
+        _open_state(access.endpoint, target, file, note) as kept,
+        Client(access, attempts=ATTEMPTS) as client,
+    ):
+        resumes = options.resume and kept is not None
+        facts = os.fstat(opened.fileno())
+        described = {"Content-Type": objects.content_type(file.name), **headers}
+        state = State(
+            endpoint=access.endpoint,
+            bucket=target.bucket,
+            key=target.key,
+            file=os.fsencode(os.path.realpath(file)).decode(errors="replace"),
+            headers=described,
+            size=facts.st_size,
+            mtime_ns=facts.st_mtime_ns,
+            upload_id="",
+            part_bytes=part_bytes_for(facts.st_size, options.part_bytes),
+        )
+        upload = None if kept is None else _resumed(client, kept, target, state, options)
+        if upload is None:
+            upload = _begin(client, target, described, state.part_bytes)
+            if kept is not None and resumes:
+                kept.write(msgspec.structs.replace(state, upload_id=upload.upload_id))
+        wanted = pieces(facts.st_size, upload.part_bytes)
+        client.close()  # the server would close it before the parts are stored
+        sender = Sender(access, opened.fileno(), upload, meter)
+        meter.start(target.key, facts.st_size)
+        try:
+            sender.run(wanted, options.jobs)
+            _refuse_changed(file, opened, facts)
+            stored = _complete(client, upload, sender.etags)
+        except BaseException as error:
+            if resumes and not _is_changed(error):
+                note(f"{len(sender.etags)} of {len(wanted)} parts are stored; run the same command again to continue")
+            else:
+                _abandon(client, kept, upload, note)
+            raise
+        if kept is not None:
+            kept.clear()
+        _verify(stored, upload, sender.etags, facts.st_size)
+        return stored | {"parts": len(wanted), "resumed_parts": sender.resumed}
+
+
+@contextlib.contextmanager
+def _open_state(endpoint: str, target: Name, file: Path, note: Callable[[str], None]) -> Iterator[ResumeFile | None]:
+    """The resume file of the upload; None if none can be created."""
+    with contextlib.ExitStack() as stack:
+        try:
+            kept = stack.enter_context(resume_state.open_state(endpoint, target, file))
+        except (OSError, RuntimeError) as error:  # pathlib raises it without a home directory
+            note(f"an upload of {file} cannot be resumed, because its state cannot be stored: {error}")
+            kept = None
+        yield kept
+
+
+def _resumed(client: Client, kept: ResumeFile, target: Name, now: State, options: UploadOptions) -> Upload | None:
+    """The interrupted upload, if it exists and is of the same file; one that cannot be resumed is aborted."""
+    before = kept.read()
+    if before is None:
+        return None
+    part_bytes = before.part_bytes if options.part_bytes is None else now.part_bytes
+    same = before == msgspec.structs.replace(now, upload_id=before.upload_id, part_bytes=part_bytes)
+    if same and options.resume:
+        there = _parts(client, target, before.upload_id)
+        if there is not None:
+            return Upload(target, before.upload_id, before.part_bytes, there)
+    else:
+        abort(client, target, before.upload_id)
+    kept.clear()
+    return None
+
+
+def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry] | None:
+    """The parts of an upload on the server, None if the upload is gone."""
+    query = {"key": target.key, "limit": str(LIST_PAGE)}
+    try:
+        found = pages(client, upload_path(target.bucket, upload_id), PartPage, query)
+        return {part.number: part for page in found for part in page.parts}
+    except Refused as error:
+        if error.code not in _GONE:
+            raise
+        return None
+
+
+def _begin(client: Client, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
+    response = client.call("POST", uploads_path(target.bucket), query={"key": target.key}, headers=headers)
+    return Upload(target, str(decode(response, dict[str, Any])["upload_id"]), part_bytes, {})
+
+
+def _complete(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:
+    parts = [{"number": number, "etag": etags[number]} for number in sorted(etags)]
+    body = msgspec.json.encode({"parts": parts})
+    response = client.call(
+        "POST",
+        upload_path(upload.target.bucket, upload.upload_id),
+        query={"key": upload.target.key},
+        headers={"Content-Type": "application/json"},
+        body=lambda: io.BytesIO(body),
+        size=len(body),
+    )
+    return decode(response, dict[str, Any])
+
+
+def _verify(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], size: int) -> None:
+    """Raises Corrupt (BadDigest) if the object is not made of these parts (S3: its ETag is the MD5 of their MD5s)."""
+    digests = b"".join(bytes.fromhex(etags[number]) for number in sorted(etags))
+    etag = f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(etags)}"
+    if (stored.get("size"), stored.get("etag")) != (size, etag):
+        raise Corrupt("BadDigest", f"{upload.target}: the stored bytes differ from those sent; delete the object")
+
+
+def _refuse_changed(file: Path, opened: BinaryIO, before: os.stat_result) -> None:
+    now = os.fstat(opened.fileno())
+    if (now.st_size, now.st_mtime_ns) != (before.st_size, before.st_mtime_ns):
+        raise Refused("FileChanged", f"{file} changed while it was stored")
+
+
+def _is_changed(error: BaseException) -> bool:
+    return isinstance(error, Refused) and error.code == "FileChanged"
+
+
+def _abandon(client: Client, kept: ResumeFile | None, upload: Upload, note: Callable[[str], None]) -> None:
+    if kept is not None:
+        kept.clear()
+    try:
+        if abort(client, upload.target, upload.upload_id):
+            note("the upload was aborted")
+    except TrilithError as error:
+        note(f"the upload {upload.upload_id} could not be aborted: {error.message}")
+
+
+def abort(client: Client, target: Name, upload_id: str) -> bool:
+    """Abort an upload. Returns False if it did not exist."""
+    try:
+        client.call("DELETE", upload_path(target.bucket, upload_id), query={"key": target.key}).body()
+    except (Refused, OutcomeUnknown) as error:  # unknown, but gone: possibly aborted by an earlier attempt
+        if error.code not in _GONE:
+            raise
+        return False
+    return True

@@ -1,0 +1,198 @@
+"""Calls on objects over `http.Client`: put, get, copy, remove, stat.
+
+A download is checked against the object's SHA-256, or its CRC-64/NVME if it was stored in parts, before the file gets
+its final name; an upload against the SHA-256 of the bytes sent.
+"""
+
+import contextlib
+import mimetypes
+import os
+import sys
+import tempfile
+from collections.abc import Callable
+from io import BufferedReader
+from pathlib import Path
+from typing import Any, BinaryIO, cast
+
+from api.client.http import ATTEMPTS, Client, Response, decode, digest_header, new_sha256
+from api.client.names import Name
+from api.client.paths import bucket_path, copy_headers, object_path, version_query
+from api.client.progress import Meter
+from cluster.errors import Corrupt, Refused, Unavailable
+
+
+def put_file(client: Client, file: Path, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
+    """Store a regular file with the size it has when it is opened."""
+    if file.is_dir():
+        raise Refused("NotAFile", f"{file} is a folder; `trilith put -r` stores all files in it")
+    if not file.is_file():
+        raise Refused("NoSuchFile" if not file.exists() else "NotAFile", f"{file} is not a file that can be read")
+    with file.open("rb") as opened:
+        size = os.fstat(opened.fileno()).st_size
+        sources: list[_Metered] = []
+
+        def source() -> "_Metered":
+            opened.seek(0)
+            meter.start(target.key, size)
+            sources[:] = [_Metered(opened.read, meter)]
+            return sources[0]
+
+        sent = {"Content-Type": content_type(file.name), **headers}
+        response = client.call("PUT", object_path(target), headers=sent, body=source, size=size)
+        return _verified(decode(response, dict[str, Any]), sources[0], target)
+
+
+def content_type(name: str) -> str:
+    """The content type guessed from a file's name."""
+    kind, encoding = mimetypes.guess_file_type(name)
+    return kind if kind is not None and encoding is None else "application/octet-stream"  # .tar.gz is not a tar file
+
+
+def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, str]) -> dict[str, Any]:
+    """Store standard input, whose length is unknown; without retries."""
+    meter.start(target.key, None)
+    source = _Metered(
+        cast(BufferedReader, sys.stdin.buffer).read1, meter
+    )  # does not wait for a full buffer of a slow pipe
+    sent = {"Content-Type": "application/octet-stream", **headers}
+    response = client.call("PUT", object_path(target), headers=sent, body=lambda: source, repeatable=False)
+    return _verified(decode(response, dict[str, Any]), source, target)
+
+
+def _verified(stored: dict[str, Any], sent: "_Metered", target: Name) -> dict[str, Any]:
+    """Raises Corrupt (BadDigest) if the stored bytes differ from those read here."""
+    if stored.get("sha256") not in (None, sent.sha256.hexdigest()):
+        raise Corrupt("BadDigest", f"{target}: the bytes stored are not those that were sent; delete the object")
+    return stored
+
+
+class _Metered:
+    """Counts and hashes the bytes read."""
+
+    def __init__(self, read: Callable[[int], bytes], meter: Meter) -> None:
+        self._read = read
+        self._meter = meter
+        self.sha256 = new_sha256()
+
+    def read(self, size: int, /) -> bytes:
+        piece = self._read(size)
+        self.sha256.update(piece)
+        self._meter.add(len(piece))
+        return piece
+
+
+def get_file(client: Client, source: Name, file: Path, meter: Meter) -> int:
+    """Download an object to a temporary file, check and sync it, and rename it to `file`. Returns the size.
+
+    Symbolic links are followed; a special file (/dev/null, a named pipe) is written to and not replaced.
+    """
+    if file.is_dir():
+        raise Refused("NotAFile", f"{file} is a folder; name a file")
+    if file.exists() and not file.is_file():
+        with file.open("wb") as special:
+            return _fetch(client, source, special, meter)
+    file = Path(os.path.realpath(file))
+    file.parent.mkdir(parents=True, exist_ok=True)
+    descriptor, temporary = tempfile.mkstemp(dir=file.parent, prefix=".trilith-")
+    try:
+        with os.fdopen(descriptor, "wb") as opened:
+            size = _fetch_again(client, source, opened, meter)
+            opened.flush()
+            os.fchmod(opened.fileno(), file.stat().st_mode & 0o777 if file.exists() else 0o666 & ~_umask())
+            os.fsync(opened.fileno())
+        os.replace(temporary, file)
+    except BaseException:
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink(temporary)
+        raise
+    return size
+
+
+def get_stream(client: Client, source: Name, meter: Meter) -> int:
+    """Download an object to standard output; a wrong checksum raises Corrupt after the bytes were written."""
+    size = _fetch(client, source, sys.stdout.buffer, meter)
+    sys.stdout.buffer.flush()
+    return size
+
+
+def _fetch_again(client: Client, source: Name, sink: BinaryIO, meter: Meter) -> int:
+    """Download; start again if the connection fails midway."""
+    for attempt in range(1, ATTEMPTS):
+        try:
+            return _fetch(client, source, sink, meter)
+        except Unavailable as error:
+            client.close()
+            if error.code != "BrokenBody":
+                raise
+            client.pause(attempt)
+            sink.seek(0)
+            sink.truncate()
+    return _fetch(client, source, sink, meter)
+
+
+def _fetch(client: Client, source: Name, sink: BinaryIO, meter: Meter) -> int:
+    response = client.call("GET", object_path(source), query=version_query(source))
+    length = response.headers.get("Content-Length", "")
+    meter.start(source.key, int(length) if length.isdigit() else None)
+    check = _Check(response)
+    size = 0
+    for piece in response.pieces():
+        check.update(piece)
+        sink.write(piece)
+        size += len(piece)
+        meter.add(len(piece))
+    if not check.holds():
+        raise Corrupt("BadDigest", f"{source}: the bytes received are not those of its checksum")
+    return size
+
+
+class _Check:
+    """Computes the checksum that the response declares: SHA-256 or CRC-64/NVME."""
+
+    def __init__(self, response: Response) -> None:
+        declared = response.headers.get("Repr-Digest", "")
+        self._sha256 = declared if declared.startswith("sha-256=") else ""
+        self._hasher = new_sha256()
+        self._crc = "" if self._sha256 else response.headers.get("X-Crc64nvme", "")
+        self._value = 0
+        if self._crc:
+            from awscrt.checksums import crc64nvme
+
+            self._add: Callable[[bytes, int], int] = crc64nvme
+
+    def update(self, piece: bytes) -> None:
+        """Add bytes."""
+        if self._crc:
+            self._value = self._add(piece, self._value)
+        elif self._sha256:
+            self._hasher.update(piece)
+
+    def holds(self) -> bool:
+        """Whether the bytes match the declared checksum, if there is one."""
+        if self._crc:
+            return self._crc == f"{self._value:016x}"
+        return not self._sha256 or self._sha256 == digest_header(self._hasher)
+
+
+def _umask() -> int:
+    mask = os.umask(0)
+    os.umask(mask)
+    return mask
+
+
+def copy(client: Client, source: Name, target: Name) -> dict[str, Any]:
+    """Copy an object inside the store, without transferring its bytes."""
+    return decode(client.call("PUT", object_path(target), headers=copy_headers(source)), dict[str, Any])
+
+
+def remove(client: Client, name: Name) -> None:
+    """Delete an object, or a version permanently; a missing one is not an error."""
+    client.call("DELETE", object_path(name), query=version_query(name)).body()
+
+
+def stat(client: Client, name: Name) -> dict[str, Any]:
+    """An object's metadata, or its bucket's if there is no key."""
+    if not name.key:
+        return decode(client.call("GET", bucket_path(name.bucket)), dict[str, Any])
+    query = {"metadata": "", **version_query(name)}
+    return decode(client.call("GET", object_path(name), query=query), dict[str, Any])

@@ -1,0 +1,212 @@
+"""Cuts a large file into parts, and stores them with several threads.
+
+Each thread has its own connection and takes the next part when it has finished one. A part that the server already has
+is compared by its MD5 and not sent. If a thread fails, or on an interrupt, all threads stop at once.
+"""
+
+import hashlib
+import os
+import threading
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
+from dataclasses import dataclass
+from typing import NamedTuple
+
+import msgspec
+
+from api.client.endpoint import Access
+from api.client.http import PIECE_BYTES, Client, decode
+from api.client.names import Name
+from api.client.paths import part_path
+from api.client.progress import Meter
+from cluster.errors import Corrupt, Refused
+from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
+
+PART_BYTES = 16 * MIB
+"""Two whole chunks. After a crash at most one part per thread is sent again (chosen, not measured)."""
+
+PART_BYTES_MIN = 5 * MIB
+PART_BYTES_MAX = 5 * GIB
+"""S3: Amazon S3 multipart upload limits."""
+
+JOBS = 4
+"""Threads: while one part is committed, others are transferred."""
+
+ATTEMPTS = 8
+"""Attempts per request, over some 35 s: enough for a killed server to restart, whose backoff is 10 s at most."""
+
+
+class PartEntry(msgspec.Struct, frozen=True):
+    """A part on the server."""
+
+    number: int
+    size: int
+    etag: str
+    sha256: str | None = None
+
+
+class Piece(NamedTuple):
+    """The range of a file that makes one part."""
+
+    number: int
+    offset: int
+    size: int
+
+
+@dataclass(frozen=True, slots=True)
+class Upload:
+    """An upload in progress, with the parts that the server already has (`there`)."""
+
+    target: Name
+    upload_id: str
+    part_bytes: int
+    there: Mapping[int, PartEntry]
+
+
+def part_bytes_for(size: int, asked: int | None) -> int:
+    """The size of a file's parts. Raises Refused (InvalidArgument) if `asked` is outside the limits."""
+    least = -(-size // UPLOAD_PARTS_MAX)
+    if asked is None:
+        return max(PART_BYTES, -(-least // MIB) * MIB)
+    least = max(PART_BYTES_MIN, least)
+    if not least <= asked <= PART_BYTES_MAX:
+        raise Refused(
+            "InvalidArgument",
+            f"parts of {asked} bytes are not possible for {size} bytes: {least} to {PART_BYTES_MAX} are",
+            limit={"part_bytes_min": least, "part_bytes_max": PART_BYTES_MAX},
+        )
+    return asked
+
+
+def pieces(size: int, part_bytes: int) -> list[Piece]:
+    """A file's parts in order; the last may be smaller."""
+    starts = range(0, size, part_bytes)
+    return [Piece(number, start, min(part_bytes, size - start)) for number, start in enumerate(starts, 1)]
+
+
+class Sender:
+    """Stores the parts of one upload from an open file. `etags` has the stored parts, `resumed` counts those that the
+    server already had; both are valid after a failure, too."""
+
+    def __init__(self, access: Access, descriptor: int, upload: Upload, meter: Meter) -> None:
+        self._access = access
+        self._descriptor = descriptor
+        self._upload = upload
+        self._meter = meter
+        self._stopping = threading.Event()
+        self._lock = threading.Lock()
+        self._waiting: Iterator[Piece] = iter(())
+        self._clients: list[Client] = []
+        self._failure: BaseException | None = None
+        self.etags: dict[int, str] = {}
+        self.resumed = 0
+
+    def run(self, wanted: Sequence[Piece], jobs: int) -> None:
+        """Store all parts. Raises the first error; all threads have ended when this returns."""
+        self._waiting = iter(wanted)
+        threads = min(jobs, len(wanted))
+        with ThreadPoolExecutor(threads, thread_name_prefix="part") as pool:
+            working = [pool.submit(self._work) for _ in range(threads)]
+            try:
+                wait(working, return_when=FIRST_EXCEPTION)
+            finally:
+                self._stop()
+        if self._failure is not None:
+            raise self._failure
+
+    def _work(self) -> None:
+        with Client(self._access, attempts=ATTEMPTS, pause=self._pause) as client:
+            with self._lock:
+                self._clients.append(client)
+            try:
+                while (piece := self._next()) is not None:
+                    etag = self._store(client, piece)
+                    with self._lock:
+                        self.etags[piece.number] = etag
+            except BaseException as error:
+                with self._lock:
+                    self._failure = self._failure or error
+                raise
+
+    def _next(self) -> Piece | None:
+        with self._lock:
+            return next(self._waiting, None)
+
+    def _pause(self, seconds: float) -> None:
+        if self._stopping.wait(seconds):
+            raise _Stopped
+
+    def _stop(self) -> None:
+        self._stopping.set()
+        with self._lock:
+            for client in self._clients:
+                client.interrupt()
+
+    def _store(self, client: Client, piece: Piece) -> str:
+        """Store a part unless the server has it. Returns its ETag, the MD5 of the bytes read here."""
+        known = self._upload.there.get(piece.number)
+        if known is not None and known.size == piece.size:
+            reading = self._reading(piece)
+            while reading.read(PIECE_BYTES):
+                pass
+            if reading.md5.hexdigest() == known.etag:
+                with self._lock:
+                    self.resumed += 1
+                return known.etag
+            reading.take_back()
+        return self._send(client, piece)
+
+    def _send(self, client: Client, piece: Piece) -> str:
+        readings: list[_Reading] = []
+
+        def source() -> "_Reading":
+            for former in readings:
+                former.take_back()
+            readings[:] = [self._reading(piece)]
+            return readings[0]
+
+        target = self._upload.target
+        path = part_path(target.bucket, self._upload.upload_id, piece.number)
+        response = client.call("PUT", path, query={"key": target.key}, body=source, size=piece.size)
+        stored, sent = decode(response, PartEntry), readings[0]
+        md5 = sent.md5.hexdigest()
+        if (stored.size, stored.etag) != (piece.size, md5) or stored.sha256 not in (None, sent.sha256.hexdigest()):
+            raise Corrupt("BadDigest", f"part {piece.number} of {target} is not stored as it was sent")
+        return md5
+
+    def _reading(self, piece: Piece) -> "_Reading":
+        return _Reading(self._descriptor, piece, self._meter, self._stopping)
+
+
+class _Stopped(Exception):
+    """The upload is being stopped."""
+
+
+class _Reading:
+    """Reads, counts and hashes the bytes of a part."""
+
+    def __init__(self, descriptor: int, piece: Piece, meter: Meter, stopping: threading.Event) -> None:
+        self._descriptor = descriptor
+        self._at, self._stop = piece.offset, piece.offset + piece.size
+        self._meter = meter
+        self._stopping = stopping
+        self._counted = 0
+        self.md5 = hashlib.md5(usedforsecurity=False)
+        self.sha256 = hashlib.sha256()
+
+    def read(self, size: int, /) -> bytes:
+        """The next bytes, empty at the end of the part or of the file."""
+        if self._stopping.is_set():
+            raise _Stopped
+        data = os.pread(self._descriptor, min(size, self._stop - self._at), self._at)
+        self._at += len(data)
+        self.md5.update(data)
+        self.sha256.update(data)
+        self._counted += len(data)
+        self._meter.add(len(data))
+        return data
+
+    def take_back(self) -> None:
+        """Subtract the bytes read from the progress."""
+        self._meter.add(-self._counted)
+        self._counted = 0

@@ -1,0 +1,91 @@
+"""The state of an unfinished upload, stored in a file so that the upload can be resumed.
+
+There is one file per endpoint, bucket, key and source file, under `$XDG_STATE_HOME/trilith/uploads/` (XDG Base
+Directory Specification; `~/.local/state` by default). It is locked while open, so that only one process works on an
+upload. An unreadable file is treated as empty: the upload starts from scratch.
+"""
+
+import contextlib
+import hashlib
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Annotated
+
+import msgspec
+
+from api.client.names import Name
+from cluster.disk import lock_file
+from cluster.errors import UNDECODABLE, Refused
+
+_BYTES_MAX = 1 << 20
+
+
+class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An upload in progress, the file as it was at its start, and the headers of the future object."""
+
+    endpoint: str
+    bucket: str
+    key: str
+    file: str
+    headers: dict[str, str]
+    size: int
+    mtime_ns: int
+    upload_id: str
+    part_bytes: Annotated[int, msgspec.Meta(gt=0)]
+
+
+class ResumeFile:
+    """The locked file with the state of one upload."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+
+    def read(self) -> State | None:
+        """The stored state, or None."""
+        raw = os.pread(self._descriptor, _BYTES_MAX, 0)
+        try:
+            return msgspec.json.decode(raw, type=State)
+        except UNDECODABLE:
+            return None
+
+    def write(self, state: State) -> None:
+        """Store the state durably."""
+        self.clear()
+        os.pwrite(self._descriptor, msgspec.json.encode(state), 0)
+        os.fsync(self._descriptor)
+
+    def clear(self) -> None:
+        """Remove the state."""
+        os.ftruncate(self._descriptor, 0)
+
+
+def folder() -> Path:
+    """The folder of all states."""
+    base = os.environ.get("XDG_STATE_HOME", "")  # the specification ignores relative paths
+    return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "trilith" / "uploads"
+
+
+@contextlib.contextmanager
+def open_state(endpoint: str, target: Name, file: Path) -> Iterator[ResumeFile]:
+    """Open the state of the upload of `file` to `target`. Raises Refused (UploadUnderWay) if another process uses it,
+    and OSError if it cannot be stored."""
+    facts = (endpoint, target.bucket, target.key, os.fsencode(os.path.realpath(file)))
+    name = hashlib.sha256(msgspec.msgpack.encode(facts)).hexdigest()[:32]
+    path = folder() / f"{name}.json"
+    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    descriptor = _lock(path, f"{file} is being stored as {target} by another process, which holds {path}")
+    try:
+        yield ResumeFile(descriptor)
+    finally:
+        if os.fstat(descriptor).st_size == 0:
+            with contextlib.suppress(FileNotFoundError):
+                path.unlink()
+        os.close(descriptor)
+
+
+def _lock(path: Path, busy: str) -> int:
+    try:
+        return lock_file(path)
+    except BlockingIOError:
+        raise Refused("UploadUnderWay", busy) from None

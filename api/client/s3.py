@@ -1,0 +1,126 @@
+"""A blocking S3 client: the client of the commands with Signature Version 4 and S3's XML errors.
+
+All `x-amz-` headers are signed, and the body by its Content-MD5 or its SHA-256. Source: S3 API Reference, 'Signature
+Calculations for the Authorization Header'.
+"""
+
+import contextlib
+import hashlib
+import io
+import time
+from collections.abc import Mapping
+from urllib.parse import quote, unquote, urlsplit
+
+from api.client.endpoint import Access
+from api.client.http import Client, Response
+from api.s3.auth.canonical_request import canonical_headers, canonical_queries
+from api.s3.auth.signing_key import ALGORITHM, Scope, format_timestamp, signature, signing_key, string_to_sign
+from api.s3.protocol import xml
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+
+DEFAULT_REGION = "us-east-1"
+
+_ERROR_BYTES_MAX = 64 * 1024
+_DEFAULT_PORTS = {"http": 80, "https": 443}
+_TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests"})
+"""Codes of errors with a status of 4xx or 503 that are worth another attempt."""
+_QUOTED = "quoted:"
+"""Before the name of a header whose value is percent-encoded until it is signed: `Client` accepts only ASCII."""
+
+
+class S3Client(Client):
+    """Calls one S3 endpoint in path style. Not thread-safe, except `interrupt`."""
+
+    def __init__(self, access: Access, *, region: str = DEFAULT_REGION, service: str = "s3") -> None:
+        super().__init__(access)
+        url = urlsplit(access.endpoint)
+        is_default = url.port in (None, _DEFAULT_PORTS[url.scheme])
+        host = f"[{url.hostname}]" if ":" in (url.hostname or "") else url.hostname or ""
+        self._host = host if is_default else f"{host}:{url.port}"  # as http.client writes the header
+        self._keys = access
+        self._region = region
+        self._service = service
+
+    def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
+        """The headers of a request, signed. The idempotency key has the name that AWS's SDKs use."""
+        sent = {name.lower(): value for name, value in headers.items()}
+        for name in [name for name in sent if name.startswith(_QUOTED)]:
+            sent[name.removeprefix(_QUOTED)] = unquote(sent.pop(name))
+        sent.pop("authorization", None)  # that of other clients has the secret key itself
+        if (key := sent.pop("idempotency-key", None)) is not None:
+            sent["amz-sdk-invocation-id"] = key
+        timestamp = format_timestamp(time.time())
+        sent["x-amz-date"] = timestamp
+        payload = sent.setdefault("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
+        covered = {"host": self._host, **sent}
+        names = sorted(name for name in covered if name.startswith(("host", "x-amz-", "content-md5")))
+        signed = ";".join(names)
+        path, _, query = target.partition("?")
+        query = canonical_queries(query.encode())[0]
+        request = f"{method}\n{path}\n{query}\n{canonical_headers(covered, names)}\n{signed}\n{payload}"
+        scope = Scope(timestamp[:8], self._region, self._service)
+        made = signature(signing_key(self._keys.secret_key, scope), string_to_sign(timestamp, scope, request))
+        credential = f"Credential={self._keys.access_key}/{scope}"
+        sent["authorization"] = f"{ALGORITHM} {credential}, SignedHeaders={signed}, Signature={made}"
+        return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
+
+    def error_of(self, method: str, target: str, response: Response) -> TrilithError:
+        """The error that an error response means."""
+        raw = response.beginning(_ERROR_BYTES_MAX)
+        try:
+            node = xml.parse(raw, root_of(raw))
+            node = node.find("Error") or node  # IAM has an element around it
+        except Refused:
+            node = xml.Node("Error")
+        code = node.value("Code") or f"Http{response.status}"
+        path = target.partition("?")[0]
+        message = f"{method} {path}: {node.value('Message') or f'status {response.status}'}"
+        return _kind(method, response.status, code)(code, message, detail={"status": str(response.status)})
+
+    def document(self, path: str, query: dict[str, str]) -> xml.Node:
+        """The XML document that a GET returns. Raises Corrupt (BadAnswer) if it is none."""
+        raw = self.call("GET", path, query=query).body()
+        try:
+            return xml.parse(raw, root_of(raw))
+        except Refused as error:
+            raise Corrupt("BadAnswer", f"the response to GET {path} cannot be read: {error.message}") from error
+
+    def send(
+        self, method: str, path: str, body: bytes, query: dict[str, str], headers: Mapping[str, str] | None = None
+    ) -> Response:
+        """Send a small body, covered by the signature."""
+        sent = {"x-amz-content-sha256": hashlib.sha256(body).hexdigest(), **(headers or {})}
+        return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(body), size=len(body))
+
+
+def path_of(bucket: str, key: str = "") -> str:
+    """The path of a bucket or an object, encoded as it is signed."""
+    return f"/{quote(bucket, safe='')}" + (f"/{quote(key, safe='/')}" if key else "")
+
+
+def forwarded_header(name: str, value: str) -> tuple[str, str]:
+    """A header of a response, for a request of `S3Client`. UTF-8 keeps its bytes; other text is read as Latin-1."""
+    with contextlib.suppress(UnicodeDecodeError):
+        value = value.encode("latin-1").decode()
+    return _QUOTED + name, quote(value)
+
+
+def root_of(document: bytes) -> str:
+    """The name of the root element as far as a search finds it; `xml.parse` checks it."""
+    start = 0
+    while (start := document.find(b"<", start)) >= 0:
+        name = document[start + 1 : start + 100].split(b">")[0].split()
+        if name and name[0][:1] not in (b"?", b"!"):
+            return name[0].rstrip(b"/").rpartition(b":")[2].decode("ascii", "replace")
+        start += 1
+    return ""
+
+
+def _kind(method: str, status: int, code: str) -> type[TrilithError]:
+    if status in (408, 429) or code in _TRANSIENT:
+        return Unavailable
+    if status < 500 or status == 501:
+        return Refused
+    if status in (503, 507) and code != "OutcomeUnknown":
+        return Unavailable
+    return Unavailable if method in ("GET", "HEAD") else OutcomeUnknown

@@ -1,0 +1,109 @@
+"""Finds the accounts, users and roles that policies and ACLs name, so that nothing is granted to somebody who does not
+exist and whose name may be taken later."""
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+
+from api.access.call import Call
+from api.access.identities import incarnation_of
+from api.access.policies.document import Policy
+from api.access.policies.principals import is_reusable
+from api.access.principal import account_id
+from api.operations.commits import read
+from cluster.errors import Refused
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.iam.model import Entity, EntityKind, Role
+from metaraft.protocol.iam.queries import GetEntity
+from metaraft.protocol.model import User
+from metaraft.protocol.queries import GetUser, ListUsers
+
+_ABSENT = ("NoSuchUser", "NoSuchEntity")
+
+
+@dataclass(frozen=True, slots=True)
+class Accounts:
+    """Finds accounts. `root` is the canonical id of the operator's."""
+
+    meta: Metadata
+    root: str
+
+    async def exists(self, canonical_id: str, call: Call) -> bool:
+        """Whether an account has this canonical id."""
+        if canonical_id == self.root:
+            return True
+        try:
+            found = await read(self.meta, GetUser(canonical_id), call)
+        except Refused as error:
+            if error.code not in _ABSENT:
+                raise
+            return False
+        return not found.user.account
+
+    async def by_email(self, email: str, call: Call) -> str | None:
+        """Canonical id of the account of the user with this email address; None if there is none."""
+        try:
+            return (await read(self.meta, GetUser(email=email), call)).user.owner
+        except Refused as error:
+            if error.code not in _ABSENT:
+                raise
+            return None
+
+    async def bind(self, policy: Policy, call: Call) -> Policy:
+        """The policy, bound to the users and roles that have its names now. Raises Refused (MalformedPolicy) if a
+        principal does not exist. Services, identity providers and federated users are not looked up."""
+        principals = sorted(policy.principals)
+        accounts = {account_id(self.root): self.root, account_id(call.principal.name): call.principal.name}
+        wanted = {name: number for name in principals if (number := _account_in(name))}
+        if not accounts.keys() >= {*wanted.values()}:
+            accounts |= {account_id(user.canonical_id): user.canonical_id async for user in self._roots(call)}
+        incarnations: dict[str, str] = {}
+        for name in principals:
+            number = wanted.get(name, "")
+            if name.startswith("CanonicalUser:"):
+                found = await self.exists(name.partition(":")[2], call)
+            elif number in accounts and is_reusable(name):
+                entity = await self._named(accounts[number], name, call)
+                found = entity is not None
+                if entity is not None:
+                    incarnations[name] = incarnation_of(entity)
+            else:
+                found = not number or number in accounts
+            if not found:
+                raise Refused("MalformedPolicy", f"Invalid principal in policy: there is no {name[:200]!r}")
+        return policy.bind(tuple(incarnations[name] for name in policy.reusable_names))
+
+    async def _named(self, account: str, arn: str, call: Call) -> User | Role | None:
+        """The user or role in an ARN, if the account has it."""
+        kind, _, path = arn.split(":", 5)[5].partition("/")
+        if kind == "assumed-role":
+            return await self._entity("role", account, path.partition("/")[0], call)
+        found = await self._entity("user" if kind == "user" else "role", account, path.rpartition("/")[2], call)
+        return found if found is not None and found.path[1:] + found.name == path else None
+
+    async def _entity(self, kind: EntityKind, account: str, name: str, call: Call) -> User | Role | None:
+        try:
+            found = await read(self.meta, GetEntity(Entity(kind, account, name)), call)
+        except Refused as error:
+            if error.code not in _ABSENT:
+                raise
+            return None
+        return found.user or found.role
+
+    async def _roots(self, call: Call) -> AsyncIterator[User]:
+        """All users that are accounts of their own."""
+        after, more = "", True
+        while more:
+            page = await read(self.meta, ListUsers(after, LIST_LIMIT_MAX), call)
+            for user, _ in page.users:
+                after = user.name
+                if not user.account:
+                    yield user
+            more = page.more
+
+
+def _account_in(principal: str) -> str:
+    """The 12 digits of the account in the name of a principal, '' if it has none."""
+    if principal.startswith("arn:"):
+        return principal.split(":")[4]
+    return principal if principal.isdigit() else ""

@@ -1,0 +1,219 @@
+"""What a bucket says about access: read and change it.
+
+A change is checked against the other rules of the bucket. If they change before the commit, it is checked again.
+"""
+
+from codecs import BOM_UTF8
+from dataclasses import dataclass, replace
+from functools import partial
+
+from api.access.authorizer import Authorizer
+from api.access.call import Call
+from api.access.identities import (
+    REMOVED,
+    block_of,
+    bucket_rules,
+    document_of,
+    encode_setting,
+    ownership_of,
+    stored_policy,
+)
+from api.access.policies.acl import accepts_acl
+from api.access.policies.decision import Bucket as Rules
+from api.access.policies.decision import decide
+from api.access.policies.document import Policy, parse
+from api.access.policies.json_text import TEXT_BYTES_MAX
+from api.access.policies.public_access import blocks_acl, blocks_policy
+from api.access.principal import Context
+from api.operations.buckets import Buckets
+from api.operations.permissions.access_modes import AccessMode, AccessReport, report, with_mode
+from api.operations.permissions.accounts import Accounts
+from cluster.errors import Refused, Unavailable
+from metaraft.protocol.iam.model import (
+    BUCKET_ACL,
+    BUCKET_OWNERSHIP,
+    BUCKET_POLICY,
+    BUCKET_PUBLIC_ACCESS_BLOCK,
+    Acl,
+    Ownership,
+    PublicAccessBlock,
+)
+from metaraft.protocol.queries import BucketAccessFound
+
+CONFIRM_REMOVAL = "x-amz-confirm-remove-self-bucket-access"
+"""The header with which a client accepts that it may not change the policy again."""
+
+POLICY_BODY_BYTES_MAX = 4 * TEXT_BYTES_MAX
+"""A policy may be in UTF-32."""
+
+
+@dataclass(frozen=True, slots=True)
+class BucketAccess:
+    """Operations on the rules of a bucket."""
+
+    buckets: Buckets
+    authorizer: Authorizer
+    accounts: Accounts
+
+    async def rules(self, bucket: str, call: Call) -> Rules:
+        """The rules in force. Raises Refused (NoSuchBucket)."""
+        return bucket_rules(await self._read(bucket, call))
+
+    async def _read(self, bucket: str, call: Call) -> BucketAccessFound:
+        """Members at level 1 may not know access rules, and have none."""
+        if self.authorizer.has_rules:
+            return await self.buckets.access(bucket, call)
+        return BucketAccessFound((await self.buckets.find(bucket, call)).bucket, {}, 0)
+
+    # ---- policy
+
+    async def policy(self, bucket: str, call: Call) -> bytes:
+        """The policy as it was set. Raises Refused (NoSuchBucketPolicy)."""
+        found = (await self.buckets.setting(bucket, BUCKET_POLICY, call)).value
+        if found is None:
+            raise Refused("NoSuchBucketPolicy", "The bucket policy does not exist", detail={"bucket": bucket})
+        return document_of(found.decode()).encode()
+
+    async def set_policy(
+        self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
+    ) -> None:
+        """Replace the policy. Raises Refused as `check_policy`, and LevelTooLow."""
+        policy = await self.check_policy(bucket, document, call, context, confirmed=confirmed)
+        stored = stored_policy(_as_sent(document, policy).decode(), policy.incarnations)
+        await self._set(bucket, BUCKET_POLICY, stored.encode(), call)
+
+    async def check_policy(
+        self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
+    ) -> Policy:
+        """The policy, if the caller could set it. `confirmed`: also one that does not allow the caller to change it
+        again. Raises Refused (MalformedPolicy; AccessDenied if it is public and the bucket blocks that, or locks the
+        caller out)."""
+        await self.authorizer.check(bucket, call, lambda _: None)  # that there is one
+        policy = await self.accounts.bind(parse(document, "bucket", bucket), call)
+
+        def accept(rules: Rules) -> None:
+            _check_policy(policy, rules)
+            if not (confirmed or _may_change(policy, bucket, rules, call, context)):
+                message = (
+                    f"this policy would not allow you to change it again; to set it anyway: {CONFIRM_REMOVAL}: true"
+                )
+                raise Refused("AccessDenied", message)
+
+        await self.authorizer.check(bucket, call, accept)
+        return policy
+
+    async def delete_policy(self, bucket: str, call: Call) -> None:
+        """Delete the policy, if there is one."""
+        await self._set(bucket, BUCKET_POLICY, None, call)
+
+    async def mode(self, bucket: str, call: Call) -> AccessReport:
+        """The access mode, and what else makes the bucket public."""
+        return report(await self.rules(bucket, call), bucket)
+
+    async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
+        """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
+        the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
+        before = (await self.rules(bucket, call)).policy  # not from the cache: there may be no commit to confirm it
+        document = with_mode(None if before is None else before.text, bucket, mode)
+        policy = None if document is None else parse(document, "bucket", bucket)
+        if policy is not None and before is not None and before.incarnations:
+            policy = policy.bind(before.incarnations)
+
+        def accept(rules: Rules) -> None:
+            if _stored(before) != _stored(rules.policy):
+                raise Unavailable("AccessChanged", f"the policy of {bucket!r} has just been changed; try again")
+            if policy is not None and mode != "private":
+                _check_policy(policy, rules)
+                if rules.block.restrict_buckets:
+                    raise _blocked("restricts public buckets to its owner")
+
+        rules = await self.authorizer.check(bucket, call, accept)
+        if (stored := _stored(policy)) != _stored(before):
+            await self._set(bucket, BUCKET_POLICY, None if stored is None else stored.encode(), call)
+        return report(replace(rules, policy=policy), bucket)
+
+    # ---- ACL, ownership, public access block
+
+    async def set_acl(self, bucket: str, acl: Acl, call: Call) -> None:
+        """Replace the ACL of the bucket; one without effect is not stored. Raises Refused as `accept_acl`, and
+        LevelTooLow."""
+        rules = await self.authorizer.check(bucket, call, partial(accept_acl, acl=acl))
+        if rules.ownership != "BucketOwnerEnforced":
+            await self._set(bucket, BUCKET_ACL, encode_setting(acl), call)
+
+    async def ownership(self, bucket: str, call: Call) -> Ownership | None:
+        """Who owns the objects in the bucket; None if that setting was removed."""
+        settings = (await self._read(bucket, call)).settings
+        return None if settings.get(BUCKET_OWNERSHIP) == REMOVED else ownership_of(settings)
+
+    async def set_ownership(self, bucket: str, ownership: Ownership | None, call: Call) -> None:
+        """Change who owns new objects, or remove the setting. Raises Refused (InvalidBucketAclWithObjectOwnership if
+        the bucket's ACL would lose its effect; LevelTooLow)."""
+
+        def accept(rules: Rules) -> None:
+            if ownership == "BucketOwnerEnforced" != rules.ownership and not accepts_acl(
+                ownership, rules.owner, rules.acl
+            ):
+                message = "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting"
+                raise Refused("InvalidBucketAclWithObjectOwnership", message)
+
+        await self.authorizer.check(bucket, call, accept)
+        await self._set(bucket, BUCKET_OWNERSHIP, REMOVED if ownership is None else encode_setting(ownership), call)
+
+    async def block(self, bucket: str, call: Call) -> PublicAccessBlock | None:
+        """The public access block; None if it was removed."""
+        settings = (await self._read(bucket, call)).settings
+        return None if settings.get(BUCKET_PUBLIC_ACCESS_BLOCK) == REMOVED else block_of(settings)
+
+    async def set_block(self, bucket: str, block: PublicAccessBlock | None, call: Call) -> None:
+        """Replace or remove the public access block. Raises Refused (LevelTooLow)."""
+        value = REMOVED if block is None else encode_setting(block)
+        await self._set(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
+
+    async def _set(self, bucket: str, setting: str, value: bytes | None, call: Call) -> None:
+        """Members at level 1 would store a setting, and not enforce it."""
+        if value is not None and not self.authorizer.has_rules:
+            message = "access rules can be set from feature level 2 on; `trilith level --raise` raises it"
+            raise Refused("LevelTooLow", message)
+        await self.buckets.set_setting(bucket, setting, value, call)
+
+
+def accept_acl(rules: Rules, acl: Acl) -> None:
+    """Raises Refused: AccessControlListNotSupported if the bucket has no ACLs and the list is not the owner's own,
+    AccessDenied if it is public and the bucket blocks that."""
+    if not accepts_acl(rules.ownership, rules.owner, acl):
+        message = "The bucket does not allow ACLs: its owner owns all objects in it (BucketOwnerEnforced)"
+        raise Refused("AccessControlListNotSupported", message)
+    if blocks_acl(rules.block, acl):
+        raise _blocked("refuses public ACLs")
+
+
+def _check_policy(policy: Policy, rules: Rules) -> None:
+    if blocks_policy(rules.block, policy):
+        raise _blocked("refuses public policies")
+
+
+def _blocked(how: str) -> Refused:
+    return Refused("AccessDenied", f"the public access block of the bucket {how}")
+
+
+def _may_change(policy: Policy, bucket: str, rules: Rules, call: Call, context: Context) -> bool:
+    """Whether the caller could replace the policy, too."""
+    changed = replace(rules, policy=policy)
+    arn = f"arn:aws:s3:::{bucket}"
+    return decide(call.principal.caller, "s3:PutBucketPolicy", arn, context.facts(), changed).allowed
+
+
+def _stored(policy: Policy | None) -> str | None:
+    return None if policy is None else stored_policy(policy.text, policy.incarnations)
+
+
+def _as_sent(document: bytes, policy: Policy) -> bytes:
+    """The document as it was sent, without a byte-order mark, which JSON parsers refuse. The policy's own text, if that
+    is not UTF-8, or is padded beyond the size limit."""
+    document = document.removeprefix(BOM_UTF8)
+    try:
+        document.decode()
+    except UnicodeDecodeError:
+        return policy.text.encode()
+    return document if len(document) <= TEXT_BYTES_MAX and b"\0" not in document else policy.text.encode()

@@ -1,0 +1,48 @@
+"""Reads the metrics of this process from its parts."""
+
+from collections.abc import Callable, Mapping
+from importlib.metadata import version
+
+from api.data.buffers import BufferPool
+from api.data.nodes import Nodes
+from api.http.counters import RequestCounters
+from api.operator.history import Events
+from api.operator.metrics.process import Buffers, Port, ProcessMetrics, Requests
+from api.server.asgi import ObjectPort
+from api.server.connection_limits import Connections
+
+
+def metrics_reader(
+    name: str,
+    counters: RequestCounters,
+    ports: Mapping[str, tuple[ObjectPort, Connections]],
+    buffers: BufferPool,
+    nodes: Nodes,
+    events: Events,
+) -> Callable[[], ProcessMetrics]:
+    """A function that returns the present metrics. `ports` are by name, and may still be added."""
+    program = version("trilith")
+
+    def read() -> ProcessMetrics:
+        return ProcessMetrics(
+            name=name,
+            version=program,
+            requests=Requests.of(counters),
+            ports={port: _port(*parts) for port, parts in ports.items()},
+            buffers=Buffers(buffers.lent_bytes, buffers.bytes_max, buffers.waiting),
+            latencies_s={node.name: node.latency_s for node in nodes.status()},
+            events=dict(events.counts),
+        )
+
+    return read
+
+
+def _port(app: ObjectPort, connections: Connections) -> Port:
+    return Port(
+        requests=app.in_flight,
+        requests_max=app.requests_max(),
+        connections=len(connections.open),
+        connections_max=connections.limits.connections_max,
+        stalled=len(connections.stalls),
+        refused=dict(connections.refused),
+    )

@@ -1,0 +1,74 @@
+"""Authorizes what a request gives to a new object besides its data: tags and an access control list.
+
+PutObject alone does not suffice for them (S3: 'Required permissions for Amazon S3 API operations'). While the owner of
+the bucket owns all objects (BucketOwnerEnforced), lists have no effect: those that give nothing to others are accepted,
+because many clients always send one, and all others are refused.
+"""
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from api.access.call import Call
+from api.access.policies.acl import canned_acl, owner_of_new_object
+from api.access.policies.decision import Bucket as Rules
+from api.access.principal import Context
+from api.operations.permissions.bucket_access import accept_acl
+from api.s3.formats.acl import acl_in_headers
+from api.s3.permissions.acls import Acls
+from cluster.errors import Unavailable
+from metaraft.protocol.iam.model import Acl
+
+
+@dataclass(frozen=True, slots=True)
+class NewObjects:
+    """Decisions about new objects."""
+
+    acls: Acls
+
+    async def authorize(
+        self,
+        headers: Mapping[str, str],
+        tags: Mapping[str, str],
+        target: tuple[str, str],
+        call: Call,
+        context: Context,
+    ) -> Acl | None:
+        """The access control list for a new object, (bucket, key), from the headers of the request; None if it has no
+        effect. Raises Refused (AccessDenied, and as `_acl`), Unavailable."""
+        authorizer = self.acls.access.authorizer
+        if tags:
+            await authorizer.require("s3:PutObjectTagging", *target, call, context)
+        return await self._acl(headers, target, call, context)
+
+    async def _acl(
+        self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
+    ) -> Acl | None:
+        """The list that a request gives to a new object, (bucket, key); None if it has no effect. Notes in `call` who
+        owns the object.
+
+        Raises Refused (AccessControlListNotSupported; AccessDenied if the caller may not set a list, or the bucket
+        refuses public ones; those of `Acls.resolve` and `acl_in_headers`), Unavailable.
+        """
+        requested = acl_in_headers(headers)
+        if requested is None:
+            return None
+        bucket, key = target
+        authorizer = self.acls.access.authorizer
+        before = await authorizer.check(bucket, call, lambda _: None)
+        writer = authorizer.writer(call.principal.name, before)
+        acl = await self.acls.resolve(requested, writer, before.owner, call)
+        owner = owner_of_new_object(before.ownership, before.owner, writer, acl)
+        if requested.canned:
+            acl = canned_acl(requested.canned, owner, before.owner)
+
+        def accept(rules: Rules) -> None:
+            accept_acl(rules, acl)
+            if rules.ownership != before.ownership:
+                raise Unavailable("AccessChanged", f"the ownership of {bucket!r} has just been changed; try again")
+
+        await authorizer.check(bucket, call, accept)
+        if before.ownership == "BucketOwnerEnforced":
+            return None
+        await authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
+        call.owners[bucket] = owner
+        return acl

@@ -1,0 +1,1 @@
+"""Bucket settings in S3's XML, one file for each setting."""

@@ -1,0 +1,278 @@
+"""Limits on client connections: caps, timeouts, and stalled clients.
+
+A client stalls when it reads nothing for STALL_S: a proxy with full buffers, a paused download, a paused player. That
+may last for hours, so a stalled connection must not hold resources that others need: its buffers are released, it does
+not count as a request in progress, and the connection that has stalled longest is closed first when a limit is exceeded
+or another client needs its place. The limit on concurrent requests is enforced by `api.server.asgi`.
+"""
+
+import ssl
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import Protocol
+
+import trio
+from hypercorn.typing import HTTPScope
+
+from api.http.conditions import http_date
+from api.http.messages import Response
+from api.server.http1 import final_response, outline
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import KIB, Limits
+from cluster.log import get_logger
+
+_log = get_logger("http")
+
+READ_BYTES = 256 * KIB
+"""Size of one read from a socket, and so of the pieces of a body."""
+
+HEAD_S = 5.5
+"""A request head must be complete this long after its first byte."""
+
+FIRST_S = 1.0
+"""When the server stops, a connected client has this long to begin its first request."""
+
+HANDSHAKE_S = 10.0
+
+LINGER_S = 2.0
+"""How long the rest of an unread body is discarded before the connection closes, so that the response arrives."""
+
+STALL_S = 1.0
+"""A client that reads nothing for so long is stalled (chosen: others wait 5 s for memory)."""
+
+_WATCH_S = 0.5
+"""Interval of the check for overdue and stalled connections."""
+
+HAS_BODY_BYTES = "trilith.has_body_bytes"
+"""ASGI extension: a function that returns whether the next piece of a body can be read without waiting."""
+
+TLS_VERSION = "trilith.tls_version"
+"""ASGI extension: the version of the connection's TLS, such as `1.3`."""
+
+LATE_HEADERS = "trilith.late_headers"
+"""ASGI extension: an `http.response.start` message in which this key is true leaves the head open. Messages of this
+type add their `headers`; the first message of the body ends the head."""
+
+TAKE_BACK = "trilith.take_back"
+"""ASGI extension: in a body message, a function that the server calls with the number of unsent bytes when the client
+stalls. The application sends them again with its next message. It returns roughly how much memory stays in use. The
+server no longer uses the bytes after the call, and its `send` returns when the client reads again."""
+
+TLS_PIECE_BYTES = 64 * KIB
+"""Size of the pieces that are encrypted for TLS: progress is measured in them, and one stays in memory while the client
+does not read."""
+
+type Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
+type Listener = trio.abc.Listener[trio.SocketStream] | trio.SSLListener[trio.SocketStream]
+type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
+"""Returns the response to an error in the dialect of the request, whose scope may be as incomplete as that of
+`http1.outline`."""
+
+
+class ClientGone(OSError):
+    """The client has closed the connection or stopped reading."""
+
+
+class Closable(Protocol):
+    """An open connection. `overdue_at` is when it times out (trio's clock, infinity while a request runs)."""
+
+    overdue_at: float
+
+    def close_if_idle(self) -> None:
+        """Close it if it waits for a request."""
+
+    def close_overdue(self) -> None:
+        """Close it after a timeout: it is idle, or its request head is too slow."""
+
+
+class Sending(Protocol):
+    """The sending side of a connection. `address` is the client's."""
+
+    address: str
+
+    def give_back(self) -> int:
+        """Release borrowed buffers, because the client has stalled. Returns roughly how much memory stays in use."""
+
+    def drop(self) -> None:
+        """Reset the connection, and discard what is in its socket's buffer."""
+
+
+class Stalls:
+    """Tracks sends that wait for their clients, and which of these have stalled."""
+
+    def __init__(self, limits: Limits) -> None:
+        self._limits = limits
+        self._waiting: dict[Sending, float] = {}  # start of the wait (trio's clock); both dicts have the oldest first
+        self._stalled: dict[Sending, int] = {}  # memory that each holds
+
+    def __len__(self) -> int:
+        return len(self._stalled)
+
+    def begin(self, sending: Sending) -> None:
+        """A send starts to wait for its client."""
+        self._waiting[sending] = trio.current_time()
+
+    def end(self, sending: Sending) -> None:
+        """The wait is over."""
+        del self._waiting[sending]
+        self._stalled.pop(sending, None)
+
+    def check(self) -> None:
+        """Mark stalled clients, and close connections that exceed a limit."""
+        limits, now = self._limits, trio.current_time()
+        for sending, since in list(self._waiting.items()):
+            if now - since > limits.send_idle_s:
+                self._drop(sending, "send_idle_s")
+            elif now - since < STALL_S:
+                break
+            elif sending not in self._stalled:
+                self._stalled[sending] = sending.give_back()
+        while len(self._stalled) > limits.stalled_connections_max:
+            self.close_oldest("stalled_connections_max")
+        while sum(self._stalled.values()) > limits.stalled_bytes_max:
+            self.close_oldest("stalled_bytes_max")
+
+    def close_oldest(self, limit: str, address: str | None = None) -> bool:
+        """Close the connection (of `address`, if given) that has stalled longest. False if there is none."""
+        for sending in self._stalled:
+            if address in (None, sending.address):
+                self._drop(sending, limit)
+                return True
+        return False
+
+    def close_older(self, least_s: float) -> None:
+        """Close connections that have waited for longer."""
+        now = trio.current_time()
+        for sending in list(self._stalled):
+            if now - self._waiting[sending] > least_s:
+                self._drop(sending, "shutdown_s")
+
+    def _drop(self, sending: Sending, limit: str) -> None:
+        stalled_s = round(trio.current_time() - self._waiting[sending], 1)
+        _log.info("stalled_connection_ended", client=sending.address, stalled_s=stalled_s, limit=limit)
+        self._stalled.pop(sending, None)
+        sending.drop()
+
+
+class Connections:
+    """The open connections: enforces the caps, closes idle ones, and builds the responses to refused connections."""
+
+    def __init__(self, limits: Limits, error_response: ErrorResponse) -> None:
+        self.limits = limits
+        self.stalls = Stalls(limits)
+        self._error_response = error_response
+        self.open: set[Closable] = set()
+        self._addresses: Counter[str] = Counter()
+        self.refused: Counter[str] = Counter()  # requests, by error code
+
+    def refusal(self, address: str) -> TrilithError | None:
+        """The error if a new connection from this address would exceed a cap, or None.
+
+        A stalled connection is closed to make room.
+        """
+        limits, stalls = self.limits, self.stalls
+        name = "connections_max"
+        if len(self.open) >= limits.connections_max and not stalls.close_oldest(name):
+            return _over(name, limits.connections_max)
+        name = "connections_per_address_max"
+        if self._addresses[address] >= limits.connections_per_address_max and not stalls.close_oldest(name, address):
+            return _over(name, limits.connections_per_address_max)
+        return None
+
+    def refuse(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
+        """The whole response to a request that is refused before it reaches the application. `head`: what was
+        received."""
+        self.refused[error.code] += 1
+        scope = outline(head)
+        response = self._error_response(error, request_id, scope)
+        _log.info("refused", request_id=request_id, status=response.status, reason=error.message, client=client)
+        date = http_date(int(time.time() * 1000)).encode()
+        return final_response(response, request_id, date, head_only=scope["method"] == "HEAD")
+
+    def add(self, connection: Closable, address: str) -> None:
+        """Add an open connection."""
+        self.open.add(connection)
+        self._addresses[address] += 1
+
+    def discard(self, connection: Closable, address: str) -> None:
+        """Remove a closed connection."""
+        self.open.discard(connection)
+        self._addresses[address] -= 1
+        if not self._addresses[address]:
+            del self._addresses[address]
+
+    def close_idle(self, graceful_s: float) -> None:
+        """Close connections that wait for a request, and those whose clients have read nothing for `graceful_s`."""
+        for connection in self.open:
+            connection.close_if_idle()
+        self.stalls.close_older(graceful_s)
+
+    async def watch(self) -> None:
+        """Close overdue connections until cancelled. One timer for all: one per connection would cost more than
+        parsing."""
+        while True:
+            await trio.sleep(_WATCH_S)
+            now = trio.current_time()
+            for connection in self.open:
+                if connection.overdue_at < now:
+                    connection.close_overdue()
+            self.stalls.check()
+
+
+async def send_all(stream: Stream, data: bytes | memoryview, idle_s: float) -> None:
+    """Send all data. Raises ClientGone if there is no progress for `idle_s`."""
+    try:
+        if isinstance(stream, trio.SSLStream):
+            view = memoryview(data)
+            for start in range(0, len(view), TLS_PIECE_BYTES):
+                with trio.fail_after(idle_s):
+                    await stream.send_all(view[start : start + TLS_PIECE_BYTES])
+            return
+        socket = stream.socket
+        with trio.fail_after(idle_s):
+            sent = await socket.send(data)
+        while sent < len(data):
+            with memoryview(data) as view, trio.fail_after(idle_s):
+                sent += await socket.send(view[sent:])
+    except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError, OSError) as error:
+        raise ClientGone(f"the client is gone or does not read: {str(error) or type(error).__name__}") from error
+
+
+async def lingering_close(stream: Stream) -> None:
+    """Close the sending side, and discard for LINGER_S what the client still sends (RFC 9112 9.6)."""
+    with trio.move_on_after(LINGER_S):
+        try:
+            if isinstance(stream, trio.SocketStream):
+                await stream.send_eof()
+            while await stream.receive_some(READ_BYTES):
+                pass
+        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+            return  # the client closed first
+
+
+async def reject_connection(stream: Stream, answer: bytes) -> None:
+    """Refuse a connection over a cap without reading a request. Not over TLS: the handshake would cost more than the
+    refusal saves."""
+    if isinstance(stream, trio.SocketStream):
+        try:
+            await send_all(stream, answer, LINGER_S)
+        except ClientGone:
+            return
+        await lingering_close(stream)
+
+
+def _over(limit: str, value: int) -> TrilithError:
+    return Unavailable("SlowDown", f"{limit} is {value}; try again", limit={limit: value}, retry_after_s=1)
+
+
+def tls_context(certificate: str, key: str) -> ssl.SSLContext:
+    """TLS for clients: 1.2 and newer, HTTP/1.1 only. Raises Refused (BadKeys)."""
+    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_alpn_protocols(["http/1.1"])
+    try:
+        context.load_cert_chain(certificate, key or None, password="")  # no prompt for an encrypted key
+    except (OSError, ssl.SSLError) as error:
+        raise Refused("BadKeys", f"tls_cert {certificate} and tls_key {key} cannot be used: {error}") from error
+    return context

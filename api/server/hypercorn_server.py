@@ -1,0 +1,192 @@
+"""Hypercorn's trio worker with limits on connections, slow heads, idle connections, and clients that do not read.
+
+Differences from Hypercorn 0.18: connections are capped in total and per address; a head must be complete in time; a
+send without progress ends the connection (Hypercorn sends under a shield, without a timeout); after a response that
+left a body unread the connection lingers, so that the client can read it before the reset; keep-alive has no maximum
+number of requests; idle connections close at once on shutdown.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Iterator
+
+import trio
+from hypercorn.config import Config as ServerConfig
+from hypercorn.events import Closed, Event, RawData, Updated
+from hypercorn.trio.tcp_server import TCPServer
+from hypercorn.trio.worker_context import WorkerContext
+from hypercorn.typing import AppWrapper, ASGIFramework, ConnectionState
+from hypercorn.utils import parse_socket_addr, wrap_app
+
+from api.server.connection_limits import (
+    HANDSHAKE_S,
+    HEAD_S,
+    READ_BYTES,
+    ClientGone,
+    Connections,
+    Stream,
+    lingering_close,
+    reject_connection,
+    send_all,
+)
+from api.server.hypercorn_protocol import EdgeProtocol, EdgeTaskGroup
+from cluster.log import get_logger
+
+_SEND_IDLE_S = 60.0
+"""A client that reads nothing for so long is disconnected: this server cannot release the buffers of its response."""
+
+_log = get_logger("edge")
+
+
+class EdgeServer(TCPServer):
+    """Serves one connection."""
+
+    def __init__(
+        self,
+        app: AppWrapper,
+        config: ServerConfig,
+        context: WorkerContext,
+        stream: Stream,
+        connections: Connections,
+        ids: Iterator[str],
+    ) -> None:
+        super().__init__(app, config, context, {}, stream)  # type: ignore[arg-type]  # it accepts plain streams as well
+        self._connections = connections
+        self._ids = ids
+        self._send_idle_s = min(_SEND_IDLE_S, connections.limits.send_idle_s)
+        self._idle = True
+        self._head_deadline: float | None = None
+        self._read_scope = trio.CancelScope()
+        self._ending = False
+        self.overdue_at = math.inf  # it has timers of its own
+
+    async def run(self) -> None:
+        """Serve the connection to its end."""
+        stream: Stream = self.stream
+        transport = stream.transport_stream if isinstance(stream, trio.SSLStream) else stream
+        try:
+            client = parse_socket_addr(transport.socket.family, transport.socket.getpeername())
+        except OSError:  # closed before it was served
+            await trio.aclose_forcefully(stream)
+            return
+        address = client[0] if client else ""
+        full = self._connections.refusal(address)
+        if full is not None:
+            await reject_connection(stream, self._connections.refuse(full, next(self._ids), address))
+            await trio.aclose_forcefully(stream)
+            return
+        self._connections.add(self, address)
+        try:
+            if isinstance(stream, trio.SSLStream):
+                with trio.fail_after(HANDSHAKE_S):
+                    await stream.do_handshake()
+            await self._serve(client, parse_socket_addr(transport.socket.family, transport.socket.getsockname()))
+        except (OSError, trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+            return  # caused by the client; no state is left behind
+        except Exception:  # noqa: BLE001 - must not end the process
+            _log.exception("connection_failed")
+        finally:
+            self._connections.discard(self, address)
+            await trio.aclose_forcefully(stream)
+
+    async def _serve(self, client: tuple[str, int] | None, server: tuple[str, int] | None) -> None:
+        async with EdgeTaskGroup() as task_group:
+            assert isinstance(task_group, EdgeTaskGroup)
+            self._protocol = EdgeProtocol(  # in place of Hypercorn's wrapper, which negotiates HTTP/2
+                self.app,
+                self.config,
+                self.context,
+                task_group,
+                ConnectionState({}),
+                isinstance(self.stream, trio.SSLStream),
+                client,
+                server,
+                self.protocol_send,
+                connections=self._connections,
+                ids=self._ids,
+            )
+            try:
+                await self._read_data()
+            except (OSError, trio.BrokenResourceError, trio.ClosedResourceError):
+                await self._protocol.handle(Closed())  # ends the application of the request
+
+    async def _read_data(self) -> None:
+        while not self._ending:
+            if self._idle and self.context.terminated.is_set():
+                break
+            if self._idle and self._head_deadline is None:
+                deadline = trio.current_time() + self._connections.limits.keep_alive_s
+            else:
+                deadline = self._head_deadline or math.inf
+            with trio.CancelScope(deadline=deadline) as self._read_scope:
+                data = await self.stream.receive_some(READ_BYTES)
+            if self._read_scope.cancelled_caught:
+                break
+            await self._protocol.handle(RawData(bytes(data)))
+            if not data:
+                break
+            if self._idle and self._head_deadline is None and self._protocol.head_has_begun:
+                self._head_deadline = trio.current_time() + HEAD_S
+        if self._ending:
+            await lingering_close(self.stream)
+        else:
+            await self._protocol.handle(Closed())
+
+    def close_if_idle(self) -> None:
+        """Close the connection if it waits for a request."""
+        if self._idle:
+            self._read_scope.cancel()
+
+    def close_overdue(self) -> None:
+        """Close it after a timeout."""
+        self._read_scope.cancel()
+
+    async def protocol_send(self, event: Event) -> None:
+        """Handle an event of the protocol. Raises ClientGone."""
+        match event:
+            case RawData():
+                async with self.send_lock:
+                    await self._send(event.data)
+            case Closed():
+                if not self._ending:
+                    self._ending = True
+                    self._read_scope.cancel()
+                    await self._protocol.handle(Closed())
+            case Updated():
+                self._idle = event.idle
+                self._head_deadline = None
+                self._read_scope.deadline = (
+                    trio.current_time() + self._connections.limits.keep_alive_s if event.idle else math.inf
+                )
+            case _:
+                raise NotImplementedError(f"{type(event).__name__} is not known")
+
+    async def _send(self, data: bytes) -> None:
+        try:
+            await send_all(self.stream, data, self._send_idle_s)
+        except ClientGone:
+            self._ending = True
+            self._read_scope.cancel()
+            raise
+
+
+def hypercorn_handler(
+    app: ASGIFramework, connections: Connections, ids: Iterator[str], context: WorkerContext
+) -> Callable[[Stream], Awaitable[None]]:
+    """The function that serves one connection by Hypercorn."""
+    config = server_config()
+    wrapped = wrap_app(app, config.wsgi_max_body_size, "asgi")
+
+    async def handle(stream: Stream) -> None:
+        await EdgeServer(wrapped, config, context, stream, connections, ids).run()
+
+    return handle
+
+
+def server_config() -> ServerConfig:
+    """Hypercorn's configuration."""
+    config = ServerConfig()
+    config.accesslog = None
+    config.include_server_header = False
+    config.max_app_queue_size = 4
+    config.keep_alive_max_requests = 1 << 62
+    return config

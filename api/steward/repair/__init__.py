@@ -1,0 +1,1 @@
+"""Repair: makes missing replicas, and moves replicas to the disks where they belong."""

@@ -1,0 +1,63 @@
+"""When all chunks are counted because some may be short that no report names. Pure: the caller passes the time.
+
+| event | a count follows |
+|---|---|
+| a daemon responds again, has restarted, or has lost reports | always |
+| this process has become the steward | always: it does not know what happened before |
+| a count was interrupted | always |
+| a reported chunk could not be restored | unless chunks are known to be short: those counts are repeated anyway |
+| a disk takes chunks again | if chunks are short |
+
+A count reads all chunk rows. So one count serves all events before it, and the next waits for `SLEEP_PER_STEP` times
+its duration: a daemon that flaps does not keep the steward counting.
+"""
+
+import math
+from collections.abc import Iterable
+
+from api.data.nodes import NodeState
+from api.steward.repair.throttle import SLEEP_PER_STEP
+
+
+class CountTriggers:
+    """The events since the last count began, in one term of a steward."""
+
+    def __init__(self) -> None:
+        self._daemons: set[tuple[bytes, bytes, int]] = set()  # disk, boot, and dropped reports
+        self._able: set[bytes] = set()
+        self._changed = False
+        self._able_again = False
+        self._left_short = False
+        self._unfinished = False
+        self._not_before = -math.inf
+
+    def note_nodes(self, nodes: Iterable[NodeState]) -> None:
+        """The present states of all daemons."""
+        statuses = [node.status for node in nodes if node.status and node.connected and not node.silent]
+        daemons = {(status.disk_id, status.boot, status.short_dropped) for status in statuses}
+        able = {status.disk_id for status in statuses if status.state == "ok"}
+        self._changed |= not daemons <= self._daemons
+        self._able_again |= not able <= self._able
+        self._daemons, self._able = daemons, able
+
+    def note_left_short(self) -> None:
+        """A reported chunk could not be restored."""
+        self._left_short = True
+
+    def note_begun(self) -> None:
+        """A count has begun."""
+        self._changed = self._able_again = self._left_short = False
+        self._unfinished = True
+
+    def note_scanned(self, now: float, took_s: float) -> None:
+        """The count has stopped reading chunks, at their end or by an error."""
+        self._not_before = now + SLEEP_PER_STEP * took_s
+
+    def note_finished(self) -> None:
+        """The result of the count is stored."""
+        self._unfinished = False
+
+    def is_due(self, now: float, *, known_short: bool) -> bool:
+        """Whether to count. `known_short`: the last count has left something to do."""
+        wanted = self._able_again if known_short else self._left_short
+        return (wanted or self._changed or self._unfinished) and now >= self._not_before

@@ -1,0 +1,473 @@
+"""Brings all replicas to where they belong: restores missing ones, moves others, and drops surplus ones.
+
+Rules (`api.steward.repair.replica_plan` decides for a single chunk):
+* A replica counts if the metadata names the disk for it and the daemon there has it. A daemon that does not respond is
+  expected to return, and counts as having its replicas until its disk is absent.
+* A chunk of which a daemon reports a corrupt or missing replica is repaired within seconds. If no replica is left,
+  all chunks are counted, so that the status shows the loss.
+* A chunk that a writer has stored on too few disks is restored within seconds
+  (`api.steward.repair.short_reports`).
+* All chunks are checked when the disks have changed (one was added, replaced, removed or drained, is absent or has
+  returned, or has another weight), a bucket was converted, or reports may not name all short chunks
+  (`api.steward.repair.count_triggers`), and until nothing is left to do; otherwise once in `HORIZONS` times
+  `timings.horizon_s`, because a replica may vanish unnoticed.
+* Chunks with a single replica are restored first, then the other under-replicated ones; only then do replicas move.
+* The metadata has the progress, so another steward continues where the last one stopped. It has no cursor until all
+  chunks with a single replica were tried: before that another steward begins with a count.
+* The last replicas of a new chunk arrive after its commit. Some may be copied here as well, which is harmless.
+"""
+
+import math
+from collections.abc import Awaitable, Callable, Sequence, Set
+from dataclasses import dataclass, field, replace
+from functools import partial
+from itertools import batched
+from typing import Any, Literal
+
+import msgspec
+import trio
+
+from api.data.nodes import Nodes
+from api.steward.repair.count_triggers import CountTriggers
+from api.steward.repair.repair import Repair
+from api.steward.repair.replica_plan import DiskSet, ReplicaPlan
+from api.steward.repair.replicas import Located, Replicas, Work, read_rows
+from api.steward.repair.short_reports import restore_short
+from api.steward.repair.throttle import throttled
+from cluster.errors import Refused, TrilithError
+from cluster.limits import Timings
+from cluster.log import get_logger
+from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.commands import Command, CountUnderReplicated, ReportRepair
+from metaraft.protocol.model import COPIES_MAX, RepairProgress, Replicated, Scheme, SpaceInfo
+from metaraft.protocol.queries import ChunksFound, ListChunks, ListedChunk
+
+POLL_S = 2.0
+"""How often the steward checks if there is something to repair (chosen)."""
+
+PAUSE_S = 30.0
+"""Shortest pause before something that failed is tried again (chosen)."""
+
+REPORT_S = 10.0
+"""How often progress is reported (chosen)."""
+
+SETTLE_S = 5.0
+"""After this time late replicas have arrived, and were reported (chosen)."""
+
+HORIZONS = 4
+"""Chosen, as for the search for orphans (`api.steward.orphans`)."""
+
+DRAINING_S = 300.0
+"""Interval of the checks while a disk is draining (chosen): uploads that began before that may still store chunks
+there."""
+
+REMEMBERED_MAX = 10_000
+"""Chunks of a count that are remembered by name."""
+
+_QUERIED_MAX = 1000
+
+WORKED_MAX = 100
+"""Chunks whose replicas are made before those that are surplus then are dropped (chosen): disks need little room for
+both."""
+
+_log = get_logger("steward")
+
+
+class DisksChanged(Exception):
+    """The work was planned for other disks."""
+
+
+@dataclass(slots=True)
+class Count:
+    """What a check of all chunks found. `short`: chunks with too few replicas, of which `lost` have none; the first are
+    in `names`. `singles` of them have one replica; the first are in `single`. `missing` and `moving`: replicas to be
+    made and their bytes, because a chunk is short, or belongs to another disk. `surplus`: replicas to be dropped."""
+
+    chunks: int = 0
+    short: int = 0
+    lost: int = 0
+    singles: int = 0
+    missing: tuple[int, int] = (0, 0)
+    moving: tuple[int, int] = (0, 0)
+    surplus: int = 0
+    garbage_bytes: int = 0
+    draining: dict[bytes, int] = field(default_factory=dict)
+    names: dict[Scheme, list[bytes]] = field(default_factory=dict)
+    single: list[ListedChunk] = field(default_factory=list)
+
+    @property
+    def to_do(self) -> int:
+        """What a further pass could do: 0 if all is as it should be, or cannot be repaired."""
+        return self.short - self.lost + self.moving[0] + self.surplus
+
+    def add(self, one: Located, plan: ReplicaPlan, absent: Set[bytes]) -> None:
+        """Count a chunk."""
+        chunk = one.chunk
+        self.chunks += 1
+        made = (plan.missing, plan.missing * chunk.size) if one.confirmed else (0, 0)
+        if not plan.lacking:
+            self.moving = (self.moving[0] + made[0], self.moving[1] + made[1])
+            self.surplus += len(plan.surplus) if one.confirmed.issuperset(plan.kept) else 0
+            return
+        self.missing = (self.missing[0] + made[0], self.missing[1] + made[1])
+        self.short += 1
+        self.lost += not one.there
+        if self.short <= REMEMBERED_MAX:
+            self.names.setdefault(chunk.scheme, []).append(chunk.chunk_id)
+        if one.is_single(absent):
+            self.singles += 1
+            if self.singles <= REMEMBERED_MAX:
+                self.single.append(chunk)
+
+
+class ReReplication:
+    """Works while this process is the steward. `on_surplus` is called when replicas have become orphans."""
+
+    def __init__(
+        self,
+        meta: TimedMetadata,
+        nodes: Nodes,
+        timings: Timings,
+        bytes_per_s: float = math.inf,
+        on_surplus: Callable[[], object] = lambda: None,
+    ) -> None:
+        self._meta = meta
+        self._nodes = nodes
+        self._timings = timings
+        self._replicas = Replicas(meta, nodes, timings, Repair(meta, timings, bytes_per_s, self._note_made))
+        self._on_surplus = on_surplus
+        self._tried: dict[bytes, float] = {}
+        self._progress = RepairProgress(b"", "done", 0, 0)
+        self._reported_at = -math.inf
+        self._epoch = 0
+        self._lost = 0  # chunks without a replica, by the last count
+        self._can_drop = True
+        self._check_soon = False
+        self._triggers = CountTriggers()
+
+    def check_soon(self) -> None:
+        """Check all chunks again, because the number of copies of some has changed, or some are lost."""
+        self._check_soon = True
+
+    async def run(self, epoch: int) -> None:
+        """Repair until cancelled, as the steward of that epoch."""
+        self._triggers = CountTriggers()
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._watch_nodes)
+            nursery.start_soon(self._repair_all, epoch)
+            nursery.start_soon(self._restore_short)
+            errors = _ErrorLog()
+            while True:
+                with errors:
+                    await self.repair_reported()
+                await trio.sleep(POLL_S)
+
+    async def _watch_nodes(self) -> None:
+        while True:
+            self._triggers.note_nodes(self._nodes.status())
+            await trio.sleep(POLL_S)
+
+    async def _restore_short(self) -> None:
+        errors = _ErrorLog()
+        while True:
+            with errors:
+                if await restore_short(self._nodes, self._timings, self._restore_named, self._triggers.note_left_short):
+                    continue
+            await trio.sleep(POLL_S)
+
+    async def _repair_all(self, epoch: int) -> None:
+        """Work on all chunks when it is time. While that does not help, the pauses grow."""
+        longest_s = HORIZONS * self._timings.horizon_s
+        tried, tried_at, pause_s = b"", 0.0, PAUSE_S
+        errors = _ErrorLog()
+        while True:
+            with errors:
+                space = await self._nodes.space.read()
+                disks, last = self._disks(space), space.repair or self._progress
+                identity = disks.identity
+                interval_s = min(longest_s, DRAINING_S) if disks.draining else longest_s
+                is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
+                triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
+                if is_done:
+                    due = self._meta.state_time_ms >= last.changed_ms + interval_s * 1000
+                else:
+                    due = identity != tried or trio.current_time() >= tried_at + pause_s
+                if due or triggered or self._check_soon:
+                    self._check_soon = False
+                    is_new = triggered or identity != tried
+                    pause_s = PAUSE_S if is_new else min(2 * pause_s, max(longest_s, PAUSE_S))
+                    tried, tried_at = identity, trio.current_time()
+                    if await self.repair_all(epoch):
+                        pause_s = PAUSE_S
+                    tried_at = trio.current_time()
+            await trio.sleep(POLL_S)
+
+    # ---- chunks that daemons report
+
+    async def repair_reported(self) -> int:
+        """Repair the chunks with corrupt or missing replicas that daemons report; returns the number of new replicas.
+        A chunk that cannot be repaired is tried again after a while."""
+        now = trio.current_time()
+        self._tried = {chunk_id: at for chunk_id, at in self._tried.items() if at > now - PAUSE_S}
+        statuses = [node.status for node in self._nodes.status() if node.status is not None]
+        reported = {replica.chunk_id for status in statuses for replica in (*status.bad, *status.missing)}
+        chunk_ids = sorted(reported.difference(self._tried))
+        if not chunk_ids:
+            return 0
+        self._tried |= dict.fromkeys(chunk_ids, now)
+        made = lost = 0
+        for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
+            work = await self._restore_named(batch)
+            made, lost = made + work.made, lost + work.lost
+        if lost > self._lost:
+            self.check_soon()
+        return made
+
+    async def _restore_named(self, chunk_ids: Sequence[bytes]) -> Work:
+        """Restore chunks under whichever schemes they have."""
+        disks = self._disks(await self._nodes.space.read(since=trio.current_time()))
+        schemes = [Replicated(copies) for copies in range(1, COPIES_MAX + 1)]
+        chunks = [chunk for scheme in schemes for chunk in await self._rows(scheme, chunk_ids)]
+        return await self._replicas.restore(chunks, disks)
+
+    async def _rows(self, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
+        return await read_rows(self._meta, scheme, chunk_ids, self._deadline())
+
+    # ---- all chunks
+
+    async def repair_all(self, epoch: int) -> bool:
+        """Do what there is to do, or what an earlier steward left of it. Returns whether that helped, or nothing was to
+        do. Raises what the metadata raises."""
+        self._epoch = epoch
+        try:
+            return await self._repair_for(await self._nodes.space.read(since=trio.current_time()))
+        except DisksChanged:
+            return True
+
+    async def _repair_for(self, space: SpaceInfo) -> bool:
+        """Pass after pass, while each leaves less to do than the one before."""
+        disks, last = self._disks(space), space.repair or self._progress
+        has_place = last.step == "moving" or (last.step == "restoring" and last.cursor != b"")
+        resumed = last.disks == disks.identity and has_place
+        if resumed:
+            self._progress = last
+            await self._finish_pass(disks)
+        else:
+            self._progress = msgspec.structs.replace(self._progress, step="done")  # of the last work
+        found = await self.count(self._epoch)
+        if not found.to_do:
+            return resumed or not found.lost
+        first, before = found.to_do, math.inf
+        while 0 < found.to_do < before:
+            before = found.to_do
+            await self._save(step="restoring" if found.short > found.lost else "moving", checked=0)
+            await self._restore_found(found, disks)
+            await self._finish_pass(disks)
+            found = await self.count(self._epoch)
+        return resumed or found.to_do < first
+
+    async def _finish_pass(self, disks: DiskSet) -> None:
+        """Search all chunks for what is left of the present step and the next. Raises DisksChanged."""
+
+        async def restore(chunks: Sequence[ListedChunk]) -> Work:
+            return await self._replicas.restore(chunks, disks)
+
+        async def move(chunks: Sequence[ListedChunk]) -> Work:
+            return await self._replicas.move(chunks, disks, self._epoch)
+
+        if self._progress.step == "restoring":
+            await self._each_page(disks, partial(self._work_on, disks, restore))
+            await self._save(step="moving", cursor=b"", checked=0)
+        if self._can_drop and await self._each_page(disks, partial(self._work_on, disks, move)):
+            self._on_surplus()
+
+    async def _restore_found(self, found: Count, disks: DiskSet) -> None:
+        """Restore the chunks that a count has found to be short, those with a single replica first; no search for them
+        follows if all are known by name. Raises DisksChanged."""
+        for batch in batched(found.single, WORKED_MAX, strict=False):
+            await self._check_disks(disks)
+            await self._replicas.restore(batch, disks)
+        if found.singles > len(found.single):
+            await self._restore_single(disks)
+        if found.short > REMEMBERED_MAX:
+            return
+        done = {chunk.place for chunk in found.single}
+        for scheme, chunk_ids in found.names.items():
+            left = [chunk_id for chunk_id in chunk_ids if (scheme, chunk_id) not in done]
+            for names in batched(left, WORKED_MAX, strict=False):
+                await self._check_disks(disks)
+                await self._replicas.restore(await self._rows(scheme, names), disks)
+        await self._save(step="moving", checked=0)
+
+    async def _restore_single(self, disks: DiskSet) -> None:
+        """Search all chunks for those with a single replica, and restore them. Raises DisksChanged."""
+        cursor: bytes | None = b""
+        while cursor is not None:
+            page = await self._read_page(disks, cursor)
+            single = [one.chunk for one in await self._replicas.locate(page.chunks) if one.is_single(disks.absent)]
+            for batch in batched(single, WORKED_MAX, strict=False):
+                await self._check_disks(disks)
+                await self._replicas.restore(batch, disks)
+            cursor = page.cursor
+
+    async def _work_on(
+        self, disks: DiskSet, work: Callable[[Sequence[ListedChunk]], Awaitable[Work]], page: ChunksFound
+    ) -> Work:
+        """Work on those chunks of a page that need it, `WORKED_MAX` at a time."""
+        located = await self._replicas.locate(page.chunks)
+        plans = zip(located, self._replicas.plan(located, disks), strict=True)
+        total = Work()
+        for batch in batched([one.chunk for one, plan in plans if plan.to_do], WORKED_MAX, strict=False):
+            await self._check_disks(disks)
+            done = await work(batch)
+            total.made += done.made
+            total.dropped += done.dropped
+        return total
+
+    async def count(self, epoch: int) -> Count:
+        """Check all chunks, and report the number of under-replicated ones. Raises DisksChanged."""
+        self._epoch = epoch
+        space = await self._nodes.space.read(since=trio.current_time())
+        disks, now_ms = self._disks(space), self._meta.state_time_ms
+        last = self._progress
+        if last.step == "done":
+            last = RepairProgress(b"", "counting", now_ms, now_ms, draining=last.draining)
+        self._progress = msgspec.structs.replace(last, disks=disks.identity, step="counting", cursor=b"", checked=0)
+        found = Count()
+
+        async def check(page: ChunksFound) -> Work:
+            found.garbage_bytes += page.garbage_bytes
+            located = await self._replicas.locate(page.chunks)
+            for one, plan in zip(located, self._replicas.plan(located, disks), strict=True):
+                found.add(one, plan, disks.absent)
+                for disk_id in disks.draining.intersection(one.chunk.holders):
+                    found.draining[disk_id] = found.draining.get(disk_id, 0) + 1
+            return Work()
+
+        self._triggers.note_nodes(self._nodes.status())
+        self._triggers.note_begun()
+        began = trio.current_time()
+        try:
+            await self._each_page(disks, check)
+        finally:
+            self._triggers.note_scanned(trio.current_time(), trio.current_time() - began)
+        if 0 < found.short <= REMEMBERED_MAX:
+            if space.under_replicated is not None:  # else they may be new ones, whose last replicas are late
+                await self._report_count(space.revision, found)
+            await trio.sleep(SETTLE_S)
+            found = await self._recheck(found, disks)
+        await self._report_count(space.revision, found)
+        await self._save(
+            step="counting" if found.short or found.to_do else "done",
+            cursor=b"",
+            chunks=found.chunks,
+            left=found.missing[0] + found.moving[0],
+            left_bytes=found.missing[1] + found.moving[1],
+            garbage_bytes=found.garbage_bytes,
+            draining={disk_id: found.draining.get(disk_id, 0) for disk_id in sorted(disks.draining)},
+        )
+        self._triggers.note_finished()
+        return found
+
+    async def _recheck(self, found: Count, disks: DiskSet) -> Count:
+        """The count with the chunks that are still short."""
+        names = found.names
+        others = found.chunks - found.short
+        found = replace(found, chunks=others, short=0, lost=0, singles=0, missing=(0, 0), names={}, single=[])
+        for scheme, chunk_ids in names.items():
+            for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
+                located = await self._replicas.locate(await self._rows(scheme, batch))
+                for one, plan in zip(located, self._replicas.plan(located, disks), strict=True):
+                    found.add(one, plan, disks.absent)
+        return found
+
+    async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[Work]]) -> int:
+        """Work on all chunks from the cursor on. Returns how many replicas were dropped. Raises DisksChanged."""
+        dropped = 0
+        cursor: bytes | None = self._progress.cursor
+        while cursor is not None:
+            page = await self._read_page(disks, cursor)
+            done = await work(page)
+            dropped += done.dropped
+            cursor = page.cursor
+            checked = self._progress.checked + len(page.chunks)
+            self._progress = msgspec.structs.replace(self._progress, cursor=cursor or b"", checked=checked)
+            if cursor is not None:
+                await self._save_sometimes()
+        return dropped
+
+    async def _read_page(self, disks: DiskSet, cursor: bytes) -> ChunksFound:
+        """The chunks from a cursor on. Raises DisksChanged."""
+        async with throttled():
+            page = await self._meta.read(ListChunks(cursor, _QUERIED_MAX), deadline=self._deadline())
+        await self._check_disks(disks)
+        return page
+
+    async def _check_disks(self, disks: DiskSet) -> None:
+        """Raises DisksChanged if other disks are in use than those."""
+        if self._disks(await self._nodes.space.read()).identity != disks.identity:
+            raise DisksChanged
+
+    # ---- progress
+
+    async def _note_made(self, sizes: Sequence[int]) -> None:
+        """Count new replicas."""
+        now = self._progress
+        self._progress = msgspec.structs.replace(
+            now,
+            made=now.made + len(sizes),
+            made_bytes=now.made_bytes + sum(sizes),
+            left=max(0, now.left - len(sizes)),
+            left_bytes=max(0, now.left_bytes - sum(sizes)),
+        )
+        if now.step in ("restoring", "moving"):
+            await self._save_sometimes()
+
+    async def _save_sometimes(self) -> None:
+        if trio.current_time() >= self._reported_at + REPORT_S:
+            await self._save()
+
+    async def _save(self, **changes: Any) -> None:
+        """Change the progress, and store it for the next steward and the operator."""
+        self._progress = msgspec.structs.replace(self._progress, changed_ms=self._meta.state_time_ms, **changes)
+        self._reported_at = trio.current_time()
+        await self._report(ReportRepair(self._progress, self._epoch))
+
+    async def _report_count(self, revision: int, found: Count) -> None:
+        await self._report(CountUnderReplicated(revision, found.short, found.lost, self._epoch))
+        self._lost = found.lost
+        _log.info("under_replication_counted", chunks=found.short, lost=found.lost)
+
+    async def _report(self, command: Command[Any]) -> None:
+        try:
+            await self._meta.commit(command, deadline=self._deadline())
+            self._can_drop = True
+        except Refused as error:
+            if error.code != "LevelTooLow":
+                raise
+            self._can_drop = False  # at level 1 the metadata has no progress, and drops no surplus replicas
+
+    def _disks(self, space: SpaceInfo) -> DiskSet:
+        return DiskSet.of(space.disks, self._meta.state_time_ms, self._timings.absent_after_s)
+
+    def _deadline(self) -> float:
+        return trio.current_time() + self._timings.metadata_deadline_s
+
+
+class _ErrorLog:
+    """Suppresses the errors of work that is tried again, and logs each code once until the work succeeds."""
+
+    def __init__(self) -> None:
+        self._code = ""
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> Literal[True] | None:
+        if isinstance(error, TrilithError):
+            if error.code != self._code:
+                _log.info("repair_interrupted", code=error.code, reason=error.message)
+            self._code = error.code
+            return True
+        self._code = ""
+        return None

@@ -1,0 +1,53 @@
+"""Restores the chunks that writers have reported with too few replicas (`api.data.chunk_upload.ShortReports`).
+
+A daemon keeps a report until the steward has dealt with it, so another steward finds what is left.
+"""
+
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+
+import trio
+
+from api.data.nodes import Nodes
+from api.steward.repair.replicas import Work
+from cluster.errors import TrilithError
+from cluster.limits import Timings
+
+TRIES = 3
+"""For a chunk whose copy fails, `timings.reconnect_s` apart (chosen); then it is left to a count."""
+
+type Restore = Callable[[Sequence[bytes]], Awaitable[Work]]
+"""Restores the chunks with these ids."""
+
+
+async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_left: Callable[[], object]) -> bool:
+    """Restore one page of each daemon's reports; returns whether more wait. `on_left` is called if a chunk stays short.
+    Raises what `restore` raises."""
+    reporting = {state.disk_id for state in nodes.status() if state.status is not None and state.status.short}
+    waiting = False
+    for node in [node for node in nodes.responding() if node.disk_id in reporting]:
+        try:
+            chunk_ids, more = await node.next_short(deadline=trio.current_time() + timings.metadata_deadline_s)
+        except TrilithError:
+            continue
+        if not chunk_ids:
+            continue
+        if not await _restore_all(chunk_ids, timings, restore):
+            on_left()
+        with suppress(TrilithError):  # they are read again
+            await node.next_short(chunk_ids, deadline=trio.current_time() + timings.metadata_deadline_s)
+            waiting |= more
+    return waiting
+
+
+async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Restore) -> bool:
+    """Whether all the chunks have their replicas afterwards."""
+    work = await restore(chunk_ids)
+    without_disk = 0
+    for _ in range(TRIES - 1):
+        if not work.failed:
+            break
+        without_disk += work.short - len(work.failed)
+        await trio.sleep(timings.reconnect_s)
+        work = await restore(work.failed)
+    return not (work.short or without_disk)

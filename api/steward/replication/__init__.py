@@ -1,1 +1,0 @@
-"""Brings all replicas to where they belong."""

@@ -1,1 +1,0 @@
-"""The `trilith` command: arguments and output only."""

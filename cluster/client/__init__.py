@@ -1,1 +1,0 @@
-"""Blocking HTTP client of the native API, used by the commands."""

@@ -1,0 +1,1 @@
+"""Traces of requests through all processes, for OpenTelemetry."""

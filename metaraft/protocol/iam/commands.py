@@ -1,0 +1,217 @@
+"""Commands on users, access keys, groups, roles and policies. The first four are of version 1, the others of version 2.
+
+One command serves several calls of IAM. The state machine sets all `created_ms`. Codes of refusals that occur here:
+
+| code | meaning |
+|---|---|
+| NoSuchEntity | the user, group, role or policy does not exist in that account |
+| EntityAlreadyExists | its name or id is taken; for users also the email address |
+| DeleteConflict | it is still in use: the message says by what |
+| LimitExceeded | one of the quotas in `metaraft.protocol.iam.model` |
+| BadEntity | a value is too long, is empty or contains a NUL, or does not apply to this kind of entity |
+"""
+
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.iam.model import AccessKey, Entity, Group, KeyUse, ManagedPolicy, Role, User
+
+
+class AddUser(Command[Done], frozen=True, tag="add_user"):
+    """Create a user with a first key. An empty email address means none. `attached`, `groups`, `boundary` and `used`
+    must be empty, here and below.
+    Refused: UserExists (name, canonical id, also a removed user's, or email), KeyExists, BadUser, TooManyUsers."""
+
+    user: User
+    key: AccessKey
+
+
+class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
+    """Delete a user with its keys and policies; its buckets and objects stay, and root can manage them. Its name and
+    email address may be reused, the canonical id of a root user may not. Refused: NoSuchUser; DeleteConflict for a root
+    user whose account has IAM users, groups, roles or policies."""
+
+    name: str
+
+
+class AddAccessKey(Command[Done], frozen=True, tag="add_access_key"):
+    """Add a key to a user, who must belong to `account` if that is not empty. Refused: NoSuchUser, KeyExists, BadUser,
+    TooManyKeys."""
+
+    key: AccessKey
+    account: str = ""
+
+
+class RemoveAccessKey(Command[Done], frozen=True, tag="remove_access_key"):
+    """Refused: NoSuchAccessKey."""
+
+    access_key: str
+
+
+class CreateUser(Command[Done], frozen=True, tag="create_user"):
+    """Create a user without access keys (IAM: CreateUser). Refused:
+    EntityAlreadyExists, BadEntity, LimitExceeded."""
+
+    user: User
+
+
+class CreateGroup(Command[Done], frozen=True, tag="create_group"):
+    """Create a group. Refused as CreateUser."""
+
+    group: Group
+
+
+class CreateRole(Command[Done], frozen=True, tag="create_role"):
+    """Create a role. Refused as CreateUser."""
+
+    role: Role
+
+
+class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
+    """Create a managed policy whose first version has this document. Of `policy` only ids, name, path, description and
+    tags are used. Refused as CreateUser."""
+
+    policy: ManagedPolicy
+    document: str
+
+
+class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
+    """Delete what is not in use (IAM: DeleteUser, DeleteGroup, DeleteRole, DeletePolicy). Refused: NoSuchEntity;
+    DeleteConflict for a user with access keys or groups, a group with users, a user, group or role with attached or
+    inline policies, a policy that is attached or a boundary or has more than one version, and a root user whose account
+    has IAM users, groups, roles or policies."""
+
+    entity: Entity
+
+
+class RenameEntity(Command[Done], frozen=True, tag="rename_entity"):
+    """Change the name or path of a user or group (IAM: UpdateUser, UpdateGroup); None: as before. Access keys, groups
+    and policies stay. Refused: NoSuchEntity, EntityAlreadyExists, BadEntity."""
+
+    entity: Entity
+    name: str | None = None
+    path: str | None = None
+
+
+class ChangeRole(Command[Done], frozen=True, tag="change_role"):
+    """Change what is not None (IAM: UpdateRole, UpdateAssumeRolePolicy). Refused: NoSuchEntity, BadEntity,
+    LimitExceeded."""
+
+    account: str
+    name: str
+    trust_policy: str | None = None
+    description: str | None = None
+    session_s_max: int | None = None
+
+
+class TagEntity(Command[Done], frozen=True, tag="tag_entity"):
+    """Remove tags, then add or replace others, of a user, role or policy (IAM: TagUser, UntagUser, ...). Refused:
+    NoSuchEntity, BadEntity, LimitExceeded."""
+
+    entity: Entity
+    tags: dict[str, str] = {}
+    removed: tuple[str, ...] = ()
+
+
+class SetMembership(Command[Done], frozen=True, tag="set_membership"):
+    """Add a user to a group of its account, or remove it (IAM: AddUserToGroup, RemoveUserFromGroup). To add a member
+    again changes nothing. Refused: NoSuchEntity, also if the user to be removed is no member; LimitExceeded."""
+
+    account: str
+    group: str
+    user: str
+    member: bool = True
+
+
+class SetInlinePolicy(Command[Done], frozen=True, tag="set_inline_policy"):
+    """Write an inline policy of a user, group or role, or delete it (None) (IAM: PutUserPolicy, DeleteUserPolicy, ...).
+    Refused: NoSuchEntity, also if there is no such policy to delete; BadEntity, LimitExceeded."""
+
+    entity: Entity
+    name: str
+    document: str | None
+
+
+class AttachPolicy(Command[Done], frozen=True, tag="attach_policy"):
+    """Attach a managed policy to a user, group or role, or detach it (IAM: AttachUserPolicy, DetachUserPolicy, ...). It
+    is in the same account, or in AWS_ACCOUNT. To attach it again changes nothing. Refused: NoSuchEntity, also if the
+    policy to be detached is not attached; LimitExceeded."""
+
+    entity: Entity
+    policy: Entity
+    attached: bool = True
+
+
+class SetBoundary(Command[Done], frozen=True, tag="set_boundary"):
+    """Make a managed policy the permissions boundary of a user or role, or remove that (None). Refused: NoSuchEntity,
+    also if there is no boundary to remove; BadEntity."""
+
+    entity: Entity
+    policy: Entity | None
+
+
+class CreatePolicyVersion(Command[Done], frozen=True, tag="create_policy_version"):
+    """Add a version to a managed policy; its number is one above the highest so far (`GetEntity` returns it as
+    `newest`). Refused: NoSuchEntity; LimitExceeded, also if there are 5 versions."""
+
+    policy: Entity
+    document: str
+    default: bool = False
+
+
+class ChangePolicyVersion(Command[Done], frozen=True, tag="change_policy_version"):
+    """Make a version of a managed policy the default one, or `delete` it (IAM: SetDefaultPolicyVersion,
+    DeletePolicyVersion). Refused: NoSuchEntity; DeleteConflict for the default version."""
+
+    policy: Entity
+    number: int
+    delete: bool = False
+
+
+class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
+    """Change what is not None (IAM: UpdateAccessKey); `expires_ms` 0: it does not expire, `policy` "": it has none.
+    Refused: NoSuchAccessKey, BadUser."""
+
+    access_key: str
+    active: bool | None = None
+    expires_ms: int | None = None
+    description: str | None = None
+    policy: str | None = None
+
+
+class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
+    """Store when access keys were last used, at most 1,000 of them. Keys that do not exist, or were used later, are
+    ignored. No change of access: the access revision stays. Refused: BadCommand."""
+
+    uses: dict[str, KeyUse]
+
+
+class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secrets"):
+    """Store other encryptions of the same secret keys, at most 1,000: (present, new) by access key. A key that does not
+    exist, or has another present one, is ignored. No change of access: the access revision stays. Refused:
+    BadCommand."""
+
+    secrets: dict[str, tuple[bytes, bytes]]
+
+
+type AccessCommand = (
+    AddUser
+    | RemoveUser
+    | AddAccessKey
+    | RemoveAccessKey
+    | CreateUser
+    | CreateGroup
+    | CreateRole
+    | CreatePolicy
+    | DeleteEntity
+    | RenameEntity
+    | ChangeRole
+    | TagEntity
+    | SetMembership
+    | SetInlinePolicy
+    | AttachPolicy
+    | SetBoundary
+    | CreatePolicyVersion
+    | ChangePolicyVersion
+    | ChangeAccessKey
+    | ReportKeyUse
+    | ReplaceSealedSecrets
+)

@@ -1,0 +1,151 @@
+"""Queries on users, groups, roles and policies, and their results.
+
+`GetIdentity`, and `GetBucketAccess` in `metaraft.protocol.queries`, serve the path of each request: one read returns
+all rules of one side.
+`access_revision` in a result is the one that the rules were read at; 0: unknown, so they must not be cached.
+"""
+
+import msgspec
+
+from metaraft.protocol.base import Query
+from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
+
+# ---- results
+
+
+class AppliedPolicy(msgspec.Struct, frozen=True, array_like=True):
+    """A policy document that applies to an identity. `source` is the user, group or role that it is attached to, or
+    inline in. `managed`: the managed policy; None: it is inline, and `name` is unique in the source only."""
+
+    name: str
+    document: str
+    source: Entity
+    managed: Entity | None = None
+
+
+class IdentityFound(msgspec.Struct, frozen=True, tag="identity_found"):
+    """An access key, its user, and the policies of the user and its groups. `boundary`: the user's permissions
+    boundary. The key's own policy is in `key`."""
+
+    key: AccessKey
+    user: User
+    policies: tuple[AppliedPolicy, ...]
+    boundary: AppliedPolicy | None
+    access_revision: int
+
+
+class RoleIdentityFound(msgspec.Struct, frozen=True, tag="role_identity_found"):
+    """A role with its policies and its permissions boundary."""
+
+    role: Role
+    policies: tuple[AppliedPolicy, ...]
+    boundary: AppliedPolicy | None
+    access_revision: int
+
+
+class EntityFound(msgspec.Struct, frozen=True, tag="entity_found"):
+    """One of `user`, `group`, `role` and `policy`, as the query named it, and what belongs to it: the `groups` of a
+    user, the `attached` managed policies, the permissions `boundary`, and the names of the `inline` policies."""
+
+    user: User | None = None
+    group: Group | None = None
+    role: Role | None = None
+    policy: ManagedPolicy | None = None
+    groups: tuple[Group, ...] = ()
+    attached: tuple[ManagedPolicy, ...] = ()
+    boundary: ManagedPolicy | None = None
+    inline: tuple[str, ...] = ()
+
+
+class EntitiesFound(msgspec.Struct, frozen=True, tag="entities_found"):
+    """One page of entities, without their tags. `next_after` is the cursor of the next page, None at the end."""
+
+    users: tuple[User, ...] = ()
+    groups: tuple[Group, ...] = ()
+    roles: tuple[Role, ...] = ()
+    policies: tuple[ManagedPolicy, ...] = ()
+    next_after: str | None = None
+
+
+class PolicyDocumentFound(msgspec.Struct, frozen=True, tag="policy_document_found"):
+    """The document of an inline policy, or of the version `number` of a managed one."""
+
+    document: str
+    number: int = 0
+
+
+class AccessKeysFound(msgspec.Struct, frozen=True, tag="access_keys_found"):
+    """All access keys of a user, without their secrets and policies."""
+
+    user: User
+    keys: tuple[AccessKey, ...]
+
+
+type AccessQueryResult = (
+    IdentityFound | RoleIdentityFound | EntityFound | EntitiesFound | PolicyDocumentFound | AccessKeysFound
+)
+
+
+# ---- queries
+
+
+class GetIdentity(Query[IdentityFound], frozen=True, tag="get_identity"):
+    """What an access key may do. Keys that are inactive or expired are returned, too. Refused: NoSuchAccessKey."""
+
+    access_key: str
+
+
+class GetRoleIdentity(Query[RoleIdentityFound], frozen=True, tag="get_role_identity"):
+    """What a role may do, by its unique id: a session does not get the rights of a later role of the same name.
+    Refused: NoSuchEntity."""
+
+    role_id: str
+
+
+class GetEntity(Query[EntityFound], frozen=True, tag="get_entity"):
+    """A user, group, role or managed policy and what belongs to it (IAM: GetUser, ListGroupsForUser,
+    ListAttachedUserPolicies, ListUserPolicies, ListPolicyVersions, ...). Refused: NoSuchEntity."""
+
+    entity: Entity
+
+
+class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
+    """Entities of one kind in an account, by name, after the name `after`; `path`: only those with this prefix of their
+    path. Root users are not listed. A page may have fewer than `limit` (up to 1,000) and not be the last."""
+
+    kind: EntityKind
+    account: str
+    path: str = "/"
+    after: str = ""
+    limit: int = 100
+
+
+class ListMembers(Query[EntitiesFound], frozen=True, tag="list_members"):
+    """The users of a group (IAM: GetGroup), or the users, groups and roles that a managed policy is attached to, or
+    (`boundaries`) is the permissions boundary of (IAM: ListEntitiesForPolicy). `after` is the cursor of the page
+    before; the order is that of unique ids. Refused: NoSuchEntity; BadQuery for a user or role."""
+
+    entity: Entity
+    boundaries: bool = False
+    after: str = ""
+    limit: int = 100
+
+
+class GetPolicyDocument(Query[PolicyDocumentFound], frozen=True, tag="get_policy_document"):
+    """The document of an inline policy of a user, group or role (`inline`: its name), or of a version of a managed
+    policy (`number` 0: the default one). Refused: NoSuchEntity."""
+
+    entity: Entity
+    inline: str = ""
+    number: int = 0
+
+
+class ListAccessKeys(Query[AccessKeysFound], frozen=True, tag="list_access_keys"):
+    """Refused: NoSuchEntity."""
+
+    user: Entity
+
+
+type AccessQuery = (
+    GetIdentity | GetRoleIdentity | GetEntity | ListEntities | ListMembers | GetPolicyDocument | ListAccessKeys
+)

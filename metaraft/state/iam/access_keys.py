@@ -1,0 +1,185 @@
+"""Commands on access keys. Pure: see `metaraft.state.machine`."""
+
+import msgspec
+
+from metaraft.protocol.iam.commands import (
+    AddAccessKey,
+    ChangeAccessKey,
+    RemoveAccessKey,
+    ReplaceSealedSecrets,
+    ReportKeyUse,
+)
+from metaraft.protocol.iam.model import (
+    DESCRIPTION_CHARACTERS_MAX,
+    POLICY_CHARACTERS_MAX,
+    AccessKey,
+    Entity,
+)
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.access import decode_access_key, find_entity
+from metaraft.rows.schema import access_key_key, successor, user_keys_key
+from metaraft.state.iam.documents import invalid_document
+from metaraft.state.iam.writer import (
+    Writer,
+    changed,
+    invalid_name,
+    invalid_text,
+    put_access_key,
+    unchanged,
+)
+
+USER_KEYS_MAX = 100
+"""Access keys of one user (chosen). Bounded because listings of users have all of them."""
+
+ACCESS_KEY_BYTES_MAX = 128
+"""IAM's AccessKey: AccessKeyId has 16 to 128 characters."""
+
+SEALED_SECRET_BYTES_MAX = 1024
+"""Far longer than a sealed secret key of 128 characters (chosen)."""
+
+KEYS_CHANGED_MAX = 1000
+"""Keys whose last use or encryption one command changes."""
+
+_USE_TEXT_CHARACTERS_MAX = 64
+
+
+def invalid_key(key: AccessKey) -> str | None:
+    """Why an access key cannot be added, or None."""
+    if not 0 < len(key.sealed_secret) <= SEALED_SECRET_BYTES_MAX:
+        return f"a sealed secret has 1 to {SEALED_SECRET_BYTES_MAX} bytes, this one {len(key.sealed_secret)}"
+    if key.used is not None:
+        return "a new access key has not been used"
+    return invalid_name("an access key", key.access_key, 1, ACCESS_KEY_BYTES_MAX) or _invalid_additions(key)
+
+
+def _invalid_additions(key: AccessKey) -> str | None:
+    return invalid_text("a description", key.description, DESCRIPTION_CHARACTERS_MAX) or invalid_document(
+        (key.policy,), POLICY_CHARACTERS_MAX
+    )
+
+
+def taken_key(writer: Writer, key: AccessKey) -> Failed | None:
+    """The refusal KeyExists, or None."""
+    if writer.rows.get(access_key_key(key.access_key)) is not None:
+        return refused("KeyExists", f"there is an access key {key.access_key!r} already")
+    return None
+
+
+def insert_key(writer: Writer, key: AccessKey) -> None:
+    """Write a new access key."""
+    put_access_key(writer, msgspec.structs.replace(key, created_ms=writer.state.state_time_ms))
+    writer.rows.insert(user_keys_key(key.user) + key.access_key.encode(), b"")
+
+
+def keys_of(writer: Writer, name: str) -> list[str]:
+    """The access keys of a user."""
+    start = user_keys_key(name)
+    return [key[len(start) :].decode() for key, _ in writer.rows.scan(start, successor(start))]
+
+
+def drop_keys(writer: Writer, name: str) -> None:
+    """Delete all access keys of a user."""
+    for access_key in keys_of(writer, name):
+        _drop_key(writer, name, access_key)
+
+
+def _drop_key(writer: Writer, name: str, access_key: str) -> None:
+    writer.rows.delete(user_keys_key(name) + access_key.encode())
+    writer.rows.delete(access_key_key(access_key))
+
+
+def move_keys(writer: Writer, name: str, renamed: str) -> None:
+    """Change the name of the user that access keys belong to."""
+    for access_key in keys_of(writer, name):
+        key = _find_key(writer, access_key)
+        assert key is not None, "a key in the list of a user exists"
+        put_access_key(writer, msgspec.structs.replace(key, user=renamed))
+        writer.rows.delete(user_keys_key(name) + access_key.encode())
+        writer.rows.insert(user_keys_key(renamed) + access_key.encode(), b"")
+
+
+def _find_key(writer: Writer, name: str) -> AccessKey | None:
+    if invalid_name("an access key", name, 1, ACCESS_KEY_BYTES_MAX) is not None:
+        return None
+    row = writer.rows.get(access_key_key(name))
+    return None if row is None else decode_access_key(row)
+
+
+def add_access_key(writer: Writer, space: int, command: AddAccessKey) -> Result:
+    """Add an access key to a user."""
+    key = command.key
+    reason = invalid_key(key)
+    if reason is not None:
+        return refused("BadUser", reason)
+    if find_entity(writer.rows, Entity("user", command.account, key.user)) is None:
+        return refused("NoSuchUser", f"there is no user {key.user!r}")
+    failed = taken_key(writer, key)
+    if failed is not None:
+        return failed
+    count = len(keys_of(writer, key.user))
+    if count >= USER_KEYS_MAX:
+        message = f"the user {key.user!r} has {count} keys; at most {USER_KEYS_MAX} are possible"
+        return refused("TooManyKeys", message)
+    insert_key(writer, key)
+    return changed(writer, space)
+
+
+def remove_access_key(writer: Writer, space: int, command: RemoveAccessKey) -> Result:
+    """Delete an access key. A user may have none."""
+    key = _find_key(writer, command.access_key)
+    if key is None:
+        return _no_such_key(command.access_key)
+    _drop_key(writer, key.user, key.access_key)
+    return changed(writer, space)
+
+
+def _no_such_key(name: str) -> Failed:
+    return refused("NoSuchAccessKey", f"there is no access key {name!r}")
+
+
+def change_access_key(writer: Writer, space: int, command: ChangeAccessKey) -> Result:
+    """Change the status, expiry, description or policy of an access key."""
+    key = _find_key(writer, command.access_key)
+    if key is None:
+        return _no_such_key(command.access_key)
+    names = ("active", "expires_ms", "description", "policy")
+    values = {name: getattr(command, name) for name in names if getattr(command, name) is not None}
+    after = msgspec.structs.replace(key, **values)
+    reason = _invalid_additions(after)
+    if reason is not None:
+        return refused("BadUser", reason)
+    if after == key:
+        return unchanged(writer, space)
+    put_access_key(writer, after)
+    return changed(writer, space)
+
+
+def report_key_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
+    """Store when access keys were last used. Other keys and earlier uses are ignored."""
+    if len(command.uses) > KEYS_CHANGED_MAX:
+        return _too_many(len(command.uses))
+    for use in command.uses.values():
+        if max(len(use.service), len(use.region)) > _USE_TEXT_CHARACTERS_MAX:
+            return refused("BadCommand", f"a service or region has at most {_USE_TEXT_CHARACTERS_MAX} characters")
+    for name, use in command.uses.items():
+        key = _find_key(writer, name)
+        if key is not None and (key.used is None or key.used.used_ms < use.used_ms):
+            put_access_key(writer, msgspec.structs.replace(key, used=use))
+    return unchanged(writer, space)
+
+
+def replace_sealed_secrets(writer: Writer, space: int, command: ReplaceSealedSecrets) -> Result:
+    """Store other encryptions of secret keys, where the present one is as expected."""
+    if len(command.secrets) > KEYS_CHANGED_MAX:
+        return _too_many(len(command.secrets))
+    if any(not 0 < len(new) <= SEALED_SECRET_BYTES_MAX for _, new in command.secrets.values()):
+        return refused("BadCommand", f"a sealed secret has 1 to {SEALED_SECRET_BYTES_MAX} bytes")
+    for name, (present, new) in command.secrets.items():
+        key = _find_key(writer, name)
+        if key is not None and key.sealed_secret == present:
+            put_access_key(writer, msgspec.structs.replace(key, sealed_secret=new))
+    return unchanged(writer, space)
+
+
+def _too_many(count: int) -> Failed:
+    return refused("BadCommand", f"one command can change at most {KEYS_CHANGED_MAX} keys, not {count}")

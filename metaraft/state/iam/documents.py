@@ -1,0 +1,21 @@
+"""The length of policy documents, which are opaque text here otherwise. Pure."""
+
+from collections.abc import Collection
+
+from metaraft.protocol.iam.model import WHITE_SPACE_FACTOR
+
+_WHITE_SPACE = " \t\r\n"
+
+
+def characters(document: str) -> int:
+    """The length of a document as IAM counts it: without JSON's white space."""
+    return len(document) - sum(map(document.count, _WHITE_SPACE))
+
+
+def invalid_document(documents: Collection[str], characters_max: int) -> str | None:
+    """Why documents are too long for their common quota, or None."""
+    size = sum(map(characters, documents))
+    if size > characters_max:
+        return f"at most {characters_max} characters of policies are possible here, not {size}"
+    size, bytes_max = sum(len(one.encode()) for one in documents), WHITE_SPACE_FACTOR * characters_max
+    return None if size <= bytes_max else f"with white space at most {bytes_max} bytes are possible here, not {size}"

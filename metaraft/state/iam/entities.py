@@ -1,0 +1,307 @@
+"""Commands that create, change and delete groups, roles and managed policies, and those that do the same with several
+kinds of entities. Pure: see `metaraft.state.machine`.
+
+Rules: names are unique in an account, ids in the cluster. What is in use is not deleted (IAM: DeleteConflict).
+"""
+
+import msgspec
+
+from metaraft.protocol.iam.commands import (
+    ChangeRole,
+    CreateGroup,
+    CreatePolicy,
+    CreateRole,
+    DeleteEntity,
+    RenameEntity,
+    SetMembership,
+    TagEntity,
+)
+from metaraft.protocol.iam.model import (
+    ACCOUNT_GROUPS_MAX,
+    ACCOUNT_POLICIES_MAX,
+    ACCOUNT_ROLES_MAX,
+    DESCRIPTION_CHARACTERS_MAX,
+    NAME_CHARACTERS_MAX,
+    POLICY_CHARACTERS_MAX,
+    SESSION_S_MAX,
+    SESSION_S_MIN,
+    TRUST_POLICY_CHARACTERS_MAX,
+    USER_GROUPS_MAX,
+    Entity,
+    Group,
+    ManagedPolicy,
+    Role,
+    User,
+)
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.access import (
+    NAME_BYTES_MAX,
+    AnyEntity,
+    account_counts,
+    document_key,
+    entity_by_id,
+    entity_key,
+    entity_of,
+    find_entity,
+    id_of,
+    inline_key,
+    kind_of,
+    members_key,
+    name_key,
+)
+from metaraft.rows.schema import successor, user_key
+from metaraft.state.iam.access_keys import keys_of
+from metaraft.state.iam.documents import invalid_document
+from metaraft.state.iam.policies import add_version, release_policies
+from metaraft.state.iam.users import account_in_use, drop_user, rename_user
+from metaraft.state.iam.writer import (
+    Writer,
+    changed,
+    count_entity,
+    encode,
+    invalid_account,
+    invalid_name,
+    invalid_path,
+    invalid_tags,
+    invalid_text,
+    no_such_entity,
+    put_entity,
+    unchanged,
+)
+
+_ACCOUNT_MAX = {"group": ACCOUNT_GROUPS_MAX, "role": ACCOUNT_ROLES_MAX, "policy": ACCOUNT_POLICIES_MAX}
+
+
+# ---- creating
+
+
+def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy) -> Failed | None:
+    """Why a group, role or policy cannot be created, or None."""
+    kind = kind_of(entity)
+    reason = (
+        invalid_name(f"a {kind}'s name", entity.name, 1, NAME_CHARACTERS_MAX[kind])
+        or invalid_name(f"a {kind}'s id", id_of(entity), 1, NAME_BYTES_MAX)
+        or invalid_path(entity.path)
+        or invalid_account(writer, entity.account)
+    )
+    if reason is not None:
+        return refused("BadEntity", reason)
+    if find_entity(writer.rows, entity_of(entity)) is not None:
+        return refused("EntityAlreadyExists", f"there is a {kind} {entity.name!r} in this account already")
+    if entity_by_id(writer.rows, kind, id_of(entity)) is not None:
+        return refused("EntityAlreadyExists", f"there is a {kind} with the id {id_of(entity)!r} already")
+    count = getattr(account_counts(writer.rows, entity.account), kind)
+    if count >= _ACCOUNT_MAX[kind]:
+        return refused("LimitExceeded", f"the account has {count} entities of the kind {kind}, which is the limit")
+    return None
+
+
+def _insert(writer: Writer, entity: Group | Role | ManagedPolicy) -> None:
+    writer.rows.insert(name_key(entity_of(entity)), encode(id_of(entity)))
+    count_entity(writer, kind_of(entity), entity.account, 1)
+    put_entity(writer, entity)
+
+
+def create_group(writer: Writer, space: int, command: CreateGroup) -> Result:
+    """Create a group."""
+    group = command.group
+    if group.attached:
+        return refused("BadEntity", "a new group has no policies")
+    failed = _uncreatable(writer, group)
+    if failed is not None:
+        return failed
+    _insert(writer, msgspec.structs.replace(group, created_ms=writer.state.state_time_ms))
+    return changed(writer, space)
+
+
+def create_role(writer: Writer, space: int, command: CreateRole) -> Result:
+    """Create a role."""
+    role = command.role
+    if role.attached or role.boundary:
+        return refused("BadEntity", "a new role has no policies")
+    failed = _uncreatable(writer, role) or _invalid_role(role) or invalid_tags(role.tags)
+    if failed is not None:
+        return failed
+    _insert(writer, msgspec.structs.replace(role, created_ms=writer.state.state_time_ms))
+    return changed(writer, space)
+
+
+def _invalid_role(role: Role) -> Failed | None:
+    reason = invalid_text("a description", role.description, DESCRIPTION_CHARACTERS_MAX)
+    if reason is None and not SESSION_S_MIN <= role.session_s_max <= SESSION_S_MAX:
+        reason = f"a role's longest session has {SESSION_S_MIN} to {SESSION_S_MAX} seconds, not {role.session_s_max}"
+    if reason is not None:
+        return refused("BadEntity", reason)
+    reason = invalid_document((role.trust_policy,), TRUST_POLICY_CHARACTERS_MAX)
+    return None if reason is None else refused("LimitExceeded", reason)
+
+
+def create_policy(writer: Writer, space: int, command: CreatePolicy) -> Result:
+    """Create a managed policy with a first version."""
+    given = command.policy
+    failed = _uncreatable(writer, given) or invalid_tags(given.tags)
+    if failed is not None:
+        return failed
+    reason = invalid_text("a description", given.description, DESCRIPTION_CHARACTERS_MAX)
+    if reason is not None:
+        return refused("BadEntity", reason)
+    reason = invalid_document((command.document,), POLICY_CHARACTERS_MAX)
+    if reason is not None:
+        return refused("LimitExceeded", reason)
+    policy = ManagedPolicy(
+        policy_id=given.policy_id,
+        account=given.account,
+        name=given.name,
+        path=given.path,
+        description=given.description,
+        created_ms=writer.state.state_time_ms,
+        newest=0,
+        tags=given.tags,
+    )
+    _insert(writer, policy)
+    add_version(writer, policy, command.document, default=True)
+    return changed(writer, space)
+
+
+# ---- deleting
+
+
+def delete_entity(writer: Writer, space: int, command: DeleteEntity) -> Result:
+    """Delete a user, group, role or managed policy that is not in use."""
+    entity = find_entity(writer.rows, command.entity)
+    if entity is None:
+        return no_such_entity(command.entity)
+    use = _use_of(writer, entity)
+    if use is not None:
+        return refused("DeleteConflict", f"the {command.entity.kind} {entity.name!r} {use}")
+    if isinstance(entity, User):
+        failed = account_in_use(writer, entity)
+        if failed is not None:
+            return failed
+        release_policies(writer, entity)
+        drop_user(writer, entity)
+        return changed(writer, space)
+    if isinstance(entity, ManagedPolicy):
+        writer.rows.delete(document_key(entity.policy_id, entity.default))
+    else:
+        release_policies(writer, entity)
+    writer.rows.delete(name_key(entity_of(entity)))
+    writer.rows.delete(entity_key(kind_of(entity), id_of(entity)))
+    count_entity(writer, kind_of(entity), entity.account, -1)
+    return changed(writer, space)
+
+
+def _use_of(writer: Writer, entity: AnyEntity) -> str | None:
+    """Why an entity cannot be deleted, or None."""
+    if isinstance(entity, ManagedPolicy):
+        if entity.attachments or entity.boundaries:
+            return "is attached, or is a permissions boundary"
+        return "has versions besides the default one" if len(entity.versions) > 1 else None
+    if entity.attached:
+        return "has attached policies"
+    if _any(writer, inline_key(entity)):
+        return "has inline policies"
+    if isinstance(entity, Group) and _any(writer, members_key(entity.group_id)):
+        return "has users"
+    if isinstance(entity, User) and entity.groups:
+        return "is in groups"
+    return "has access keys" if isinstance(entity, User) and keys_of(writer, entity.name) else None
+
+
+def _any(writer: Writer, start: bytes) -> bool:
+    return writer.rows.first(start, successor(start)) is not None
+
+
+# ---- changing
+
+
+def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
+    """Change the name or path of a user or group."""
+    entity = find_entity(writer.rows, command.entity)
+    if entity is None:
+        return no_such_entity(command.entity)
+    if not isinstance(entity, User | Group):
+        return refused("BadEntity", f"a {command.entity.kind} cannot be renamed")
+    kind = kind_of(entity)
+    name = entity.name if command.name is None else command.name
+    path = entity.path if command.path is None else command.path
+    reason = invalid_name(f"a {kind}'s name", name, 1, NAME_CHARACTERS_MAX[kind]) or invalid_path(path)
+    if reason is not None:
+        return refused("BadEntity", reason)
+    renamed = msgspec.structs.replace(entity, name=name, path=path)
+    if renamed == entity:
+        return unchanged(writer, space)
+    place = user_key(name) if isinstance(entity, User) else name_key(entity_of(renamed))
+    if name != entity.name and writer.rows.get(place) is not None:
+        return refused("EntityAlreadyExists", f"there is a {kind} {name!r} already")
+    if isinstance(entity, User):
+        rename_user(writer, entity, name, path)
+        return changed(writer, space)
+    if name != entity.name:
+        writer.rows.delete(name_key(entity_of(entity)))
+        writer.rows.insert(place, encode(entity.group_id))
+    put_entity(writer, renamed)
+    return changed(writer, space)
+
+
+def change_role(writer: Writer, space: int, command: ChangeRole) -> Result:
+    """Change the trust policy, description or longest session of a role."""
+    place = Entity("role", command.account, command.name)
+    role = find_entity(writer.rows, place)
+    if not isinstance(role, Role):
+        return no_such_entity(place)
+    names = ("trust_policy", "description", "session_s_max")
+    values = {name: getattr(command, name) for name in names if getattr(command, name) is not None}
+    after = msgspec.structs.replace(role, **values)
+    failed = _invalid_role(after)
+    if failed is not None:
+        return failed
+    if after == role:
+        return unchanged(writer, space)
+    put_entity(writer, after)
+    return changed(writer, space)
+
+
+def tag_entity(writer: Writer, space: int, command: TagEntity) -> Result:
+    """Change the tags of a user, role or managed policy."""
+    entity = find_entity(writer.rows, command.entity)
+    if entity is None:
+        return no_such_entity(command.entity)
+    if isinstance(entity, Group):
+        return refused("BadEntity", "a group has no tags")
+    kept = {name: value for name, value in entity.tags.items() if name not in command.removed}
+    tags = kept | command.tags
+    failed = invalid_tags(tags)
+    if failed is not None:
+        return failed
+    if tags == entity.tags:
+        return unchanged(writer, space)
+    put_entity(writer, msgspec.structs.replace(entity, tags=tags))
+    return changed(writer, space)
+
+
+def set_membership(writer: Writer, space: int, command: SetMembership) -> Result:
+    """Add a user to a group, or remove it."""
+    group = find_entity(writer.rows, Entity("group", command.account, command.group))
+    if not isinstance(group, Group):
+        return no_such_entity(Entity("group", command.account, command.group))
+    user = find_entity(writer.rows, Entity("user", group.account, command.user))
+    if not isinstance(user, User):
+        return no_such_entity(Entity("user", command.account, command.user))
+    row_key = members_key(group.group_id) + user.canonical_id.encode()
+    if command.member and group.group_id in user.groups:
+        return unchanged(writer, space)
+    if command.member:
+        if len(user.groups) >= USER_GROUPS_MAX:
+            return refused(
+                "LimitExceeded", f"the user {user.name!r} is in {USER_GROUPS_MAX} groups, which is the limit"
+            )
+        writer.rows.insert(row_key, b"")
+        groups = (*user.groups, group.group_id)
+    elif group.group_id not in user.groups:
+        return refused("NoSuchEntity", f"the user {user.name!r} is not in the group {group.name!r}")
+    else:
+        writer.rows.delete(row_key)
+        groups = tuple(one for one in user.groups if one != group.group_id)
+    put_entity(writer, msgspec.structs.replace(user, groups=groups))
+    return changed(writer, space)

@@ -1,0 +1,224 @@
+"""Commands on policies: managed ones with their versions, inline ones, and permissions boundaries. Pure: see
+`metaraft.state.machine`.
+
+Rules: a user, group or role has the ids of its managed policies in its row, and for each there is a POLICY_USE row and
+a count in the policy's row. So a policy in use is never deleted, and one read finds all that applies to an identity.
+"""
+
+import msgspec
+
+from metaraft.protocol.iam.commands import (
+    AttachPolicy,
+    ChangePolicyVersion,
+    CreatePolicyVersion,
+    SetBoundary,
+    SetInlinePolicy,
+)
+from metaraft.protocol.iam.model import (
+    ATTACHED_POLICIES_MAX,
+    AWS_ACCOUNT,
+    INLINE_CHARACTERS_MAX,
+    NAME_CHARACTERS_MAX,
+    POLICY_CHARACTERS_MAX,
+    POLICY_VERSIONS_MAX,
+    Entity,
+    Group,
+    ManagedPolicy,
+    PolicyVersion,
+)
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.access import (
+    Identity,
+    account_of,
+    document_key,
+    find_entity,
+    inline_key,
+    inline_policies,
+    kind_of,
+    policy_by_id,
+    use_key,
+)
+from metaraft.state.iam.documents import invalid_document
+from metaraft.state.iam.writer import Writer, changed, invalid_name, no_such_entity, put_entity, unchanged
+
+INLINE_POLICIES_MAX = 100
+"""Inline policies of one user, group or role (chosen: one command may have to delete them all)."""
+
+# ---- finding
+
+
+def find_identity(writer: Writer, entity: Entity) -> Identity | Failed:
+    """A user, group or role. Refused: NoSuchEntity, BadEntity."""
+    found = find_entity(writer.rows, entity)
+    if isinstance(found, ManagedPolicy):
+        return refused("BadEntity", "a policy has no policies")
+    return found or no_such_entity(entity)
+
+
+def find_policy(writer: Writer, entity: Entity) -> ManagedPolicy | Failed:
+    """A managed policy. Refused: NoSuchEntity."""
+    found = find_entity(writer.rows, entity)
+    return found if isinstance(found, ManagedPolicy) else no_such_entity(entity)
+
+
+def _usable_policy(writer: Writer, identity: Identity, entity: Entity) -> ManagedPolicy | Failed:
+    """A managed policy that an identity may have. Refused: NoSuchEntity."""
+    if entity.account not in (account_of(identity), AWS_ACCOUNT):
+        return no_such_entity(entity)
+    return find_policy(writer, entity)
+
+
+# ---- uses
+
+
+def _use(writer: Writer, identity: Identity, policy: ManagedPolicy, change: int, *, boundary: bool = False) -> None:
+    """Add (1) or remove (-1) one use of a policy."""
+    row_key = use_key(policy.policy_id, identity, boundary=boundary)
+    if change > 0:
+        writer.rows.insert(row_key, b"")
+    else:
+        writer.rows.delete(row_key)
+    name = "boundaries" if boundary else "attachments"
+    put_entity(writer, msgspec.structs.replace(policy, **{name: getattr(policy, name) + change}))
+
+
+def attach_policy(writer: Writer, space: int, command: AttachPolicy) -> Result:
+    """Attach or detach a managed policy."""
+    identity = find_identity(writer, command.entity)
+    if isinstance(identity, Failed):
+        return identity
+    policy = _usable_policy(writer, identity, command.policy)
+    if isinstance(policy, Failed):
+        return policy
+    before = identity.attached
+    if command.attached and policy.policy_id in before:
+        return unchanged(writer, space)
+    if not command.attached and policy.policy_id not in before:
+        return refused("NoSuchEntity", f"the policy {policy.name!r} is not attached to {identity.name!r}")
+    if command.attached and len(before) >= ATTACHED_POLICIES_MAX:
+        return refused("LimitExceeded", f"{identity.name!r} has {len(before)} attached policies, which is the limit")
+    after = (*before, policy.policy_id) if command.attached else tuple(one for one in before if one != policy.policy_id)
+    put_entity(writer, msgspec.structs.replace(identity, attached=after))
+    _use(writer, identity, policy, 1 if command.attached else -1)
+    return changed(writer, space)
+
+
+def set_boundary(writer: Writer, space: int, command: SetBoundary) -> Result:
+    """Replace or remove the permissions boundary of a user or role."""
+    identity = find_identity(writer, command.entity)
+    if isinstance(identity, Failed):
+        return identity
+    if isinstance(identity, Group):
+        return refused("BadEntity", "a group has no permissions boundary")
+    policy = None if command.policy is None else _usable_policy(writer, identity, command.policy)
+    if isinstance(policy, Failed):
+        return policy
+    if policy is None and not identity.boundary:
+        return refused("NoSuchEntity", f"{identity.name!r} has no permissions boundary")
+    after = "" if policy is None else policy.policy_id
+    if after == identity.boundary:
+        return unchanged(writer, space)
+    if identity.boundary:
+        _use(writer, identity, policy_by_id(writer.rows, identity.boundary), -1, boundary=True)
+    if policy is not None:
+        _use(writer, identity, policy, 1, boundary=True)
+    put_entity(writer, msgspec.structs.replace(identity, boundary=after))
+    return changed(writer, space)
+
+
+def release_policies(writer: Writer, identity: Identity) -> None:
+    """Before an identity is deleted: detach its policies, remove its boundary, and delete its inline policies."""
+    for policy_id in identity.attached:
+        _use(writer, identity, policy_by_id(writer.rows, policy_id), -1)
+    if not isinstance(identity, Group) and identity.boundary:
+        _use(writer, identity, policy_by_id(writer.rows, identity.boundary), -1, boundary=True)
+    start = inline_key(identity)
+    for name in [name for name, _ in inline_policies(writer.rows, identity)]:
+        writer.rows.delete(start + name.encode())
+
+
+# ---- inline policies
+
+
+def set_inline_policy(writer: Writer, space: int, command: SetInlinePolicy) -> Result:
+    """Write or delete an inline policy."""
+    identity = find_identity(writer, command.entity)
+    if isinstance(identity, Failed):
+        return identity
+    reason = invalid_name("a policy's name", command.name, 1, NAME_CHARACTERS_MAX["policy"])
+    if reason is not None:
+        return refused("BadEntity", reason)
+    documents = dict(inline_policies(writer.rows, identity))
+    before = documents.pop(command.name, None)
+    row_key = inline_key(identity) + command.name.encode()
+    if command.document is None:
+        if before is None:
+            return refused("NoSuchEntity", f"{identity.name!r} has no inline policy {command.name!r}")
+        writer.rows.delete(row_key)
+        return changed(writer, space)
+    if before == command.document:
+        return unchanged(writer, space)
+    if len(documents) >= INLINE_POLICIES_MAX:
+        return refused(
+            "LimitExceeded", f"{identity.name!r} has {INLINE_POLICIES_MAX} inline policies, which is the limit"
+        )
+    reason = invalid_document((*documents.values(), command.document), INLINE_CHARACTERS_MAX[kind_of(identity)])
+    if reason is not None:
+        return refused("LimitExceeded", reason)
+    writer.rows.put(row_key, command.document.encode())
+    return changed(writer, space)
+
+
+# ---- versions
+
+
+def create_policy_version(writer: Writer, space: int, command: CreatePolicyVersion) -> Result:
+    """Add a version to a managed policy."""
+    policy = find_policy(writer, command.policy)
+    if isinstance(policy, Failed):
+        return policy
+    if len(policy.versions) >= POLICY_VERSIONS_MAX:
+        return refused(
+            "LimitExceeded", f"the policy {policy.name!r} has {POLICY_VERSIONS_MAX} versions; delete one first"
+        )
+    reason = invalid_document((command.document,), POLICY_CHARACTERS_MAX)
+    if reason is not None:
+        return refused("LimitExceeded", reason)
+    add_version(writer, policy, command.document, default=command.default)
+    return changed(writer, space)
+
+
+def add_version(writer: Writer, policy: ManagedPolicy, document: str, *, default: bool) -> None:
+    """Write a policy with another version."""
+    now, number = writer.state.state_time_ms, policy.newest + 1
+    writer.rows.insert(document_key(policy.policy_id, number), document.encode())
+    after = msgspec.structs.replace(
+        policy,
+        changed_ms=now,
+        default=number if default else policy.default,
+        newest=number,
+        versions=(*policy.versions, PolicyVersion(number, now)),
+    )
+    put_entity(writer, after)
+
+
+def change_policy_version(writer: Writer, space: int, command: ChangePolicyVersion) -> Result:
+    """Delete a version of a managed policy, or make it the default one."""
+    policy = find_policy(writer, command.policy)
+    if isinstance(policy, Failed):
+        return policy
+    if command.number not in {version.number for version in policy.versions}:
+        return refused("NoSuchEntity", f"the policy {policy.name!r} has no version {command.number}")
+    default = command.number == policy.default
+    if default and command.delete:
+        return refused("DeleteConflict", f"the version {command.number} is the default one of {policy.name!r}")
+    if default:
+        return unchanged(writer, space)
+    if command.delete:
+        writer.rows.delete(document_key(policy.policy_id, command.number))
+        left = tuple(version for version in policy.versions if version.number != command.number)
+        policy = msgspec.structs.replace(policy, versions=left)
+    else:
+        policy = msgspec.structs.replace(policy, default=command.number)
+    put_entity(writer, msgspec.structs.replace(policy, changed_ms=writer.state.state_time_ms))
+    return changed(writer, space)

@@ -1,0 +1,168 @@
+"""Commands that add and remove users. Pure: see `metaraft.state.machine`.
+
+Rules: names, canonical ids, email addresses and access keys are each unique in the cluster. Those of a removed user can
+be used again, except the canonical id of a root user, which buckets and versions still name as their owner.
+"""
+
+import msgspec
+
+from metaraft.protocol.iam.commands import AddUser, CreateUser, RemoveUser
+from metaraft.protocol.iam.model import NAME_CHARACTERS_MAX, Entity, User
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.access import (
+    NAME_BYTES_MAX,
+    AccountCounts,
+    account_counts,
+    entity_of,
+    find_entity,
+    members_key,
+    name_key,
+)
+from metaraft.rows.schema import user_email_key, user_id_key, user_key
+from metaraft.state.iam.access_keys import drop_keys, insert_key, invalid_key, move_keys, taken_key
+from metaraft.state.iam.policies import release_policies
+from metaraft.state.iam.writer import (
+    Writer,
+    changed,
+    count_entity,
+    encode,
+    invalid_account,
+    invalid_name,
+    invalid_path,
+    invalid_tags,
+    put_entity,
+)
+
+USERS_MAX = 10_000
+"""Users of a cluster (chosen). A constant, because configuration must not affect how entries are applied."""
+
+DISPLAY_NAME_BYTES_MAX = 256
+EMAIL_BYTES_MAX = 254
+"""RFC 5321, 4.5.3.1.3: a path of 256 octets with its brackets."""
+
+_CODES_OF_IAM = {"UserExists": "EntityAlreadyExists", "BadUser": "BadEntity", "TooManyUsers": "LimitExceeded"}
+
+
+def _invalid_user(writer: Writer, user: User) -> str | None:
+    reason = (
+        invalid_name("a user's name", user.name, 1, NAME_CHARACTERS_MAX["user"])
+        or invalid_name("a canonical id", user.canonical_id, 1, NAME_BYTES_MAX)
+        or invalid_name("a display name", user.display_name, 0, DISPLAY_NAME_BYTES_MAX)
+        or invalid_name("an email address", user.email, 0, EMAIL_BYTES_MAX)
+        or invalid_path(user.path)
+    )
+    if reason is None and (user.attached or user.groups or user.boundary):
+        reason = "a new user has no groups and policies"
+    return reason or (invalid_account(writer, user.account) if user.account else None)
+
+
+def add_user(writer: Writer, space: int, command: AddUser) -> Result:
+    """Create a user with its first access key."""
+    user, key = command.user, command.key
+    reason = _invalid_user(writer, user) or invalid_key(key)
+    if reason is None and key.user != user.name:
+        reason = f"the key is of the user {key.user!r}, not {user.name!r}"
+    failed = _refusal(writer, user, reason) or taken_key(writer, key) or _too_many(writer)
+    if failed is not None:
+        return failed
+    _insert_user(writer, user)
+    insert_key(writer, key)
+    return changed(writer, space)
+
+
+def create_user(writer: Writer, space: int, command: CreateUser) -> Result:
+    """Create a user without access keys."""
+    user = command.user
+    failed = _refusal(writer, user, _invalid_user(writer, user)) or _too_many(writer)
+    if failed is not None:
+        return msgspec.structs.replace(failed, code=_CODES_OF_IAM.get(failed.code, failed.code))
+    _insert_user(writer, user)
+    return changed(writer, space)
+
+
+def _refusal(writer: Writer, user: User, reason: str | None) -> Failed | None:
+    """Why a user cannot be added, or None; `reason`: what is invalid."""
+    if reason is not None:
+        return refused("BadUser", reason)
+    rows = writer.rows
+    if rows.get(user_key(user.name)) is not None:
+        return refused("UserExists", f"there is a user {user.name!r} already")
+    if rows.get(user_id_key(user.canonical_id)) is not None:
+        return refused("UserExists", f"the canonical id {user.canonical_id!r} is or was another user's")
+    if user.email and rows.get(user_email_key(user.email)) is not None:
+        return refused("UserExists", f"the email address {user.email!r} is another user's")
+    return invalid_tags(user.tags)
+
+
+def _too_many(writer: Writer) -> Failed | None:
+    users = writer.state.users
+    if users < USERS_MAX:
+        return None
+    return refused("TooManyUsers", f"there are {users} users; at most {USERS_MAX} are possible")
+
+
+def _insert_user(writer: Writer, user: User) -> None:
+    put_entity(writer, msgspec.structs.replace(user, created_ms=writer.state.state_time_ms))
+    writer.rows.insert(user_id_key(user.canonical_id), encode(user.name))
+    if user.email:
+        writer.rows.insert(user_email_key(user.email), encode(user.name))
+    if user.account:
+        writer.rows.insert(name_key(entity_of(user)), encode(user.canonical_id))
+        count_entity(writer, "user", user.account, 1)
+    writer.state.users += 1
+
+
+def remove_user(writer: Writer, space: int, command: RemoveUser) -> Result:
+    """Delete a user with its access keys, memberships and policies."""
+    user = find_entity(writer.rows, Entity("user", "", command.name))
+    if not isinstance(user, User):
+        return refused("NoSuchUser", f"there is no user {command.name!r}")
+    failed = account_in_use(writer, user)
+    if failed is not None:
+        return failed
+    drop_keys(writer, user.name)
+    for group_id in user.groups:
+        writer.rows.delete(members_key(group_id) + user.canonical_id.encode())
+    release_policies(writer, user)
+    drop_user(writer, user)
+    return changed(writer, space)
+
+
+def account_in_use(writer: Writer, user: User) -> Failed | None:
+    """The refusal to delete the root user of an account that has entities, or None."""
+    counts = AccountCounts() if user.account else account_counts(writer.rows, user.canonical_id)
+    if counts == AccountCounts():
+        return None
+    found = ", ".join(f"{getattr(counts, kind)} {kind}" for kind in counts.__struct_fields__)
+    return refused("DeleteConflict", f"the account of {user.name!r} still has entities of IAM: {found}")
+
+
+def drop_user(writer: Writer, user: User) -> None:
+    """Delete the rows of a user that has no keys, groups and policies any more."""
+    rows = writer.rows
+    if user.email:
+        rows.delete(user_email_key(user.email))
+    if user.account:
+        rows.delete(user_id_key(user.canonical_id))
+        rows.delete(name_key(entity_of(user)))
+        count_entity(writer, "user", user.account, -1)
+    else:
+        rows.put(user_id_key(user.canonical_id), encode(""))
+    rows.delete(user_key(user.name))
+    writer.state.users -= 1
+
+
+def rename_user(writer: Writer, user: User, name: str, path: str) -> None:
+    """Move a user, with its access keys, to another name and path."""
+    rows = writer.rows
+    renamed = msgspec.structs.replace(user, name=name, path=path)
+    if user.name != renamed.name:
+        rows.delete(user_key(user.name))
+        rows.put(user_id_key(user.canonical_id), encode(renamed.name))
+        if user.email:
+            rows.put(user_email_key(user.email), encode(renamed.name))
+        if user.account:
+            rows.delete(name_key(entity_of(user)))
+            rows.insert(name_key(entity_of(renamed)), encode(user.canonical_id))
+        move_keys(writer, user.name, renamed.name)
+    put_entity(writer, renamed)

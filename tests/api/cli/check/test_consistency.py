@@ -1,0 +1,244 @@
+"""The consistency check: missing chunks are traced to the objects that reference them, and repaired."""
+
+import os
+import shutil
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.cli.check import consistency
+from api.cli.check.consistency import Affected, ConsistencyCheck, Report
+from api.cli.session import silent
+from metaraft.protocol.commands import DropHolder, ReplaceDisk
+from metaraft.protocol.model import Disk, Replicated
+from metaraft.protocol.queries import GetSpace, SpaceFound
+from tests.api.local_operations import LocalOperations, running_operations
+from tests.api.steward.local_steward import delete, replicas, rows, settled, stop_daemon, stored
+from tests.polling import wait_while
+
+
+def files_of(o: LocalOperations, chunk: str) -> list[Path]:
+    """A chunk's files on all disks."""
+    return sorted(Path(o.disks.config.base).glob(f"*/space-1/??/{chunk}"))
+
+
+async def check(o: LocalOperations, *, repair: bool = False, disks: int = 3) -> Report:
+    """Check the store as it is now."""
+    up = o.disks.nodes.up()
+    assert len(up) == disks
+    counted: list[int] = []
+    timings = o.disks.config.timings
+    found = await ConsistencyCheck(
+        o.meta, up, silent(o.disks.nodes), timings, repair=repair, on_chunks=counted.append
+    ).run()
+    assert sum(counted) == found.chunks
+    return found
+
+
+async def test_an_intact_store_has_an_empty_report(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        assert await check(o) == Report()
+        await stored(o, "one")
+        await o.put("small", b"inline")
+        assert await check(o) == Report(chunks=1)
+        assert (await check(o)).whole
+
+
+async def test_missing_and_thin_chunks_are_reported_with_their_objects(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        for key in ("lost", "thin", "fine", "whole"):
+            await stored(o, key)
+        of = {key: next(iter((await o.find(key)).holders)).hex() for key in ("lost", "thin", "fine")}
+        for chunk, count in ((of["lost"], 3), (of["thin"], 2), (of["fine"], 1)):
+            for file in files_of(o, chunk)[:count]:
+                file.unlink()
+        found = await check(o)
+        assert (found.chunks, found.missing, found.thin) == (4, 1, 1)
+        assert found.objects == [
+            Affected("bucket", "lost", "null", "", missing=1, thin=0),
+            Affected("bucket", "thin", "null", "", missing=0, thin=1),
+        ]
+        assert (found.objects_missing, found.objects_thin, found.whole) == (1, 1, False)
+
+
+async def test_a_missing_chunk_of_deleted_versions_only_is_no_loss(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        await stored(o, "gone")
+        for file in files_of(o, next(iter(replicas(o)))):
+            file.unlink()
+        await delete(o, "gone")
+        found = await check(o)
+        assert (found.missing, found.objects, found.whole) == (1, [], True)
+
+
+async def test_parts_of_one_object_are_summed_over_pages(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        data = os.urandom(3 * 8 * 1024 * 1024)
+        await o.put("large", data)
+        await settled(o)
+        for chunk in replicas(o):
+            for file in files_of(o, chunk):
+                file.unlink()
+        (found,) = (await check(o)).objects
+        assert (found.key, found.missing) == ("large", 3)
+
+
+async def test_unknown_replicas_are_added_to_the_metadata_only_by_a_repair(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        data = await stored(o, "k")
+        (chunk,) = rows(o)
+        holders = rows(o)[chunk].holders
+        for disk in holders[:2]:
+            await o.meta.commit(DropHolder(Replicated(3), bytes.fromhex(chunk), disk), deadline=trio.current_time() + 5)
+        assert len(rows(o)[chunk].holders) == 1
+        found = await check(o)
+        assert (found.thin, found.untold, found.told, found.objects_thin) == (1, 2, 0, 1)
+        assert len(rows(o)[chunk].holders) == 1
+        found = await check(o, repair=True)
+        assert (found.thin, found.untold, found.told, found.whole) == (0, 0, 2, True)
+        assert set(rows(o)[chunk].holders) == set(holders)
+        assert await check(o) == Report(chunks=1)
+        assert await o.get("k") == data
+
+
+async def test_surplus_replicas_are_not_added_to_the_metadata(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=4) as o:
+        await stored(o, "k")
+        (chunk,) = rows(o)
+        holders = rows(o)[chunk].holders
+        (spare,) = (number for number, client in enumerate(o.disks.clients) if client.disk_id not in holders)
+        shutil.copy(files_of(o, chunk)[0], o.disks.chunk_file(spare, bytes.fromhex(chunk)))
+        assert await check(o, repair=True, disks=4) == Report(chunks=1)
+        assert rows(o)[chunk].holders == holders
+
+
+async def test_missing_replicas_are_copied_from_daemon_to_daemon(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        data = {key: await stored(o, key) for key in ("one left", "two left", "none left")}
+        of = {key: next(iter((await o.find(key)).holders)).hex() for key in data}
+        for key, left in (("one left", 1), ("two left", 2), ("none left", 0)):
+            for file in files_of(o, of[key])[left:]:
+                file.unlink()
+        found = await check(o)
+        assert (found.missing, found.thin, found.under_replicated, found.lacking, found.made) == (1, 1, 1, 3, 0)
+        found = await check(o, repair=True)
+        assert (found.missing, found.thin, found.under_replicated, found.made) == (1, 0, 0, 3)
+        assert [len(files_of(o, of[key])) for key in data] == [3, 3, 0]
+        assert await o.get("one left") == data["one left"]
+
+
+async def test_no_replica_is_made_for_a_disk_that_is_down(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=4) as o:
+        await stored(o, "k")
+        ((chunk, row),) = rows(o).items()
+        await stop_daemon(o, next(n for n, client in enumerate(o.disks.clients) if client.disk_id in row.holders))
+        found = await check(o, repair=True, disks=3)
+        assert (found.under_replicated, found.made) == (1, 0)
+        assert len(files_of(o, chunk)) == 3
+
+
+async def test_a_check_of_one_disk_finds_the_chunks_without_replicas_elsewhere(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        for key in ("elsewhere", "lost with it", "on all"):
+            await stored(o, key)
+        of = {key: next(iter((await o.find(key)).holders)) for key in ("elsewhere", "lost with it")}
+        disk, *others = o.disks.clients
+        drop = DropHolder(Replicated(3), of["elsewhere"], disk.disk_id)
+        await o.meta.commit(drop, deadline=trio.current_time() + 5)
+        for file in files_of(o, of["lost with it"].hex()):
+            if disk.name not in file.parts:
+                file.unlink()
+        timings = o.disks.config.timings
+        consistency = ConsistencyCheck(
+            o.meta, others, [], timings, repair=False, on_chunks=lambda _count: None, held_by=disk.disk_id
+        )
+        found = await consistency.run()
+        assert (found.chunks, found.missing, [one.key for one in found.objects]) == (2, 1, ["lost with it"])
+
+
+async def test_the_number_of_under_replicated_chunks_is_reported(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=4) as o:
+        await stored(o, "k")
+        old = next(iter(rows(o).values())).holders[0]
+        new = Disk(b"an empty disk...", "n9", "z", 1)
+        await o.meta.commit(ReplaceDisk(old, new, ()), deadline=trio.current_time() + 5)
+        with trio.fail_after(60):
+            await wait_while(lambda: o.disks.nodes.node(old) is not None)  # the daemon of a removed disk is dropped
+        for repair, left in ((False, 1), (True, None)):
+            found = await check(o, repair=repair, disks=3)
+            assert found.made == repair
+            space = o.meta.state.ask(GetSpace())
+            assert isinstance(space, SpaceFound)
+            counted = space.space.under_replicated
+            assert (None if counted is None else counted.chunks) == left
+
+
+async def test_a_replica_is_made_on_another_disk_if_one_is_full(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=5) as o:
+        await stored(o, "k")
+        (row,) = rows(o).values()
+        ((chunk, _),) = rows(o).items()
+        files_of(o, chunk)[0].unlink()
+        spare = [n for n, client in enumerate(o.disks.clients) if client.disk_id not in row.holders]
+        o.disks.files[spare[0]].full = True
+        missing = next(
+            n for n in range(5) if n not in spare and not o.disks.chunk_file(n, bytes.fromhex(chunk)).exists()
+        )
+        o.disks.files[missing].full = True
+        found = await check(o, repair=True, disks=5)
+        assert (found.under_replicated, found.made) == (0, 1)
+        assert o.disks.chunk_file(spare[1], bytes.fromhex(chunk)).exists()
+
+
+async def test_a_silent_daemon_is_reported_and_its_replicas_do_not_count(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        await stored(o, "k")
+        await stop_daemon(o, 0)
+        found = await check(o, disks=2)
+        assert (found.silent, found.whole) == ([o.disks.clients[0].name], True)
+        await stop_daemon(o, 1)
+        found = await check(o, disks=1)
+        assert (found.thin, found.whole) == (1, False)
+
+
+async def test_a_daemon_that_stops_during_the_check_counts_as_silent(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        await stored(o, "k")
+        clients = o.disks.clients
+        await stop_daemon(o, 2)
+        found = await ConsistencyCheck(
+            o.meta, clients, [], o.disks.config.timings, repair=True, on_chunks=lambda _count: None
+        ).run()
+        assert (found.silent, found.chunks, found.whole) == ([clients[2].name], 1, True)
+
+
+async def test_reported_objects_are_bounded_and_all_are_counted(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        for number in range(4):
+            await stored(o, f"k{number}")
+        for chunk in replicas(o):
+            for file in files_of(o, chunk):
+                file.unlink()
+        before, consistency.NAMED_MAX = consistency.NAMED_MAX, 3
+        try:
+            found = await check(o)
+        finally:
+            consistency.NAMED_MAX = before
+        assert (len(found.objects), found.objects_missing) == (3, 4)
+        assert msgspec.json.decode(msgspec.json.encode(found), type=Report) == found
+
+
+async def test_traced_chunks_are_bounded_and_the_others_are_counted(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        for number in range(4):
+            await stored(o, f"k{number}")
+        for chunk in replicas(o):
+            for file in files_of(o, chunk):
+                file.unlink()
+        before, consistency.LACKING_MAX = consistency.LACKING_MAX, 3
+        try:
+            found = await check(o)
+        finally:
+            consistency.LACKING_MAX = before
+        assert (found.missing, found.objects_missing, found.untraced, found.whole) == (4, 3, 1, False)

@@ -1,0 +1,153 @@
+"""What joining hosts get, and which are refused. No cluster runs: members and disks are given."""
+
+import ssl
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+
+from api.cli.hosts import invitation as module
+from api.cli.hosts import join as joining
+from api.cli.hosts.invitation import Invitation
+from api.cli.hosts.places import LostHost, MemberPlace
+from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
+from cluster.config import FILE_NAME, Config, TcpAddress, dump, load
+from cluster.errors import Refused
+from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key, peer_role
+from cluster.local.create import Shape, _plan
+from cluster.ports import host_ports
+from metaraft.protocol.model import Disk, SpaceInfo
+
+HOST = "127.0.0.1"  # joins a cluster whose other nodes are not reached by these tests
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Config:
+    """The configuration and the keys of a cluster whose first host is 10.0.0.1."""
+    folder = tmp_path / "first"
+    folder.mkdir()
+    planned = _plan(folder, Shape(chunkds=1, transport="tcp", address=HOST), None)
+    (folder / FILE_NAME).write_text(dump(planned).replace(f"tcp:{HOST}", "tcp:10.0.0.1"))
+    make_ca(folder / "tls", planned.cluster_id)
+    make_credentials(folder / "credentials.json")
+    make_cluster_key(folder / "cluster.key")
+    return load(folder / FILE_NAME)
+
+
+class World:
+    """An invitation with given members and disks."""
+
+    def __init__(
+        self, config: Config, monkeypatch: pytest.MonkeyPatch, *, hosts: int = 1, lost: LostHost | None = None
+    ):
+        self.members = [MemberPlace(f"meta-{slot}", TcpAddress("10.0.0.1", 9009 + slot)) for slot in (1, 2, 3)]
+        self.disks = [Disk(b"1" * 16, "chunk-1", "10.0.0.1", 100, address="tcp:10.0.0.1:9013")]
+        self.reports: list[str] = []
+
+        async def read_members(*_: object) -> list[MemberPlace]:
+            return self.members
+
+        async def read(**_: object) -> SpaceInfo:
+            return SpaceInfo(1, 1, 0, tuple(self.disks))
+
+        monkeypatch.setattr(module, "read_members", read_members)
+        nodes = SimpleNamespace(space=SimpleNamespace(read=read))
+        self.invitation = Invitation(config, None, nodes, hosts=hosts, lost=lost, report=self.reports.append)  # type: ignore[arg-type]
+
+    async def refusal(self, request: Join) -> str:
+        with pytest.raises(Refused) as refused:
+            await self.invitation.respond(request)
+        return refused.value.code
+
+
+@asynccontextmanager
+async def host(address: str = HOST) -> AsyncGenerator[tuple[joining.State, Join]]:
+    """A host that listens on its ports: what it knows, and its request."""
+    keys = {role: tuple(key.decode() for key in make_key()) for role in ROLES}
+    ports = tuple(host_ports(address, PORTS))
+    with joining.listening(address, ports):
+        public = {role: key[1] for role, key in keys.items()}
+        yield (
+            msgspec.convert({"keys": keys, "address": address, "ports": ports}, joining.State),
+            Join(address, "west", ports, public),
+        )
+
+
+async def test_a_host_gets_files_with_which_its_nodes_can_run(
+    config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = World(config, monkeypatch)
+    async with host() as (state, request):
+        grant = await world.invitation.respond(request)
+        assert isinstance(grant, Grant)
+        assert (grant.chunkd, grant.members, grant.removed) == ("chunk-2", ("meta-2",), ())
+        again = await world.invitation.respond(request)
+        assert isinstance(again, Grant)
+        assert again.certificates.keys() == grant.certificates.keys()
+    folder = tmp_path / "second"
+    folder.mkdir()
+    for _ in range(2):
+        joining._write_files(folder, state, grant)
+    made = load(folder / FILE_NAME)
+    assert [node.name for node in made.nodes] == ["meta-1", "meta-2", "meta-3", "api-2", "steward-2"]
+    assert [node.incarnation for node in made.member] == [node.incarnation for node in config.member]
+    assert (made.copies, made.cluster_id) == (3, config.cluster_id)
+    for name, role in {"meta-2": "metaraft", "chunk-2": "chunkd", "api-2": "api", "steward-2": "api.steward"}.items():
+        assert load_identity(made, name).server_context is not None
+        assert peer_role(ssl.PEM_cert_to_DER_cert(grant.certificates[name])) == role
+    for secret in ("credentials.json", "cluster.key", "tls/api-2.key"):
+        assert (folder / secret).stat().st_mode & 0o777 == 0o600
+    issued = config.path("tls")
+    assert {file.name for file in issued.iterdir()} == {"ca.key", "ca.pem", "api-2.pem", "chunk-2.pem", "steward-2.pem"}
+
+
+async def test_an_invitation_is_for_so_many_hosts(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(config, monkeypatch, hosts=2)
+    async with host() as (_, first), host("127.0.0.2") as (_, second), host("127.0.0.3") as (_, third):
+        one, two = await world.invitation.respond(first), await world.invitation.respond(second)
+        assert isinstance(one, Grant)
+        assert isinstance(two, Grant)
+        assert (one.members, two.members) == (("meta-2",), ("meta-3",))
+        assert (one.chunkd, two.chunkd) == ("chunk-2", "chunk-3")
+        assert await world.refusal(third) == "InvitationUsed"
+        assert await world.refusal(msgspec.structs.replace(first, keys=third.keys)) == "InvitationUsed"
+        assert world.invitation.describe().startswith("0 of 2 hosts have joined; 127.0.0.1, 127.0.0.2 can complete it")
+        for request in (first, first, second):
+            assert not world.invitation.complete.is_set()
+            assert await world.invitation.respond(Joined(request.address)) == Noted()
+    assert world.invitation.complete.is_set()
+    assert world.reports[-1] == "127.0.0.2 has joined"
+
+
+async def test_a_host_with_nodes_of_the_cluster_only_returns_in_place_of_itself(
+    config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = World(config, monkeypatch)
+    world.disks.append(Disk(b"2" * 16, "chunk-2", HOST, 100, address=f"tcp:{HOST}:9010"))
+    async with host() as (_, request):
+        assert await world.refusal(request) == "HostKnown"
+        lost = LostHost(frozenset({HOST}), ("meta-3",), ("chunk-2",))
+        returned = World(config, monkeypatch, lost=lost)
+        returned.disks = world.disks
+        grant = await returned.invitation.respond(request)
+    assert isinstance(grant, Grant)
+    assert (grant.chunkd, grant.members, grant.removed) == ("chunk-3", ("meta-3",), ("chunk-2",))
+
+
+async def test_requests_that_cannot_work_are_refused(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(config, monkeypatch)
+    async with host() as (_, request):
+        for change, code in (
+            ({"address": "a b"}, "BadRequest"),
+            ({"address": ""}, "BadAddress"),
+            ({"zone": "x" * 65}, "BadRequest"),
+            ({"ports": (1,)}, "BadRequest"),
+            ({"ports": (0, 1, 2)}, "BadRequest"),
+            ({"keys": {}}, "BadRequest"),
+            ({"keys": dict.fromkeys(ROLES, "no key")}, "BadKeys"),
+        ):
+            assert await World(config, monkeypatch).refusal(msgspec.structs.replace(request, **change)) == code
+    assert await world.refusal(request) == "NotReachable"  # it no longer listens

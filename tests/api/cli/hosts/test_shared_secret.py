@@ -1,0 +1,113 @@
+"""Invitations by a secret that the hosts have, and the command line of `trilith host`."""
+
+import ssl
+from pathlib import Path
+
+import msgspec
+import pytest
+import trio
+from click.testing import CliRunner
+
+from api.cli.hosts.exchange import InvitationServer, connected, make_context
+from api.cli.hosts.host import host, read_hosts, refuse_second_cluster
+from api.cli.hosts.protocol import Joined, Noted, Request, Response, Token
+from api.cli.hosts.shared_secret import PORT, read_secret, shared_token
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
+from cluster.ports import HOST_PORT, require_reachable_name
+
+SECRET = b"0123456789abcdef0123456789abcdef"
+
+
+def test_both_sides_derive_the_same_token() -> None:
+    token, certificate, key = shared_token(SECRET, "host-1")
+    assert (token, certificate, key) == shared_token(SECRET, "host-1")
+    assert (token.host, token.port) == ("host-1", PORT)
+    other, *_ = shared_token(SECRET[:-1] + b"0", "host-1")
+    assert token.certificate != other.certificate
+    assert token.secret != other.secret
+    assert isinstance(make_context(certificate, key), ssl.SSLContext)
+
+
+@pytest.mark.parametrize(
+    ("content", "expected"),
+    [(SECRET + b"\n", SECRET), (b"\xef\xbb\xbf" + SECRET + b"\r\n", SECRET), (b"secret", None), (b"\xff" * 40, None)],
+)
+def test_a_secret_is_read_as_editors_save_it(tmp_path: Path, content: bytes, expected: bytes | None) -> None:
+    file = tmp_path / "secret"
+    file.write_bytes(content)
+    if expected is not None:
+        assert read_secret(file) == expected
+        return
+    with pytest.raises(Refused) as refused:
+        read_secret(file)
+    assert refused.value.code == "BadSecret"
+
+
+async def test_a_host_with_the_secret_is_served() -> None:
+    token, certificate, key = shared_token(SECRET, "127.0.0.1")
+    requests: list[Request] = []
+
+    async def respond(request: Request) -> Response:
+        requests.append(request)
+        return Noted()
+
+    server = InvitationServer(token, make_context(certificate, key), respond)
+    [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    port = listener.socket.getsockname()[1]
+    async with listener, trio.open_nursery() as nursery:
+        nursery.start_soon(server.run, listener, trio.Event())
+        known, *_ = shared_token(SECRET, "127.0.0.1")
+        async with connected(_at(known, port)) as connection:
+            assert await connection.request(Joined("10.0.0.2")) == Noted()
+        guessed, *_ = shared_token(SECRET[::-1], "127.0.0.1")
+        with pytest.raises(Refused) as refused:
+            async with connected(_at(guessed, port)):
+                pass
+        assert refused.value.code == "OtherInvitation"
+        nursery.cancel_scope.cancel()
+    assert requests == [Joined("10.0.0.2")]
+
+
+def _at(token: Token, port: int) -> Token:
+    return msgspec.structs.replace(token, port=port)
+
+
+async def test_a_first_host_without_its_folder_makes_no_second_cluster(tmp_path: Path) -> None:
+    await refuse_second_cluster(tmp_path, ["127.0.0.9"])
+    [listener] = await trio.open_tcp_listeners(HOST_PORT, host="127.0.0.9")
+    async with listener:
+        with pytest.raises(Refused) as refused:
+            await refuse_second_cluster(tmp_path, ["127.0.0.8", "127.0.0.9"])
+    assert refused.value.code == "ClusterExists"
+
+
+def test_a_name_that_means_loopback_is_refused() -> None:
+    with pytest.raises(Refused) as refused:
+        require_reachable_name("localhost")
+    assert refused.value.code == "BadAddress"
+    require_reachable_name("10.0.0.1")
+
+
+def test_the_list_of_hosts_can_be_a_file(tmp_path: Path) -> None:
+    (tmp_path / "hosts").write_text("host-1\r\nhost-2, host-3\n")
+    assert read_hosts(str(tmp_path / "hosts")) == read_hosts("host-1,host-2, host-3") == ["host-1", "host-2", "host-3"]
+
+
+@pytest.mark.parametrize(
+    ("hosts", "secret", "code"),
+    [
+        ("a,a", SECRET, "BadHosts"),
+        (" , ", SECRET, "BadHosts"),
+        ("./missing", SECRET, "BadHosts"),
+        ("a,b", b"x", "BadSecret"),
+    ],
+)
+def test_a_wrong_list_or_secret_is_refused_before_anything_starts(
+    tmp_path: Path, hosts: str, secret: bytes, code: str
+) -> None:
+    (tmp_path / "secret").write_bytes(secret)
+    folder = tmp_path / "data"
+    done = CliRunner().invoke(host, [str(folder), "--hosts", hosts, "--secret-file", str(tmp_path / "secret")])
+    assert (done.exit_code, code in done.output) == (CommandExit.REFUSED, True), done.output
+    assert not folder.exists()

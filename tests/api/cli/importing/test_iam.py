@@ -1,0 +1,234 @@
+"""Users of a MinIO cluster are created with the same keys and rights."""
+
+import json
+import zipfile
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from click.testing import CliRunner
+
+from api.cli.importing.iam_command import iam
+from api.cli.importing.iam_export import convert_policy, read_export
+from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from cluster.errors import Refused
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+
+LISTING = {"Effect": "Allow", "Action": "s3:List*", "Resource": "arn:aws:s3:::*"}
+ASSETS: dict[str, Any] = {
+    "policies": {
+        "consoleAdmin": {
+            "Version": "2012-10-17",
+            "Statement": [
+                {"Effect": "Allow", "Action": ["admin:*"]},
+                {"Effect": "Allow", "Action": ["kms:*"]},
+                {"Effect": "Allow", "Action": ["s3:*"], "Resource": ["arn:aws:s3:::*"]},
+            ],
+        },
+        "diagnostics": {"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": ["admin:ServerInfo"]}]},
+        "readonly": {
+            "Version": "2012-10-17",
+            "Statement": [
+                {
+                    "Effect": "Allow",
+                    "Action": ["s3:GetBucketLocation", "s3:GetObject"],
+                    "Resource": ["arn:aws:s3:::*"],
+                }
+            ],
+        },
+        "box-writer": {
+            "Version": "2012-10-17",
+            "Statement": [{"Effect": "Allow", "Action": ["s3:PutObject"], "Resource": ["arn:aws:s3:::box/*"]}],
+        },
+    },
+    "users": {
+        "backup-user": {"secretKey": "backup-secret", "status": "enabled"},
+        "reader": {"secretKey": "reader-secret", "status": "enabled"},
+        "former": {"secretKey": "former-secret", "status": "disabled"},
+        "a user": {"secretKey": "spaces-secret", "status": "enabled"},
+    },
+    "groups": {
+        "staff": {"version": 1, "status": "enabled", "members": ["reader"], "updatedAt": "2024-04-23T21:34:43Z"}
+    },
+    "svcaccts": {
+        "u4ccRswj62HV3Ifwima7": {
+            "parent": "minioadmin",
+            "accessKey": "u4ccRswj62HV3Ifwima7",
+            "secretKey": "ZoEoZdLlzVbOlT9rbhD7ZN7TLyiYXSAlB79uGEge",
+            "groups": None,
+            "claims": {"accessKey": "u4ccRswj62HV3Ifwima7", "parent": "minioadmin", "sa-policy": "inherited-policy"},
+            "sessionPolicy": None,
+            "status": "on",
+            "name": "app",
+            "description": "",
+            "expiration": "1970-01-01T00:00:00Z",
+        },
+        "LISTER0123456789": {
+            "parent": "backup-user",
+            "accessKey": "LISTER0123456789",
+            "secretKey": "lister-secret",
+            "claims": {"parent": "backup-user", "sa-policy": "embedded-policy"},
+            "sessionPolicy": {"Version": "2012-10-17", "Statement": [LISTING]},
+            "status": "on",
+        },
+        "LDAP0123456789": {
+            "parent": "uid=ann,dc=min,dc=io",
+            "secretKey": "ldap-secret",
+            "claims": {"ldapUser": "uid=ann,dc=min,dc=io"},
+            "status": "on",
+        },
+    },
+    "user_mappings": {"backup-user": {"version": 0, "policy": "consoleAdmin,box-writer"}},
+    "group_mappings": {"staff": {"version": 0, "policy": "readonly"}},
+    "stsuser_mappings": {"uid=dillon,dc=min,dc=io": {"version": 0, "policy": "consoleAdmin"}},
+}
+
+
+@pytest.fixture
+def export(tmp_path: Path) -> Path:
+    return write_export(tmp_path / "minio-iam-info.zip", ASSETS)
+
+
+def write_export(path: Path, assets: dict[str, Any]) -> Path:
+    with zipfile.ZipFile(path, "w") as archive:
+        for name, content in assets.items():
+            archive.writestr(f"iam-assets/{name}.json", json.dumps(content))
+    return path
+
+
+def allowed(access: Access, key: str, secret: str, method: str, path: str) -> bool:
+    with S3Client(replace(access, access_key=key, secret_key=secret)) as client:
+        try:
+            client.call(method, path).body()
+        except Refused as error:
+            if error.code != "AccessDenied":
+                raise
+            return False
+        return True
+
+
+async def test_users_keep_their_keys_and_rights(export: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+
+    def test(access: Access, operator: Access) -> None:
+        line = [str(export), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
+        done = CliRunner().invoke(iam, line)
+        found = json.loads(done.stdout)
+        assert found["created"] == {"users": 4, "keys": 5, "groups": 1, "policies": 3}, found
+        assert set(found["left_out"]) == {
+            "in policy consoleAdmin",
+            "key LDAP0123456789",
+            "policy diagnostics",
+            "uid=dillon,dc=min,dc=io",
+            "user a user",
+        }
+        assert done.exit_code == 8
+        with S3Client(access) as root:
+            root.call("PUT", "/box").body()
+            root.call("PUT", "/box/x").body()
+        backup, reader = ("backup-user", "backup-secret"), ("reader", "reader-secret")
+        root_key = ("u4ccRswj62HV3Ifwima7", "ZoEoZdLlzVbOlT9rbhD7ZN7TLyiYXSAlB79uGEge")
+        for (key, secret), method, path, expected in (
+            (backup, "PUT", "/box/y", True),
+            (backup, "GET", "/", True),
+            (reader, "GET", "/box/x", True),
+            (reader, "PUT", "/box/x", False),
+            (root_key, "PUT", "/box/z", True),
+            (("LISTER0123456789", "lister-secret"), "GET", "/box", True),
+            (("LISTER0123456789", "lister-secret"), "GET", "/box/x", False),
+        ):
+            assert allowed(access, key, secret, method, path) == expected, (key, method, path)
+        with pytest.raises(Refused) as refused:
+            allowed(access, "former", "former-secret", "GET", "/box/x")
+        assert refused.value.code == "InvalidAccessKeyId"
+        again = json.loads(CliRunner().invoke(iam, line).stdout)
+        assert set(again["created"].values()) == {0}
+        assert len(again["existing"]) == 13
+
+    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
+        await trio.to_thread.run_sync(test, access, operator)
+
+
+async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    deny = {"Effect": "Deny", "Action": ["s3:GetObject", "s3:ListenNotification"], "Resource": "arn:aws:s3:::a/*"}
+    names, secret = ["jürgen", "fine", "direct", "member", "odd-member", "off"], "the-secret"
+    assets = {
+        "policies": {
+            "list": {"Statement": [LISTING]},
+            "deny": {"Statement": [deny]},
+            "refused": {"Statement": [deny | {"Resource": "arn:aws:s3:::${jwt:sub}/*"}]},
+        },
+        "users": {name: {"secretKey": secret, "status": "disabled" if name == "off" else "enabled"} for name in names},
+        "groups": {"all": {"members": names}, "few": {"members": ["member"]}, "ö": {"members": ["odd-member"]}},
+        "svcaccts": {f"of-{name}": {"parent": name, "secretKey": secret} for name in names[1:]},
+        "user_mappings": {"direct": {"policy": "refused"}},
+        "group_mappings": {"all": {"policy": "deleted,list"}, "few": {"policy": "refused"}, "ö": {"policy": "deny"}},
+    }
+
+    def test(access: Access, operator: Access) -> None:
+        file = write_export(tmp_path / "x.zip", assets)
+        line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint]
+        assert CliRunner().invoke(iam, line).exit_code == 8
+        for prefix in ("", "of-"):
+            assert allowed(access, f"{prefix}fine", secret, "GET", "/")
+            for name in names[2:]:
+                with pytest.raises(Refused) as refused:
+                    allowed(access, prefix + name, secret, "GET", "/")
+                assert refused.value.code == "InvalidAccessKeyId"
+
+    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
+        await trio.to_thread.run_sync(test, access, operator)
+
+
+@pytest.mark.parametrize(
+    ("effect", "element", "given", "added"),
+    [
+        ("Allow", "Action", "s3:GetObject", ["s3:GetObjectVersion"]),
+        ("Deny", "Action", "s3:Del*Object", ["s3:DeleteObjectVersion"]),
+        ("Allow", "Action", "s3:Get*", []),
+        ("Allow", "Resource", "arn:aws:s3:::box/*", ["arn:aws:s3:::box"]),
+        ("Allow", "Resource", "arn:aws:s3:::box/folder/*", []),
+        ("Allow", "Resource", "arn:aws:s3:::*-logs/*", []),
+        ("Deny", "Resource", "arn:aws:s3:::*-logs/*", ["arn:aws:s3:::*-logs"]),
+    ],
+)
+def test_a_statement_covers_what_it_covers_in_minio(effect: str, element: str, given: str, added: list[str]) -> None:
+    text, _ = convert_policy({"Statement": LISTING | {"Effect": effect, element: given}})
+    assert json.loads(text)["Statement"][0][element] == [given, *added]
+
+
+def test_ids_of_statements_become_valid_and_unique() -> None:
+    text, _ = convert_policy({"Statement": [LISTING | {"Sid": sid} for sid in ("my rule-1", "myrule1", "-")]})
+    assert [each.get("Sid") for each in json.loads(text)["Statement"]] == ["myrule1", None, None]
+
+
+def test_actions_that_only_minio_has_are_left_out() -> None:
+    text, dropped = convert_policy(ASSETS["policies"]["consoleAdmin"])
+    assert [statement["Action"] for statement in json.loads(text)["Statement"]] == [["s3:*"]]
+    assert dropped == ("admin:*", "kms:*")
+    assert convert_policy(ASSETS["policies"]["diagnostics"]) == ("", ("admin:ServerInfo",))
+
+
+def test_other_files_are_refused_without_showing_their_content(tmp_path: Path) -> None:
+    path = tmp_path / "x.zip"
+    path.write_bytes(b"PK secret")
+    with pytest.raises(Refused, match="not a readable ZIP"):
+        read_export(path)
+    for name, content in (
+        ("a.json", "{}"),
+        ("users.json", '{"a": {"secretKey": 987654321}}'),
+        ("users.json", "secret"),
+    ):
+        with zipfile.ZipFile(path, "w") as archive:
+            archive.writestr(name, content)
+        with pytest.raises(Refused) as refused:
+            read_export(path)
+        assert "987654321" not in refused.value.message
+        assert "secret" not in refused.value.message.replace("secretKey", "")

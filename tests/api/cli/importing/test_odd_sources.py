@@ -1,0 +1,154 @@
+"""Every object is verified, whatever its ETag is; what is wrong is named and not stored."""
+
+import hashlib
+import json
+import os
+from pathlib import Path
+
+import pytest
+import trio
+from click.testing import CliRunner, Result
+
+from api.cli.importing.listing import keys
+from api.cli.importing.s3_command import s3
+from api.client.endpoint import Access
+from api.client.s3 import S3Client
+from tests.api.cli.importing.odd_source import Stored, odd_source
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+
+
+def md5(body: bytes) -> str:
+    return hashlib.md5(body).hexdigest()
+
+
+def run(source: Access, target: Access, *more: str) -> Result:
+    return CliRunner().invoke(s3, [source.endpoint, "odd", "--json", "--endpoint", target.endpoint, *more])
+
+
+@pytest.fixture(autouse=True)
+def _environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    monkeypatch.setenv("SOURCE_ACCESS_KEY_ID", "AK")
+    monkeypatch.setenv("SOURCE_SECRET_ACCESS_KEY", "SECRET")
+
+
+@pytest.mark.parametrize("error", ["InvalidPartNumber", "InvalidRange"])
+async def test_parts_that_cannot_be_read_by_number_are_read_in_ranges(error: str) -> None:
+    stored = Stored(b"0123456789", f"{'e' * 32}-2", first_part_bytes=4, part_error=error)
+
+    def test(target: Access) -> None:
+        with odd_source({"x": stored}) as source, S3Client(target) as client:
+            assert run(source, target).exit_code == 0
+            assert client.call("GET", "/odd/x").body() == stored.body
+            assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_a_bucket_with_a_reserved_name_does_not_stop_the_others() -> None:
+    def test(target: Access) -> None:
+        with odd_source({"x": Stored(b"x", md5(b"x"))}) as source:
+            done = CliRunner().invoke(
+                s3, [source.endpoint, "a-s3alias", "odd", "--json", "--endpoint", target.endpoint]
+            )
+            found = json.loads(done.stdout)
+            assert (done.exit_code, found["copied"], list(found["errors"])) == (8, 1, ["a-s3alias"])
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_headers_that_are_not_printable_ascii_keep_their_bytes() -> None:
+    texts = {
+        "content-disposition": 'attachment; filename="Åü%20.txt"',
+        "content-type": "text/plain; name=à",
+        "x-amz-website-redirect-location": "/ü",
+        "x-amz-meta-tab": "a\tb",
+    }
+    headers = {name: text.encode().decode("latin-1") for name, text in texts.items()}
+
+    def test(target: Access) -> None:
+        with odd_source({"x": Stored(b"x", md5(b"x"), headers)}) as source, S3Client(target) as client:
+            done = run(source, target)
+            assert done.exit_code == 0, done.output
+            found = client.call("HEAD", "/odd/x").headers
+            assert {name: found[name] for name in headers} == headers
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_each_object_is_verified() -> None:
+    kms = {"x-amz-server-side-encryption": "aws:kms"}
+    large = os.urandom(11 << 20)
+    parts = [large[start : start + (5 << 20)] for start in range(0, len(large), 5 << 20)]
+    of_parts = md5(b"".join(hashlib.md5(part).digest() for part in parts)) + "-3"
+    other = os.urandom(len(large))
+    objects = {
+        "broken": Stored(b"0123456789", md5(b"0123456789"), broken=1),
+        "encrypted": Stored(b"encrypted", "f" * 32, kms),
+        "encrypted parts": Stored(large, f"{'e' * 32}-2", kms),
+        "parts": Stored(large, of_parts),
+        "umlaut": Stored(b"u", md5(b"u"), {"x-amz-meta-name": "ü".encode().decode("latin-1")}),
+        "unstable": Stored(b"first", "f" * 32, kms, later=b"other"),
+        "unstable parts": Stored(large, f"{'e' * 32}-3", kms, later=other, changes_after=4),
+        "wrong": Stored(b"wrong", md5(b"right")),
+    }
+
+    def test(target: Access) -> None:
+        with odd_source(objects) as source, S3Client(target) as client:
+            done = run(source, target)
+            assert "errors" in done.stdout, done.output
+            found = json.loads(done.stdout)
+            assert set(found["errors"]) == {"odd/unstable", "odd/unstable parts", "odd/wrong"}, found
+            assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
+            assert (done.exit_code, found["copied"], found["not_copied"]) == (
+                8,
+                5,
+                ["server-side encryption of objects (2 objects)"],
+            )
+            assert found["read_twice"] == 2
+            stored = {key: versions[0] for key, versions in keys(client, "odd")}
+            assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
+            assert stored["parts"].etag == of_parts
+            for key in stored:
+                assert client.call("GET", f"/odd/{key.replace(' ', '%20')}").body() == objects[key].body
+            name = client.call("GET", "/odd/umlaut").headers["x-amz-meta-name"]
+            assert name == "=?UTF-8?B?w7w=?="
+            assert json.loads(run(source, target).stdout)["equal"] == 5
+        with odd_source({"a": objects["umlaut"], "parts": objects["parts"]}, has_versions=False) as source:
+            assert json.loads(run(source, target).stdout)["copied"] == 1
+        with odd_source({"b": objects["wrong"], "a": objects["wrong"]}) as source:
+            assert "lists the key 'a' after 'b'" in run(source, target).output
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)
+
+
+async def test_parts_that_are_damaged_at_the_source_are_not_stored() -> None:
+    etag, damaged = md5(hashlib.md5(b"right").digest()), (b"wrong",)
+    objects = {
+        "damaged": Stored(b"wrong", f"{etag}-1", parts=damaged),
+        "encrypted": Stored(b"wrong", f"{etag}-1", {"X-Amz-Server-Side-Encryption": "aws:kms"}, parts=damaged),
+        "good": Stored(b"right", f"{etag}-1", parts=(b"right",)),
+        "other count": Stored(b"wrong", f"{etag}-2", parts=damaged),
+        "whole": Stored(b"wrong", md5(b"right")),
+    }
+
+    def test(target: Access) -> None:
+        with odd_source(objects) as source, S3Client(target) as client:
+            done = run(source, target)
+            found = json.loads(done.stdout)
+            assert (done.exit_code, found["read_twice"], set(found["errors"])) == (8, 2, {"odd/damaged", "odd/whole"})
+            assert found["errors"]["odd/damaged"].startswith("ChecksumMismatch")
+            assert [key for key, _ in keys(client, "odd")] == ["encrypted", "good", "other count"]
+            assert b"<Upload>" not in client.call("GET", "/odd", query={"uploads": ""}).body()
+            done = run(source, target, "--opaque-etags")
+            assert (done.exit_code, json.loads(done.stdout)["read_twice"]) == (0, 2)
+
+    async with running_cluster() as cluster, served(cluster) as target:
+        await trio.to_thread.run_sync(test, target)

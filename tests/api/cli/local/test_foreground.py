@@ -1,0 +1,123 @@
+"""`trilith up`: when the cluster counts as ready, what is printed then, and the options of the detached process."""
+
+import os
+import shlex
+from pathlib import Path
+
+import click
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from api.cli import options
+from api.cli.local import foreground, up
+from api.cli.main import _MODULES, main
+from cluster.config import ApiConfig, Config, MemberConfig
+from cluster.errors import Refused
+from cluster.identity import make_cluster_key, make_credentials
+from cluster.local import create
+from cluster.local.create import Shape
+
+NONE_FAILED: frozenset[str] = frozenset()
+LOCAL = {"meta-1", "meta-2", "meta-3", "chunk-1", "chunk-2", "api-1"}
+
+
+def facts(*down: str, leader: str | None = "meta-1", ready: bool = True) -> foreground.Facts:
+    return {
+        "members": [{"name": name, "up": name not in down} for name in ("meta-1", "meta-2", "meta-3")],
+        "chunkds": [{"name": name, "up": name not in down} for name in ("chunk-1", "chunk-2")],
+        "leader": leader,
+        "ready": ready,
+    }
+
+
+def test_a_cluster_is_ready_when_all_nodes_are_up() -> None:
+    assert foreground.missing(facts(), NONE_FAILED, set(), LOCAL) is None
+    assert foreground.missing(facts("meta-2", "chunk-1"), NONE_FAILED, set(), LOCAL) == "chunk-1, meta-2 not up"
+    assert foreground.missing(facts(), NONE_FAILED, {"api-2"}, LOCAL) == "api-2 not up"
+    assert foreground.missing(facts(leader=None), NONE_FAILED, set(), LOCAL) == "no leader yet"
+    assert foreground.missing(facts(ready=False), NONE_FAILED, set(), LOCAL) is not None
+
+
+def test_nodes_that_failed_permanently_are_not_awaited() -> None:
+    failed = frozenset({"meta-2", "api-2"})
+    assert foreground.missing(facts("meta-2"), failed, {"api-2"}, LOCAL) is None
+    assert foreground.missing(facts("meta-2", "meta-3"), failed, set(), LOCAL) == "meta-3 not up"
+
+
+def test_nodes_of_other_hosts_are_not_awaited() -> None:
+    here = {"meta-1", "chunk-1", "api-1"}
+    assert foreground.missing(facts("meta-2", "meta-3", "chunk-2", leader=None), NONE_FAILED, set(), here) is None
+    assert foreground.missing(facts("chunk-1", "meta-3"), NONE_FAILED, set(), here) == "chunk-1 not up"
+
+
+def test_printed_example_commands_can_be_copied_unchanged() -> None:
+    folder = Path("/a b/c'd")
+    text = foreground.welcome(folder, folder / "logs", "http://o", "http://p", [])
+    command = next(line for line in text.splitlines() if " ls " in line)
+    assert shlex.split(command)[-4:] == ["ls", "default", "--dir", str(folder)]
+    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o", "http://p", [])
+    assert "runs without meta-2" in foreground.welcome(folder, folder / "logs", "http://o", "http://p", ["meta-2"])
+
+
+def test_the_detached_process_gets_the_same_options() -> None:
+    given = {"members": "1", "port": 0, "listen": None, "insecure_listen": True, "transport": "tcp", "apis": None}
+    assert up._options(given) == ["--members", "1", "--port", "0", "--insecure-listen", "--transport", "tcp"]
+
+
+@pytest.mark.parametrize(
+    ("cores", "quota", "apis"),
+    [
+        (None, None, 1),
+        (2, None, 1),
+        (4, "max 100000", 2),
+        (7, None, 3),
+        (64, None, 4),
+        (64, "100000 100000", 1),
+        (64, "450000 100000", 2),
+    ],
+)
+def test_a_new_cluster_has_api_processes_for_the_machine(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, cores: int | None, quota: str | None, apis: int
+) -> None:
+    if quota is not None:
+        (tmp_path / "cpu.max").write_text(f"{quota}\n")
+    monkeypatch.setattr(create, "_CPU_QUOTA", tmp_path / "cpu.max")
+    monkeypatch.setattr(os, "process_cpu_count", lambda: cores)
+    assert options.shape_of({"members": "5", "port": 0, "listen": None}) == Shape(members=5, port=0, apis=apis)
+    assert options.shape_of({"apis": 3}) == Shape(apis=3)
+
+
+def test_every_command_has_a_help_text() -> None:
+    runner = CliRunner()
+    commands = main.list_commands(click.Context(main))
+    assert {"init", "up", "down", "status", "mb", "rb", "put", "get", "cp", "ls", "rm", "stat", "user"} <= set(commands)
+    # These replace this process.
+    external = {"chaos", "import", *(name for name, module in _MODULES.items() if module == "external")}
+    for name in set(commands) - external:
+        shown = runner.invoke(main, [name, "--help"])
+        assert shown.exit_code == 0
+        assert shown.output.startswith("Usage: ")
+    assert runner.invoke(main, ["up", "--members", "2"]).exit_code == 2
+
+
+@pytest.mark.parametrize("command", [["down"], ["status"], ["ls"], ["get", "a/b", "-"]])
+def test_commands_on_a_folder_without_a_cluster_change_nothing(command: list[str], tmp_path: Path) -> None:
+    done = CliRunner().invoke(main, command, env={"TRILITH_DIR": str(tmp_path / "none"), "AWS_ENDPOINT_URL": ""})
+    assert done.exit_code == (0 if command == ["down"] else 5)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_a_cluster_without_an_api_process_or_its_keys_is_not_started(tmp_path: Path) -> None:
+    member = MemberConfig(name="meta-1", slot=1, incarnation="00" * 16, listen="unix:run/m", directory="meta-1")
+    config = Config(format=1, cluster_id="c", member=(member,), base=str(tmp_path))
+    with pytest.raises(Refused, match=r"no \[\[api\]\] process"):
+        foreground.check_startable(config, config)
+    served = msgspec.structs.replace(config, api=(ApiConfig(name="api-1"),))
+    with pytest.raises(Refused, match=r"credentials\.json cannot be read"):
+        foreground.check_startable(served, served)
+    make_credentials(tmp_path / "credentials.json")
+    with pytest.raises(Refused, match=r"cluster\.key is missing"):
+        foreground.check_startable(served, served)
+    make_cluster_key(tmp_path / "cluster.key")
+    foreground.check_startable(served, served)

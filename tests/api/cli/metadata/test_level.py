@@ -1,0 +1,59 @@
+"""The feature level, raised by its number."""
+
+import contextlib
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from api.cli.metadata.level import raise_to
+from cluster.errors import OutcomeUnknown
+from cluster.identity import OPERATOR_NAME
+from cluster.local.create import Shape, create
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands import Command
+from metaraft.protocol.results import Result
+from metaraft.rows.schema import LEVEL
+from metaraft.storage.database import Store
+from metaraft.storage.member_folder import initial_membership, store_directory
+from tests.metaraft.cluster import cluster_folder, identity, members_of
+
+
+class Unsure(MetaClient):
+    """A client whose responses are lost."""
+
+    async def commit(self, command: Command, **options: Any) -> Result:
+        await super().commit(command, **options)
+        raise OutcomeUnknown("LeadershipLost", "it may have happened")
+
+
+async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
+    with cluster_folder(members=1) as config:
+        async with members_of(config) as (_, client), trio.open_nursery() as nursery:
+            unsure = Unsure(config, identity(config, OPERATOR_NAME))
+            await nursery.start(unsure.run)
+            with pytest.raises(OutcomeUnknown, match=f"`trilith level --raise {LEVEL}` completes it"):
+                await raise_to(unsure, LEVEL)
+            command = [sys.executable, "-P", "-m", "api.cli.metadata.level", "--dir", config.base]
+            for named in ([str(LEVEL)], []):
+                done = await trio.run_process([*command, "--raise", *named], check=False, capture_stdout=True)
+                assert done.stdout.startswith(f"level {LEVEL}\n".encode()) == bool(named)
+                assert done.returncode == (0 if named else 1)  # no program knows the next one
+            assert {status.level for status in await client.status()} == {LEVEL}
+            nursery.cancel_scope.cancel()
+
+
+@pytest.mark.probe
+def test_all_members_of_a_new_cluster_start_at_the_highest_level_with_equal_rows(tmp_path: Path) -> None:
+    config = create(tmp_path / "new", Shape(members=3, chunkds=1))
+    facts = []
+    for member in config.member:
+        directory = store_directory(config, member)
+        store = Store.open(
+            directory, cluster_id=config.cluster_id, limits=config.limits, initial_membership=initial_membership(config)
+        )
+        with contextlib.closing(store):
+            facts.append((store.facts().level, store.facts().set_hash))
+    assert facts == [(LEVEL, facts[0][1])] * 3

@@ -1,0 +1,63 @@
+"""The number of copies of a bucket on the command line: requests and output."""
+
+import json
+
+from tests.api.cli.objects.test_versions import json_response, requests, trilith
+from tests.api.client.http_script import answering, error, scripted
+
+FACTS = {"objects": 2, "bytes": 2048, "versioning": "off", "copies": 3}
+
+
+def test_a_bucket_is_made_with_a_number_of_copies() -> None:
+    with scripted(json_response(name="box")) as script:
+        assert trilith(script, "mb", "box", "--copies", "2").stdout == "made box\n"
+    assert (requests(script), script.seen[0].body) == (["PUT /buckets/box"], b'{"copies":2}')
+    with scripted(json_response(name="box")) as script:
+        assert trilith(script, "mb", "box").exit_code == 0
+    assert script.seen[0].body == b""
+
+
+def test_the_number_of_copies_is_changed() -> None:
+    facts = {"copies": 2, "converting": True, "disks": 3}
+    with scripted(json_response(**facts)) as script:
+        lines = trilith(script, "bucket", "set", "box", "--copies", "2").stdout.splitlines()
+    assert lines == ["box", "  copies 2, older objects are being converted"]
+    assert (requests(script), script.seen[0].body) == (["PUT /buckets/box/copies"], b'{"copies":2}')
+    with scripted(json_response(**facts)) as script:
+        printed = trilith(script, "bucket", "set", "box", "--copies", "2", "--json").stdout
+    assert json.loads(printed) == {"bucket": "box", **facts}
+    assert trilith(script, "bucket", "set", "box", "--copies", "0").exit_code == 2
+
+
+def test_a_bucket_is_shown_with_missing_disks() -> None:
+    mode = json_response(access="public-read", other_statements=2)
+    with scripted(json_response(**FACTS, converting=False, disks=2), mode) as script:
+        lines = trilith(script, "bucket", "show", "box").stdout.splitlines()
+    assert requests(script) == ["GET /buckets/box", "GET /buckets/box/access"]
+    assert lines == [
+        "box  2 objects  2.0 KiB",
+        "  copies 3",
+        "  degraded: 3 copies need 3 disks, and there are 2",
+        "  versioning off",
+        "  access public-read, and 2 other statements in its policy (`trilith policy show`)",
+    ]
+    with scripted(json_response(**FACTS, converting=False, disks=3), answering(403, error("AccessDenied"))) as script:
+        assert json.loads(trilith(script, "bucket", "show", "box", "--json").stdout)["copies"] == 3
+
+
+def test_the_access_mode_is_changed() -> None:
+    with scripted(json_response(access="public-read", other_statements=0)) as script:
+        lines = trilith(script, "bucket", "set", "box", "--access", "public-read").stdout.splitlines()
+    assert lines == ["box", "  access public-read"]
+    assert (requests(script), script.seen[0].body) == (["PUT /buckets/box/access"], b'{"access":"public-read"}')
+    nothing = trilith(script, "bucket", "set", "box")
+    assert nothing.exit_code == 2
+    assert "give --copies or --access" in nothing.stderr
+
+
+def test_a_bucket_that_stays_public_is_not_just_called_private() -> None:
+    for more, verdict in (({"certain": True}, "still public"), ({"certain": False}, "possibly still public")):
+        exposure = {"by": "an ACL", "remedy": "remove it", **more}
+        with scripted(json_response(access="private", other_statements=0, still_public=[exposure])) as script:
+            lines = trilith(script, "bucket", "set", "box", "--access", "private").stdout.splitlines()
+        assert lines[1:] == [f"  access private, but {verdict}", f"  {verdict} by an ACL", "    to end that: remove it"]

@@ -1,0 +1,36 @@
+"""The folder of a cluster can be given as DIRECTORY or by --dir."""
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from api.cli.main import main
+from tests.test_public_interface import accepts, parsers
+
+
+def test_each_command_with_a_directory_accepts_the_option(monkeypatch: pytest.MonkeyPatch) -> None:
+    found = {
+        name: accepts(command, "--dir")
+        for name, command in parsers(main, "", monkeypatch)
+        if any(parameter.human_readable_name == "DIRECTORY" for parameter in command.params)
+    }
+    assert found.keys() >= {"up", "down", "check", "join", "snapshot check", "snapshot restore"}
+    assert [name for name, accepted in found.items() if not accepted] == []
+
+
+@pytest.mark.parametrize(
+    ("line", "code", "text"),
+    [
+        ("down", 0, "runs in usual"),
+        ("down one", 0, "runs in one"),
+        ("down --dir one", 0, "runs in one"),
+        ("down one/ --dir one", 0, "runs in one"),
+        ("down one --dir two", 2, "two clusters"),
+        ("snapshot restore file", 2, "Missing argument 'DIRECTORY'"),
+    ],
+)
+def test_which_folder_is_used(line: str, code: int, text: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    done = CliRunner().invoke(main, line, env={"TRILITH_DIR": "usual"})
+    assert (done.exit_code, text in done.output) == (code, True), done.output

@@ -1,0 +1,76 @@
+"""`trilith policy`: requests and output."""
+
+import json
+from pathlib import Path
+
+from click.testing import CliRunner, Result
+
+from api.cli.main import main
+from tests.api.client.http_script import Script, answering, error, scripted
+
+KEYS = {"AWS_ACCESS_KEY_ID": "ROOT", "AWS_SECRET_ACCESS_KEY": "root-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
+DOCUMENT = '{"Statement": "ü"}\n'
+
+
+def policy(script: Script, *arguments: str, given: bytes | None = None) -> Result:
+    """Run a command of `policy` against the scripted server."""
+    return CliRunner().invoke(main, ["policy", *arguments, "--endpoint", script.endpoint], env=KEYS, input=given)
+
+
+def test_a_policy_is_sent_as_the_file_has_it(tmp_path: Path) -> None:
+    file = tmp_path / "policy.json"
+    for data in (DOCUMENT.encode(), DOCUMENT.encode("utf-16")):
+        file.write_bytes(data)
+        for source, given in ((str(file), None), ("-", data)):
+            with scripted(answering(204)) as script:
+                done = policy(script, "set", "photos", source, given=given)
+            assert done.exit_code == 0, done.output
+            assert script.seen[0].head.startswith(b"PUT /buckets/photos/policy ")
+            assert script.seen[0].body == data
+            assert script.seen[0].header("x-amz-confirm-remove-self-bucket-access") == ""
+    with scripted(answering(204)) as script:
+        policy(script, "set", "photos", str(file), "--confirm-remove-self-bucket-access")
+    assert script.seen[0].header("x-amz-confirm-remove-self-bucket-access") == "true"
+
+
+def test_a_policy_is_shown_and_removed() -> None:
+    for options in ([], ["--json"]):
+        with scripted(answering(200, DOCUMENT.encode())) as script:
+            assert json.loads(policy(script, "show", "photos", *options).stdout) == json.loads(DOCUMENT)
+    with scripted(answering(204)) as script:
+        assert policy(script, "remove", "s3://photos").exit_code == 0
+    assert script.seen[0].head.startswith(b"DELETE /buckets/photos/policy ")
+
+
+def test_a_check_names_the_fault() -> None:
+    with scripted(answering(200, b'{"statements": 2}')) as script:
+        assert policy(script, "check", "-", given=b"{}").stdout == "valid, statements: 2\n"
+    assert script.seen[0].target == "/access/check"
+    with scripted(answering(400, error("MalformedPolicy"))) as script:
+        done = policy(script, "check", "-", "--bucket", "photos", given=b"{}")
+    assert script.seen[0].target == "/access/check?bucket=photos"
+    assert done.exit_code == 1
+    assert "MalformedPolicy" in done.stderr
+
+
+def test_an_explanation_is_asked_for_with_all_that_was_given() -> None:
+    question = ["--action", "s3:GetObject", "--resource", "photos/a b", "--user", "app"]
+    with scripted(answering(200, b'{"allowed": false, "reason": "denied: so", "note": "no key"}')) as script:
+        done = policy(script, "explain", *question, "--context", "aws:SourceIp=::1", "--policy", "-", given=b"{}")
+    assert (done.stdout, done.stderr) == ("denied: so\n", "note: no key\n")
+    expected = "/access/explain?action=s3%3AGetObject&resource=photos%2Fa%20b&user=app&aws%3ASourceIp=%3A%3A1"
+    assert (script.seen[0].target, script.seen[0].body) == (expected, b"{}")
+    refused = CliRunner().invoke(main, ["policy", "explain", *question, "--context", "user=eve"], env=KEYS)
+    assert refused.exit_code == 2
+    assert "KEY=VALUE" in refused.stderr
+
+
+def test_an_empty_file_is_refused_and_not_taken_for_no_policy(tmp_path: Path) -> None:
+    (tmp_path / "empty").write_text("\n")
+    for arguments in (
+        ["set", "photos", str(tmp_path / "empty")],
+        ["explain", "--action", "s3:ListAllMyBuckets", "--policy", str(tmp_path / "empty")],
+    ):
+        done = CliRunner().invoke(main, ["policy", *arguments, "--endpoint", "http://127.0.0.1:1"], env=KEYS)
+        assert done.exit_code == 1
+        assert "EmptyFile" in done.stderr

@@ -1,0 +1,69 @@
+"""`trilith share`: whose keys sign, which address the link has, and what is refused."""
+
+import json
+from pathlib import Path
+
+from click.testing import CliRunner, Result
+from msgspec.structs import replace
+
+from api.cli.main import main
+from cluster.config import FILE_NAME, dump, load
+from tests.api.client.http_script import Script, answering, error, scripted
+from tests.api.client.test_endpoint import make_folder
+
+KEYS = {"AWS_ACCESS_KEY_ID": "AKEY", "AWS_SECRET_ACCESS_KEY": "the-secret", "TRILITH_DIR": "", "AWS_CA_BUNDLE": ""}
+
+
+def share(script: Script, *arguments: str) -> Result:
+    """Run the command against the scripted server."""
+    return CliRunner().invoke(main, ["share", *arguments, "--endpoint", script.endpoint], env=KEYS)
+
+
+def test_a_link_is_printed_if_the_object_exists() -> None:
+    with scripted(answering(200, b"{}")) as script:
+        done = share(script, "photos/cat.jpg", "--version", "v1")
+    assert done.exit_code == 0, done.output
+    assert script.seen[0].target == "/buckets/photos/objects/cat.jpg?metadata=&version=v1"
+    assert done.stdout.startswith(f"{script.endpoint}/photos/cat.jpg?X-Amz-Algorithm=")
+    assert "X-Amz-Expires=3600&" in done.stdout
+    assert "versionId=v1" in done.stdout
+    assert "only on this machine" in done.stderr
+    assert "the-secret" not in done.output
+    with scripted(answering(404, error("NoSuchKey"))) as script:
+        done = share(script, "photos/dog.jpg")
+    assert (done.exit_code, done.stdout) == (3, "")
+
+
+def test_a_link_for_an_upload_needs_no_object() -> None:
+    done = CliRunner().invoke(
+        main, ["share", "photos/new", "--put", "--expires", "7d", "--json", "--endpoint", "https://s3.test"], env=KEYS
+    )
+    assert done.exit_code == 0, done.output
+    found = json.loads(done.stdout)
+    assert found["method"] == "PUT"
+    assert found["url"].startswith("https://s3.test/photos/new?")
+    assert "X-Amz-Expires=604800&" in found["url"]
+    assert done.stderr == ""
+
+
+def test_wrong_options_are_refused_with_the_way_out() -> None:
+    for arguments, message in (
+        (["photos/cat", "--expires", "8d"], "at most 7d"),
+        (["photos/cat", "--expires", "1"], "not a duration such as 15m"),
+        (["photos"], "write BUCKET/KEY"),
+        (["photos/cat", "--put", "--version", "v1"], "leave out --version"),
+    ):
+        done = CliRunner().invoke(main, ["share", *arguments, "--endpoint", "https://s3.test"], env=KEYS)
+        assert done.exit_code == 2
+        assert message in " ".join(done.stderr.split())
+
+
+def test_a_link_of_a_local_cluster_has_its_public_url(tmp_path: Path) -> None:
+    file = make_folder(tmp_path / "data") / FILE_NAME
+    words = ["share", "photos/new", "--put", "--dir", str(file.parent)]
+    assert CliRunner().invoke(main, words).stdout.startswith("http://127.0.0.1:9000/photos/new?")
+    config = load(file)
+    file.write_text(dump(replace(config, s3=replace(config.s3, public_url="https://s3.test/"))))
+    done = CliRunner().invoke(main, words)
+    assert (done.stdout.partition("?")[0], done.stderr) == ("https://s3.test/photos/new", "")
+    assert CliRunner().invoke(main, [*words, "--endpoint", "https://b.test"]).stdout.startswith("https://b.test/")

@@ -1,0 +1,204 @@
+"""Which cluster a command connects to, with which keys; no key is sent to another cluster."""
+
+import ssl
+from pathlib import Path
+
+import pytest
+
+from api.client import endpoint as access
+from cluster.config import FILE_NAME, ApiConfig, Config, Identity, MemberConfig, dump, load
+from cluster.errors import Refused, Unavailable
+from cluster.identity import make_ca, make_credentials, make_node_certificate
+from cluster.local.endpoints import ENDPOINTS_FILE, Endpoints, read_endpoints, write_endpoints
+
+NAMES = (
+    "TRILITH_DIR",
+    "AWS_ENDPOINT_URL",
+    "AWS_ENDPOINT_URL_S3",
+    "AWS_ACCESS_KEY_ID",
+    "AWS_SECRET_ACCESS_KEY",
+    "AWS_CA_BUNDLE",
+    "AWS_PROFILE",
+    "AWS_CONFIG_FILE",
+    "AWS_SHARED_CREDENTIALS_FILE",
+)
+MEMBER = MemberConfig(name="meta-1", slot=1, incarnation="00" * 16, listen="unix:run/m", directory="meta-1")
+
+
+@pytest.fixture(autouse=True)
+def environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    for name in NAMES:
+        monkeypatch.delenv(name, raising=False)
+    monkeypatch.chdir(tmp_path)
+
+
+def make_folder(folder: Path, *, scheme: str = "http", credentials: str = "credentials.json", cert: str = "") -> Path:
+    """Make a folder with the files that clients of a running cluster need."""
+    folder.mkdir(parents=True)
+    config = Config(
+        format=1,
+        cluster_id="c",
+        member=(MEMBER,),
+        api=(ApiConfig(name="api-1", tls_cert=cert),),
+        identity=Identity(credentials=credentials),
+    )
+    (folder / FILE_NAME).write_text(dump(config))
+    make_credentials(folder / credentials)
+    write_endpoints(folder, Endpoints(object=f"{scheme}://127.0.0.1:9000", operator=f"{scheme}://127.0.0.1:9001"))
+    return folder
+
+
+def keys_in_environment(monkeypatch: pytest.MonkeyPatch, access_key: str = "AK", secret_key: str = "SK") -> None:
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", access_key)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", secret_key)
+
+
+def test_the_option_precedes_the_environment_and_the_default_folder(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    make_folder(tmp_path / "data")
+    make_folder(tmp_path / "other", credentials="root.json")
+    make_folder(tmp_path / "third")
+    secrets = {access.find(None, None).secret_key}
+    monkeypatch.setenv("TRILITH_DIR", "other")
+    secrets.add(access.find(None, None).secret_key)
+    secrets.add(access.find("third", None).secret_key)
+    assert len(secrets) == 3
+    assert access.find("third", None).endpoint == "http://127.0.0.1:9000"
+    assert access.find("third", None, operator=True).endpoint == "http://127.0.0.1:9001"
+
+
+def test_keys_in_the_environment_are_not_sent_to_a_local_cluster(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    keys_in_environment(monkeypatch)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://store.example")
+    make_folder(tmp_path / "data")
+    found = access.find(None, None)
+    assert found.endpoint == "http://127.0.0.1:9000"
+    assert found.access_key != "AK"
+
+
+def test_an_endpoint_needs_keys_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    with pytest.raises(Refused, match="AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY") as raised:
+        access.find(None, "http://h:9000")
+    assert raised.value.code == "NoKeys"
+    keys_in_environment(monkeypatch)
+    monkeypatch.setenv("AWS_CA_BUNDLE", "/ca.pem")
+    assert access.find(None, "https://h/") == access.Access("https://h", "AK", "SK", "/ca.pem")
+
+
+def test_without_a_local_cluster_the_endpoint_of_the_environment_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://a:9000")
+    with pytest.raises(Refused, match=r"AWS_ENDPOINT_URL needs the keys.*trilith user add"):
+        access.find(None, None)
+    keys_in_environment(monkeypatch)
+    assert access.find(None, None) == access.Access("http://a:9000", "AK", "SK", confirmed=False)
+    monkeypatch.setenv("AWS_ENDPOINT_URL_S3", "http://b:9000")
+    assert access.find(None, None).endpoint == "http://b:9000"
+    for directory, operator in (("none", False), (None, True)):  # a folder decides; it is no operator port
+        with pytest.raises(Unavailable, match="trilith up"):
+            access.find(directory, None, operator=operator)
+
+
+def test_a_named_profile_has_the_endpoint_and_the_keys(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / ".aws").mkdir()
+    (tmp_path / ".aws" / "config").write_text(
+        "[default]\nendpoint_url = http://d\n[profile p]\nendpoint_url = http://p\naws_access_key_id = OLD\n"
+    )
+    (tmp_path / ".aws" / "credentials").write_text(
+        "[default]\naws_access_key_id = D\naws_secret_access_key = S%D\n[p]\naws_access_key_id = P\n"
+        "aws_secret_access_key = SP\n"
+    )
+    with pytest.raises(Unavailable):
+        access.find(None, None)  # the profile `default` is not used unless it is named
+    for name, found in (("p", ("http://p", "P", "SP")), ("default", ("http://d", "D", "S%D"))):
+        monkeypatch.setenv("AWS_PROFILE", name)
+        assert access.find(None, None) == access.Access(*found, confirmed=False)
+    keys_in_environment(monkeypatch)
+    assert access.find(None, None).access_key == "AK"
+    monkeypatch.setenv("AWS_PROFILE", "none")
+    with pytest.raises(Refused, match="no profile 'none'"):
+        access.find(None, None)
+    (tmp_path / ".aws" / "credentials").write_text("aws_secret_access_key = SP\n")
+    with pytest.raises(Refused, match="not a file of profiles") as raised:
+        access.find(None, None)
+    assert "SP" not in raised.value.message
+
+
+def test_a_folder_and_an_endpoint_together_are_refused() -> None:
+    with pytest.raises(Refused, match="one of them"):
+        access.find("d", "http://h")
+
+
+@pytest.mark.parametrize(
+    "endpoint",
+    [
+        "",
+        "h:9000",
+        "ftp://h",
+        "http://",
+        "http://h:x",
+        "http://h:70000",
+        "http://h/base",
+        "http://AK:SK@h",
+        "http://h?a",
+    ],
+)
+def test_an_invalid_endpoint_is_refused(monkeypatch: pytest.MonkeyPatch, endpoint: str) -> None:
+    keys_in_environment(monkeypatch)
+    with pytest.raises(Refused) as raised:
+        access.find(None, endpoint)
+    assert raised.value.code == "BadEndpoint"
+
+
+@pytest.mark.parametrize("secret", ["secret\n", "sec ret", "sécret"])
+def test_keys_that_are_invalid_in_a_header_are_refused_and_not_shown(
+    monkeypatch: pytest.MonkeyPatch, secret: str
+) -> None:
+    keys_in_environment(monkeypatch, secret_key=secret)
+    with pytest.raises(Refused) as raised:
+        access.find(None, "http://h")
+    assert secret not in raised.value.message
+    assert raised.value.code == "NoKeys"
+
+
+def test_the_secret_key_is_not_in_the_repr() -> None:
+    assert "SK" not in repr(access.Access("http://h", "AK", "SK"))
+
+
+def test_the_error_for_a_stopped_cluster_names_the_command_that_starts_it() -> None:
+    with pytest.raises(Unavailable, match="trilith up data"):
+        access.find(None, None)
+
+
+def test_credentials_readable_by_others_are_refused(tmp_path: Path) -> None:
+    folder = make_folder(tmp_path / "data")
+    (folder / "credentials.json").chmod(0o644)
+    with pytest.raises(Refused, match="0600"):
+        access.find(None, None)
+
+
+def test_a_cluster_with_tls_is_identified_by_the_first_certificate_of_its_file(tmp_path: Path) -> None:
+    make_ca(tmp_path, "c")
+    make_node_certificate(tmp_path, "api-1")
+    first = (tmp_path / "api-1.pem").read_text()
+    chain = tmp_path / "chain.pem"
+    chain.write_text("text before\n" + first + (tmp_path / "ca.pem").read_text())
+    folder = make_folder(tmp_path / "data", scheme="https", cert=str(chain))
+    assert access.find(None, None).certificate == ssl.PEM_cert_to_DER_cert(first)
+    chain.write_text("no certificate")
+    with pytest.raises(Refused, match="holds no certificate"):
+        access.local(load(folder / FILE_NAME), "https://127.0.0.1")
+
+
+def test_an_invalid_endpoints_file_is_refused(tmp_path: Path) -> None:
+    endpoints = Endpoints(object="http://a", operator="http://b")
+    write_endpoints(tmp_path, endpoints)
+    assert read_endpoints(tmp_path) == endpoints
+    assert [path.name for path in tmp_path.iterdir()] == [ENDPOINTS_FILE]
+    for text in ("", "{}", "\xff"):
+        (tmp_path / ENDPOINTS_FILE).write_text(text, encoding="latin-1")
+        with pytest.raises(Refused, match="trilith up"):
+            read_endpoints(tmp_path)

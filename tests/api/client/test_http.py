@@ -1,0 +1,373 @@
+"""The commands' HTTP client and a server that refuses requests, closes connections and sends invalid responses."""
+
+import io
+import socket
+import ssl
+from collections.abc import Callable
+from datetime import UTC, datetime
+from pathlib import Path
+from urllib.parse import unquote_to_bytes
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from cryptography.x509.oid import NameOID
+from hypothesis import given
+from hypothesis import strategies as st
+
+from api.client.endpoint import Access
+from api.client.http import ATTEMPTS, Client, Source, decode
+from api.client.names import Name
+from api.client.paths import bucket_path, copy_headers, object_path
+from api.native.headers import copy_source as parsed_copy_source
+from api.native.routes import match_path
+from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.identity import make_ca, make_node_certificate
+from cluster.limits import Limits
+from tests.api.client.http_script import (
+    Script,
+    Seen,
+    Step,
+    answering,
+    error,
+    hanging_up,
+    listening_on,
+    read_body,
+    scripted,
+)
+
+KEYS = st.text(st.characters(exclude_categories=["Cs"], exclude_characters="\0"), min_size=1, max_size=60)
+
+
+def client_of(script: Script, pauses: list[float] | None = None) -> Client:
+    noted: list[float] = [] if pauses is None else pauses
+    return Client(Access(script.endpoint, "AK", "SK"), timeout_s=60, pause=noted.append)
+
+
+def body_of(data: bytes) -> Callable[[], Source]:
+    return lambda: io.BytesIO(data)
+
+
+def put(client: Client, data: bytes = b"abc") -> int:
+    return client.call("PUT", "/objects/x", body=body_of(data), size=len(data)).status
+
+
+def test_a_refused_request_is_retried_with_the_same_idempotency_key() -> None:
+    pauses: list[float] = []
+    busy = answering(503, error("SlowDown"), headers="Retry-After: 2\r\n")
+    with scripted(busy, busy, answering(201)) as script, client_of(script, pauses) as client:
+        assert put(client) == 201
+    assert [seen.body for seen in script.seen] == [b"abc"] * 3
+    assert len({seen.header("Idempotency-Key") for seen in script.seen}) == 1
+    assert script.seen[0].header("Idempotency-Key") != ""
+    assert script.seen[0].header("Authorization") == "Bearer AK:SK"
+    assert pauses == [2, 2]
+
+
+def test_a_pause_before_a_retry_is_limited() -> None:
+    pauses: list[float] = []
+    busy = answering(503, error("SlowDown"), headers="Retry-After: 3600\r\n")
+    with scripted(busy, answering(200)) as script, client_of(script, pauses) as client:
+        client.call("GET", "/status")
+    assert pauses == [10]
+
+
+def test_the_number_of_attempts_is_limited() -> None:
+    steps = [answering(503, error("NoQuorum"))] * ATTEMPTS
+    with scripted(*steps) as script, client_of(script) as client, pytest.raises(Unavailable, match="told so") as raised:
+        put(client)
+    assert len(script.seen) == ATTEMPTS
+    assert raised.value.detail == {"status": "503", "request_id": "r1"}
+
+
+@pytest.mark.parametrize("first", [hanging_up, answering(503, error("OutcomeUnknown"))])
+def test_a_request_with_unknown_outcome_is_retried_with_the_same_idempotency_key(first: Step) -> None:
+    with scripted(first, answering(200)) as script, client_of(script) as client:
+        assert put(client) == 200
+    assert script.seen[0].header("Idempotency-Key") == script.seen[1].header("Idempotency-Key")
+
+
+def test_a_write_that_may_have_happened_has_an_unknown_outcome() -> None:
+    with (
+        scripted(hanging_up) as script,  # and no server for the next attempt
+        client_of(script) as client,
+        pytest.raises(OutcomeUnknown),
+    ):
+        put(client)
+
+
+@pytest.mark.parametrize(("status", "code"), [(404, "NoSuchBucket"), (412, "PreconditionFailed"), (409, "Conflict")])
+def test_a_refusal_after_an_unknown_outcome_leaves_it_unknown(status: int, code: str) -> None:
+    with (
+        scripted(hanging_up, answering(status, error(code))) as script,
+        client_of(script) as client,
+        pytest.raises(OutcomeUnknown, match="earlier attempt") as raised,
+    ):
+        put(client)
+    assert raised.value.code == code
+
+
+def test_a_read_has_no_unknown_outcome() -> None:
+    with scripted(hanging_up, answering(404, error("NoSuchKey"))) as script, client_of(script) as client:
+        with pytest.raises(Refused) as refused:
+            client.call("GET", "/objects/x")
+        assert refused.value.code == "NoSuchKey"
+    with (
+        scripted(hanging_up) as script,
+        client_of(script) as client,
+        pytest.raises(Unavailable) as unavailable,
+    ):
+        client.call("GET", "/objects/x", repeatable=False)
+    assert unavailable.value.code == "ConnectionLost"
+
+
+def test_a_request_that_is_not_repeatable_is_sent_once() -> None:
+    with scripted(answering(503, error("SlowDown"))) as script, client_of(script) as client, pytest.raises(Unavailable):
+        client.call("PUT", "/objects/x", body=body_of(b"x"), repeatable=False)
+    assert len(script.seen) == 1
+
+
+def test_a_response_of_full_disks_is_not_retried() -> None:
+    with scripted(answering(507, error("NoSpace"))) as script, client_of(script) as client, pytest.raises(Unavailable):
+        put(client)
+    assert len(script.seen) == 1
+
+
+def test_the_number_of_attempts_can_be_raised() -> None:
+    steps = [*[answering(503, error("NoQuorum"))] * ATTEMPTS, answering(200)]
+    with scripted(*steps) as script:
+        access = Access(script.endpoint, "AK", "SK")
+        with Client(access, timeout_s=60, attempts=ATTEMPTS + 1, pause=lambda _: None) as client:
+            assert put(client) == 200
+
+
+@pytest.mark.parametrize("secure", [False, True])
+def test_a_request_can_be_interrupted_by_another_thread(tmp_path: Path, secure: bool) -> None:
+    waiting: list[Client] = []
+    context, certificate = server_context(tmp_path, "c") if secure else (None, None)
+
+    def interrupt(sock: socket.socket, seen: Seen) -> None:
+        read_body(sock, seen)
+        waiting[0].interrupt()
+        listening_on(sock, seen)  # ends when the client closes the connection
+
+    with scripted(interrupt, tls=context) as script:
+        endpoint = f"https://127.0.0.1:{script.port}" if secure else script.endpoint
+        client = Client(Access(endpoint, "AK", "SK", certificate=certificate))
+        waiting.append(client)
+        with pytest.raises(OutcomeUnknown):
+            client.call("PUT", "/objects/x", body=body_of(b"abc"), size=3, repeatable=False)
+        client.interrupt()  # without a request in progress
+
+
+def test_an_early_refusal_stops_the_upload_of_the_body() -> None:
+    read = 0
+
+    class Endless:
+        def read(self, size: int, /) -> bytes:
+            nonlocal read
+            read += size
+            return bytes(size)
+
+    size = 10**12
+    refusing = answering(413, error("EntityTooLarge"), read=False)
+    with scripted(refusing) as script, client_of(script) as client, pytest.raises(Refused) as raised:
+        client.call("PUT", "/objects/x", body=Endless, size=size)
+    assert raised.value.code == "EntityTooLarge"
+    assert read < size / 1000
+
+
+def test_a_request_whose_body_was_not_sent_completely_did_not_happen() -> None:
+    def close_during_the_body(sock: socket.socket, seen: Seen) -> None:
+        seen.body = sock.recv(10)
+
+    with (
+        scripted(close_during_the_body) as script,
+        client_of(script) as client,
+        pytest.raises(Unavailable) as raised,
+    ):
+        client.call("PUT", "/objects/x", body=lambda: io.BytesIO(bytes(64 * 1024 * 1024)), size=64 * 1024 * 1024)
+    assert raised.value.code in ("ConnectionLost", "CannotConnect")
+
+
+@pytest.mark.parametrize(
+    ("method", "answer", "kind", "code"),
+    [
+        ("GET", answering(500, error("InternalError")), Unavailable, "InternalError"),
+        ("PUT", answering(500, error("InternalError")), OutcomeUnknown, "InternalError"),
+        ("GET", answering(500, error("NoGoodCopy")), Corrupt, "NoGoodCopy"),
+        ("PUT", answering(502, b"<html>"), OutcomeUnknown, "Http502"),
+        ("GET", answering(504), Unavailable, "Http504"),
+        ("GET", answering(404, b"<html>not here"), Refused, "NotFound"),
+        ("GET", answering(401, b"\xff"), Refused, "Unauthorized"),
+        ("GET", answering(400, b"[1]"), Refused, "Http400"),
+        ("PUT", answering(301, headers="Location: http://elsewhere.invalid/\r\n"), Refused, "Http301"),
+        ("GET", answering(403, b"cut", length=100), Refused, "AccessDenied"),
+        ("PUT", answering(503, b"<Error/>", headers="X-Error-Code: SlowDown\r\n"), Unavailable, "SlowDown"),
+    ],
+)
+def test_each_error_response_is_one_of_the_four_kinds(
+    method: str, answer: Step, kind: type[TrilithError], code: str
+) -> None:
+    with scripted(answer) as script, client_of(script) as client, pytest.raises(kind) as raised:
+        client.call(method, "/objects/x", repeatable=False)
+    assert raised.value.code == code
+
+
+def test_a_response_can_have_as_many_headers_as_an_object_has_metadata() -> None:
+    headers = "".join(f"x-amz-meta-{number}: a\r\n" for number in range(Limits().request_headers_max))
+    with scripted(answering(200, headers=headers)) as script, client_of(script) as client:
+        assert client.call("GET", "/objects/x").headers["x-amz-meta-1000"] == "a"
+
+
+def incomplete_chunks(sock: socket.socket, seen: Seen) -> None:
+    sock.sendall(b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\nff\r\nnot all")
+
+
+@pytest.mark.parametrize("step", [answering(200, b"hello", length=10), incomplete_chunks])
+def test_an_incomplete_response_body_is_an_error(step: Step) -> None:
+    with scripted(step) as script, client_of(script) as client, pytest.raises(Unavailable) as raised:
+        client.call("GET", "/objects/x").body()
+    assert raised.value.code == "BrokenBody"
+
+
+def test_a_body_of_unknown_size_is_sent_completely() -> None:
+    data = bytes(range(256)) * 10_000
+    with scripted(answering(201)) as script, client_of(script) as client:
+        client.call("PUT", "/objects/x", body=body_of(data))
+    assert script.seen[0].body == data
+
+
+def test_an_empty_body_has_a_content_length() -> None:
+    with scripted(answering(201), answering(200), answering(204)) as script, client_of(script) as client:
+        assert put(client, b"") == 201
+        client.call("PUT", "/buckets/b")
+        client.call("DELETE", "/buckets/b")
+    assert [seen.header("Content-Length") for seen in script.seen] == ["0", "0", ""]
+
+
+def test_a_file_that_shrinks_or_cannot_be_read_is_refused_without_a_retry() -> None:
+    class Unreadable:
+        def read(self, size: int, /) -> bytes:
+            raise OSError(5, "Input/output error")
+
+    for source, size, code in ((body_of(b"ab"), 3, "FileChanged"), (Unreadable, 3, "CannotRead")):
+        with scripted(listening_on) as script, client_of(script) as client, pytest.raises(Refused) as raised:
+            client.call("PUT", "/objects/x", body=source, size=size)
+        assert raised.value.code == code
+        assert len(script.seen) == 1
+
+
+def test_an_invalid_header_is_refused_before_anything_is_sent() -> None:
+    with Client(Access("http://127.0.0.1:1", "AK", "SK")) as client:
+        for value in ("a\nInjected: b", "ü"):
+            with pytest.raises(Refused, match="Content-Type"):
+                client.call("PUT", "/objects/x", headers={"Content-Type": value})
+
+
+def test_a_response_of_another_type_is_corrupt() -> None:
+    for body in (b"not JSON", b'{"a": 1}', b"\xff\xfe"):
+        with scripted(answering(200, body)) as script, client_of(script) as client, pytest.raises(Corrupt):
+            decode(client.call("GET", "/buckets"), list[str])
+
+
+def server_context(folder: Path, cluster: str) -> tuple[ssl.SSLContext, bytes]:
+    make_ca(folder, cluster)
+    make_node_certificate(folder, "api-1")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(folder / "api-1.pem", folder / "api-1.key")
+    return context, ssl.PEM_cert_to_DER_cert((folder / "api-1.pem").read_text())
+
+
+def test_a_local_cluster_is_identified_by_its_exact_certificate(tmp_path: Path) -> None:
+    context, certificate = server_context(tmp_path / "ours", "c")
+    other, _ = server_context(tmp_path / "other", "c")
+
+    def client(script: Script) -> Client:
+        return Client(Access(f"https://127.0.0.1:{script.port}", "AK", "SK", certificate=certificate))
+
+    with scripted(answering(200, b"hello"), tls=context) as script, client(script) as connected:
+        assert connected.call("GET", "/x").body() == b"hello"
+    with scripted(answering(200), tls=other) as script, client(script) as refusing, pytest.raises(Refused) as raised:
+        refusing.call("GET", "/x")
+    assert raised.value.code == "WrongCertificate"
+    assert script.seen == []  # no key was sent
+
+
+def plain_certificates(folder: Path) -> tuple[ssl.SSLContext, Path]:
+    """A server context for `localhost` whose certificate has no key identifiers, and its CA's certificate file."""
+
+    def signed(subject: str, key: ec.EllipticCurvePrivateKey, extension: x509.ExtensionType) -> x509.Certificate:
+        builder = x509.CertificateBuilder().issuer_name(named("An authority")).subject_name(named(subject))
+        builder = builder.not_valid_before(datetime(2020, 1, 1, tzinfo=UTC))
+        builder = builder.not_valid_after(datetime(2120, 1, 1, tzinfo=UTC)).serial_number(1)
+        return builder.public_key(key.public_key()).add_extension(extension, critical=True).sign(ours, hashes.SHA256())
+
+    def named(name: str) -> x509.Name:
+        return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
+
+    ours, its = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
+    authority, both = folder / "authority.pem", folder / "both.pem"
+    made = signed("An authority", ours, x509.BasicConstraints(ca=True, path_length=None))
+    authority.write_bytes(made.public_bytes(Encoding.PEM))
+    shown = signed("localhost", its, x509.SubjectAlternativeName([x509.DNSName("localhost")]))
+    private = its.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    both.write_bytes(shown.public_bytes(Encoding.PEM) + private)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(both)
+    return context, authority
+
+
+def test_a_certificate_without_key_identifiers_is_accepted_as_curl_does(tmp_path: Path) -> None:
+    context, authority = plain_certificates(tmp_path)
+    with scripted(answering(200, b"hello"), tls=context) as script:
+        access = Access(f"https://localhost:{script.port}", "AK", "SK", ca_file=str(authority))
+        with Client(access) as client:
+            assert client.call("GET", "/x").body() == b"hello"
+
+
+@given(KEYS)
+def test_every_key_is_unchanged_by_its_path_and_copy_header(key: str) -> None:
+    path = object_path(Name("box", key)).encode()
+    route = match_path(path)
+    assert route is not None
+    assert (route.target, route.bucket) == ("object", b"box")
+    assert unquote_to_bytes(route.key).decode() == key
+    assert parsed_copy_source(copy_headers(Name("box", key))["X-Copy-Source"]) == ("box", key)
+
+
+@pytest.mark.parametrize(
+    "key", ["a/objects/b", "objects/", "buckets/x/objects/y", "/", "//a", "..", "a%2Fb", "a?b#c+d"]
+)
+def test_keys_that_look_like_paths_are_unchanged_too(key: str) -> None:
+    assert parsed_copy_source(copy_headers(Name("box", key))["X-Copy-Source"]) == ("box", key)
+    route = match_path(object_path(Name("box", key)).encode())
+    assert route is not None
+    assert unquote_to_bytes(route.key).decode() == key
+
+
+def test_a_bucket_is_one_segment_of_the_path() -> None:
+    assert bucket_path("a/objects/b") == "/buckets/a%2Fobjects%2Fb"
+
+
+def test_an_endpoint_of_the_environment_gets_the_key_only_if_it_is_trilith() -> None:
+    with scripted(answering(403, b"<Error/>")) as script:
+        client = Client(Access(script.endpoint, "AK", "SK", confirmed=False))
+        with client, pytest.raises(Refused, match="did not get the key") as raised:
+            client.call("GET", "/buckets")
+    assert raised.value.code == "NotTrilith"
+    ours = answering(403, headers="X-Error-Code: AccessDenied\r\nConnection: close\r\n")
+    with scripted(ours, answering(200)) as script:
+        with Client(Access(script.endpoint, "AK", "SK", confirmed=False)) as client:
+            assert client.call("GET", "/buckets").status == 200
+        assert [seen.header("Authorization") for seen in script.seen] == ["", "Bearer AK:SK"]
+
+
+def test_a_local_cluster_that_cannot_be_reached_names_its_start(tmp_path: Path) -> None:
+    with scripted(answering(200)) as script, Client(Access(script.endpoint, "AK", "SK")) as client:
+        client.call("GET", "/buckets")
+    gone = Access(script.endpoint, "AK", "SK", directory=tmp_path / "a b")
+    with Client(gone, attempts=1) as client, pytest.raises(Unavailable, match=r"`trilith up '.*/a b'` starts"):
+        client.call("GET", "/buckets")

@@ -1,0 +1,326 @@
+"""The audit log names who did what, and never delays a request."""
+
+import base64
+import json
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from http.server import BaseHTTPRequestHandler, HTTPServer
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+import trio
+
+from api.http.messages import Notes, ObjectNote, Request
+from api.server import audit_log
+from api.server.audit_log import AuditLog
+from cluster.config import AuditConfig, S3Config
+from tests.api.operations.test_users import ANN_SECRET, operator
+from tests.api.s3 import browser_forms
+from tests.api.s3.local_dialect import md5
+from tests.api.s3.signed_client import Client, two_users
+from tests.api.whole_cluster import Answer, WholeCluster, running_cluster
+from tests.polling import wait_while
+
+
+class NoBody:
+    async def __aiter__(self) -> Any:
+        return
+        yield
+
+
+def request(method: str = "PUT", user: str = "ann") -> Request:
+    notes = Notes(user, "ANNKEY", "ann-id", "s3:PutObject", "arn:aws:s3:::b/k", "allowed: the caller is the owner")
+    return Request(method, b"/b/k", b"X-Amz-Signature=secret", {}, NoBody(), 0, "10.0.0.1", "ab", 0, notes=notes)
+
+
+def lines(file: Path) -> list[dict[str, Any]]:
+    return [msgspec.json.decode(line) for line in file.read_bytes().splitlines()]
+
+
+def files(folder: Path) -> list[Path]:
+    return list(folder.iterdir())
+
+
+async def written(log: AuditLog) -> None:
+    """Run the log until it has written what is queued."""
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(log.run)
+        await trio.testing.wait_all_tasks_blocked()
+        while trio.to_thread.current_default_thread_limiter().borrowed_tokens:  # a thread is writing or posting
+            await trio.sleep(0.01)
+            await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+
+
+async def test_refused_and_changing_requests_have_a_line(tmp_path: Path) -> None:
+    log = AuditLog(AuditConfig(), tmp_path / "audit", "api-1", lambda: 1.5)
+    for method, status, code in (("GET", 200, ""), ("GET", 403, "AccessDenied"), ("PUT", 200, ""), ("HEAD", 404, "")):
+        log.note(request(method), status, code)
+    await written(log)
+    file = tmp_path / "audit" / "api-1.jsonl"
+    refused, stored = lines(file)
+    assert stored == {
+        "time": "1970-01-01T00:00:01.500Z",
+        "request_id": "ab",
+        "client": "10.0.0.1",
+        "method": "PUT",
+        "status": 200,
+        "user": "ann",
+        "access_key": "ANNKEY",
+        "account": "ann-id",
+        "action": "s3:PutObject",
+        "resource": "arn:aws:s3:::b/k",
+        "decided_by": "allowed: the caller is the owner",
+    }
+    assert (refused["method"], refused["code"]) == ("GET", "AccessDenied")
+    assert b"secret" not in file.read_bytes()
+
+
+async def test_lines_beyond_the_queue_are_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_log, "QUEUE_MAX", 2)
+    log = AuditLog(AuditConfig(), tmp_path, "api-1")
+    for _ in range(5):
+        log.note(request(), 200, "")
+    await written(log)
+    log.note(request(), 200, "")
+    await written(log)
+    assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None, None, 3]
+
+
+async def test_a_few_files_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_log, "FILE_BYTES_MAX", 1)
+    log = AuditLog(AuditConfig(), tmp_path, "api-1")
+    for number in range(7):
+        log.note(request(user=str(number)), 200, "")
+        await written(log)
+    kept = {file.name: lines(file)[0]["user"] for file in files(tmp_path)}
+    assert kept == {"api-1.jsonl.1": "6", "api-1.jsonl.2": "5", "api-1.jsonl.3": "4", "api-1.jsonl.4": "3"}
+
+
+ACCEPTED = b"HTTP/1.0 204 No Content\r\n\r\n"
+
+
+@dataclass
+class Receiver:
+    """A webhook. It keeps the posts, and sends `response` while `responding` is set."""
+
+    url: str = ""
+    response: bytes = ACCEPTED
+    responding: threading.Event = field(default_factory=threading.Event)
+    bodies: list[bytes] = field(default_factory=list)
+    authorizations: list[str | None] = field(default_factory=list)
+
+
+@contextmanager
+def receiver() -> Iterator[Receiver]:
+    hook = Receiver()
+    hook.responding.set()
+
+    class Handler(BaseHTTPRequestHandler):
+        def do_POST(self) -> None:
+            hook.authorizations.append(self.headers["authorization"])
+            hook.bodies.append(self.rfile.read(int(self.headers["content-length"])))
+            hook.responding.wait()
+            self.wfile.write(hook.response)
+
+        def do_GET(self) -> None:
+            self.wfile.write(ACCEPTED)
+
+    server = HTTPServer(("127.0.0.1", 0), Handler)
+    hook.url = f"http://127.0.0.1:{server.server_port}/audit"
+    thread = threading.Thread(target=server.serve_forever, args=(0.01,))
+    thread.start()
+    try:
+        yield hook
+    finally:
+        hook.responding.set()
+        server.shutdown()
+        thread.join()
+        server.server_close()
+
+
+async def post(log: AuditLog) -> None:
+    """Write one line, and wait for its post however long that takes."""
+    log.note(request(), 200, "")
+    for destination in log._destinations:
+        await destination._flush()
+
+
+async def test_a_webhook_gets_the_lines_with_the_password_of_its_url(tmp_path: Path) -> None:
+    with receiver() as hook:
+        for url in (hook.url, hook.url.replace("//", "//ann:p%2Fw@")):
+            await post(AuditLog(AuditConfig(webhook=url), tmp_path, "api-1"))
+    assert b"".join(hook.bodies) == (tmp_path / "api-1.jsonl").read_bytes()
+    assert hook.authorizations == [None, f"Basic {base64.b64encode(b'ann:p/w').decode()}"]
+
+
+@pytest.mark.parametrize(
+    "response",
+    [b"ok hunter2\n", b"", b"HTTP/1.0 500 hunter2\r\n\r\n", b"HTTP/1.0 302 Found\r\nlocation: /other\r\n\r\n"],
+    ids=["not HTTP", "nothing", "error", "redirect"],
+)
+async def test_a_failing_webhook_is_logged_once_until_it_works_and_gets_the_number_of_lost_lines(
+    response: bytes, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with receiver() as hook:
+        log = AuditLog(AuditConfig(webhook=hook.url.replace("//", "//ann:hunter2@")), tmp_path, "api-1")
+        for each in (response, response, response, ACCEPTED, response):
+            hook.response = each
+            await post(log)
+    assert [json.loads(body).get("dropped") for body in hook.bodies] == [None, 1, 2, 3, None]
+    assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None] * 5
+    logged = capsys.readouterr().err
+    assert logged.count("audit_log_failed") == 2
+    assert "hunter2" not in logged
+
+
+async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name, value in (("BATCH_S", 0), ("WEBHOOK_S", 600), ("QUEUE_MAX", 2)):
+        monkeypatch.setattr(audit_log, name, value)
+    file = tmp_path / "api-1.jsonl"
+    file.touch()
+    with receiver() as hook, trio.fail_after(30):
+        hook.responding.clear()
+        log = AuditLog(AuditConfig(webhook=hook.url), tmp_path, "api-1")
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(log.run)
+            for count in range(1, 6):
+                log.note(request(), 200, "")
+                await wait_while(lambda count=count: not hook.bodies or file.read_bytes().count(b"\n") < count)
+            hook.responding.set()
+            await wait_while(lambda: len(hook.bodies) < 2)
+            log.note(request(), 200, "")
+            await wait_while(lambda: len(hook.bodies) < 3)
+            nursery.cancel_scope.cancel()
+    assert [json.loads(line).get("dropped") for line in b"".join(hook.bodies).splitlines()] == [None, None, None, 2]
+
+
+async def test_requests_to_a_cluster_are_logged_with_what_decided() -> None:
+    async with running_cluster() as cluster:
+        await cluster.put("/objects/key", b"data")
+        assert (await cluster.call("GET", "/objects/key", None, {}, key=None)).status == 401
+        file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
+        with trio.fail_after(20):
+            await wait_while(lambda: not file.exists() or len(lines(file)) < 2)
+        stored, refused = lines(file)
+        assert (stored["user"], stored["action"], stored["status"]) == ("root", "s3:PutObject", 201)
+        assert stored["decided_by"].startswith("allowed")
+        assert ("user" in refused, refused["code"]) == (False, "Unauthorized")
+
+
+async def test_both_ports_log_the_client_behind_a_trusted_proxy() -> None:
+    async with running_cluster(s3=S3Config(trusted_proxies=("127.0.0.1",))) as cluster:
+        client = {"x-forwarded-for": "203.0.113.7"}
+        for path, app in (("/objects/key", cluster.apps.object), ("/users", cluster.apps.operator)):
+            assert (await cluster.call("GET", path, None, client, key=None, app=app)).status == 401
+        file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
+        with trio.fail_after(20):
+            await wait_while(lambda: not file.exists() or len(lines(file)) < 2)
+        assert [line["client"] for line in lines(file)] == ["203.0.113.7"] * 2
+
+
+async def logged(cluster: WholeCluster, answers: list[Answer], *fields: str) -> list[tuple[Any, ...]]:
+    """Some fields of the line of each request."""
+    file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
+    ids = [answer.headers.get("x-amz-request-id") or answer.headers["x-request-id"] for answer in answers]
+
+    def is_written() -> bool:
+        text = file.read_text() if file.exists() else ""
+        return ids[-1] in text and text.endswith("\n")
+
+    with trio.fail_after(60):
+        await wait_while(lambda: not is_written())
+    by_id = {line["request_id"]: line for line in lines(file)}
+    return [tuple(by_id[each].get(field) for field in fields) for each in ids]
+
+
+async def test_changes_of_users_and_keys_have_action_and_resource() -> None:
+    async with running_cluster() as cluster:
+        answers = [
+            await operator(cluster, "POST", "/users", {"name": "ann"}),
+            await operator(cluster, "POST", "/users/ann/keys", {"access_key": "KEY2"}),
+            await operator(cluster, "PUT", "/keys/KEY2", {"active": False}),
+            await operator(cluster, "DELETE", "/keys/KEY2"),
+            await operator(cluster, "DELETE", "/users/ann"),
+        ]
+        assert await logged(cluster, answers, "action", "resource") == [
+            ("iam:CreateUser", "/users/ann"),
+            ("iam:CreateAccessKey", "/users/ann/keys/KEY2"),
+            ("iam:UpdateAccessKey", "/keys/KEY2"),
+            ("iam:DeleteAccessKey", "/keys/KEY2"),
+            ("iam:DeleteUser", "/users/ann"),
+        ]
+
+
+async def test_further_checks_do_not_replace_the_action_but_explain_a_refusal() -> None:
+    async with two_users() as users:
+        sent = (
+            {"x-amz-tagging": "a=b"},
+            {"x-amz-copy-source": "anns/new", "x-amz-metadata-directive": "REPLACE"},
+            {"x-amz-copy-source": "bobs/k"},
+            {"x-amz-expected-bucket-owner": "bob-id"},
+        )
+        answers = [await users.ann("PUT", "/anns/new", headers=headers) for headers in sent]
+        assert {*await logged(users.cluster, answers, "action", "resource")} == {
+            ("s3:PutObject", "arn:aws:s3:::anns/new")
+        }
+        assert await logged(users.cluster, answers, "operation", "status", "decided_by") == [
+            ("PutObject", 200, "allowed: the caller is the root of its account"),
+            ("CopyObject", 200, "allowed: the caller is the root of its account"),
+            (
+                "CopyObject",
+                403,
+                "denied: not allowed by the bucket policy or an ACL (s3:GetObject on arn:aws:s3:::bobs/k)",
+            ),
+            ("PutObject", 403, "denied: the bucket anns does not belong to the expected owner"),
+        ]
+
+
+async def test_a_failed_authentication_has_its_target_and_only_a_known_access_key() -> None:
+    async with two_users() as users:
+        cluster, arn = users.cluster, "arn:aws:s3:::anns/k"
+        form = browser_forms.body(browser_forms.signed("anns", {"key": "k"}, access_key="ANNKEY"), b"")
+        answers = [
+            await Client(cluster, "ANNKEY", "wrong")("GET", "/anns/k"),
+            await Client(cluster, ANN_SECRET, "ANNKEY")("GET", "/anns/k"),
+            await users.anonymous("POST", "/anns", form, {"content-type": browser_forms.CONTENT_TYPE}),
+            await cluster.get("/objects/k", authorization="Bearer ANNKEY:wrong"),
+            await cluster.get("/objects/k", authorization=f"Bearer {ANN_SECRET}:ANNKEY"),
+        ]
+        assert await logged(cluster, answers, "user", "access_key", "action", "resource", "decided_by") == [
+            (None, "ANNKEY", "s3:GetObject", arn, "denied: SignatureDoesNotMatch"),
+            (None, None, "s3:GetObject", arn, "denied: InvalidAccessKeyId"),
+            (None, "ANNKEY", "s3:PutObject", arn, "denied: SignatureDoesNotMatch"),
+            (None, "ANNKEY", "s3:GetObject", "/objects/k", "denied: InvalidCredentials"),
+            (None, None, "s3:GetObject", "/objects/k", "denied: InvalidCredentials"),
+        ]
+
+
+async def test_delete_objects_has_the_outcome_of_each_key() -> None:
+    async with two_users() as users:
+        keep = {"Effect": "Deny", "Principal": "*", "Action": "s3:DeleteObject", "Resource": "arn:aws:s3:::anns/k"}
+        await users.ann("PUT", "/anns?policy", json.dumps({"Statement": keep}).encode())
+        body = b"<Delete><Object><Key>k</Key></Object><Object><Key>z</Key></Object></Delete>"
+        answer = await users.ann("POST", "/anns?delete", body, {"content-md5": md5(body)})
+        ((resource, objects),) = await logged(users.cluster, [answer], "resource", "objects")
+        assert resource == "arn:aws:s3:::anns"
+        assert {each.pop("key"): each for each in objects} == {
+            "k": {"code": "AccessDenied", "decided_by": "denied by statement 1 of the bucket policy"},
+            "z": {"decided_by": "allowed: the caller is the root of its account"},
+        }
+
+
+async def test_the_objects_in_the_queue_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(audit_log, "QUEUED_OBJECTS_MAX", 3)
+    log, many = AuditLog(AuditConfig(), tmp_path, "api-1"), request()
+    many.notes.objects = [ObjectNote("k", "", "", "")] * 2
+    for each in (many, many, request()):
+        log.note(each, 200, "")
+    await written(log)
+    assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None, 1]

@@ -1,0 +1,58 @@
+"""When all chunks are counted, apart from changes of the disks."""
+
+from typing import Any
+
+import pytest
+
+from api.data.nodes import NodeState
+from api.steward.repair.count_triggers import CountTriggers
+from chunkd.protocol.messages import NodeStatus
+
+
+def node(*, connected: bool = True, silent: bool = False, **changes: Any) -> NodeState:
+    facts = {"boot": b"1", "state": "ok", "reason": "", "bytes_total": 0, "bytes_free": 0, "chunks": 0, "transfers": 0}
+    status = NodeStatus(name="n1", disk_id=b"d", **facts | changes)
+    return NodeState("n1", b"d", "z", connected, registered=True, unused=False, status=status, silent=silent)
+
+
+def after_count() -> CountTriggers:
+    """After a count from 0 to 10 s."""
+    triggers = CountTriggers()
+    triggers.note_nodes([node()])
+    assert triggers.is_due(0, known_short=False)
+    triggers.note_begun()
+    triggers.note_scanned(10, 10)
+    triggers.note_finished()
+    return triggers
+
+
+@pytest.mark.parametrize(
+    ("states", "if_whole", "if_short"),
+    [
+        pytest.param([node(), node(chunks=5, short=3)], False, False, id="nothing"),
+        pytest.param([node(connected=False)], False, False, id="down"),
+        pytest.param([node(connected=False), node()], True, True, id="connected again"),
+        pytest.param([node(silent=True), node()], True, True, id="responds again"),
+        pytest.param([node(boot=b"2")], True, True, id="restarted"),
+        pytest.param([node(short_dropped=1)], True, True, id="reports lost"),
+        pytest.param([node(state="full"), node()], False, True, id="room again"),
+    ],
+)
+def test_changes_of_a_daemon(states: list[NodeState], if_whole: bool, if_short: bool) -> None:
+    triggers = after_count()
+    for state in states:
+        triggers.note_nodes([state])
+    assert [triggers.is_due(40, known_short=known) for known in (False, True)] == [if_whole, if_short]
+    assert not triggers.is_due(39, known_short=False)
+
+
+def test_chunks_that_stay_short_are_counted_once() -> None:
+    triggers = after_count()
+    triggers.note_left_short()
+    assert [triggers.is_due(40, known_short=known) for known in (False, True)] == [True, False]
+
+
+def test_an_interrupted_count_is_repeated() -> None:
+    triggers = after_count()
+    triggers.note_begun()
+    assert triggers.is_due(40, known_short=False)

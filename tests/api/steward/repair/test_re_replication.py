@@ -1,0 +1,456 @@
+"""Missing and corrupt replicas are restored, and under-replicated chunks are counted until there are none."""
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+from structlog.testing import capture_logs
+
+from api.steward.orphans import OrphanSweep
+from api.steward.repair import re_replication
+from api.steward.repair import repair as repair_module
+from api.steward.repair.re_replication import ReReplication
+from api.steward.repair.repair import CopyJob
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Refused, Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.commands import (
+    Ack,
+    AddHolders,
+    ChangeDisk,
+    CountUnderReplicated,
+    DropSurplus,
+    NoteDown,
+    ReplaceDisk,
+    ReportRepair,
+    StoredChunk,
+)
+from metaraft.protocol.model import Disk, Replicated, UnderReplicated
+from metaraft.protocol.queries import ListChunks, ListedChunk, Query
+from tests.api.local_operations import LocalOperations
+from tests.api.steward.local_steward import DATA_BYTES, assert_whole, delete, replicas, rows, steward, stored
+from tests.polling import wait_while
+
+NEW = Disk(b"an empty disk...", "n1", "z", 1)
+
+
+@asynccontextmanager
+async def replaced(
+    root: Path, monkeypatch: pytest.MonkeyPatch
+) -> AsyncGenerator[tuple[LocalOperations, ReReplication, int]]:
+    """A store with a chunk whose first disk was replaced, its counter, and the epoch of the lease."""
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    async with steward(root) as (o, s):
+        await stored(o, "k")
+        await o.meta.commit(ReplaceDisk(o.disks.clients[0].disk_id, NEW, ()), deadline=trio.current_time() + 5)
+        yield o, ReReplication(o.meta, o.disks.nodes, o.disks.config.timings), s.epoch
+
+
+async def counted(o: LocalOperations) -> UnderReplicated | None:
+    """The count that the metadata has."""
+    return (await o.disks.nodes.space.read(since=trio.current_time())).under_replicated
+
+
+async def test_under_replicated_chunks_are_counted_until_there_are_none(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+        before = await counted(o)
+        assert before is not None
+        assert before.chunks is None
+        await count.count(epoch)
+        assert await counted(o) == UnderReplicated(before.since, 1, 0)
+        chunk_id = bytes.fromhex(next(iter(rows(o))))
+        late = StoredChunk(chunk_id, rows(o)[chunk_id.hex()].size, (Ack(NEW.disk_id, before.since),))
+        await o.meta.commit(AddHolders(Replicated(3), (late,)), deadline=trio.current_time() + 5)
+        await count.count(epoch)
+        assert await counted(o) is None
+
+
+async def test_a_late_acknowledgement_is_found_by_the_second_check(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+        reported: list[int] = []
+
+        async def add_holder(command: object) -> None:
+            """Between the two checks."""
+            if isinstance(command, CountUnderReplicated):
+                reported.append(command.chunks)
+                if len(reported) == 1:
+                    chunk_id = bytes.fromhex(next(iter(rows(o))))
+                    late = StoredChunk(chunk_id, 20_000, (Ack(NEW.disk_id, o.meta.state.machine.revision()),))
+                    o.meta.state.do(AddHolders(Replicated(3), (late,)))
+
+        o.meta.after = add_holder
+        await count.count(epoch)
+        assert reported == [1, 0]
+        assert await counted(o) is None
+
+
+async def test_a_replica_that_is_not_on_its_disk_does_not_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+        chunk_id = bytes.fromhex(next(iter(rows(o))))
+        for number in (1, 2):
+            o.disks.chunk_file(number, chunk_id).unlink()
+            await count.count(epoch)
+            found = await counted(o)
+            assert found is not None
+            assert (found.chunks, found.lost) == (1, number - 1)
+
+
+async def test_a_replaced_steward_cannot_report_a_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+        with pytest.raises(Refused) as refused:
+            await count.count(epoch + 1)
+        assert refused.value.code == "StaleSteward"
+        found = await counted(o)
+        assert found is not None
+        assert found.chunks is None
+
+
+async def test_a_deleted_replica_is_made_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    async with steward(tmp_path) as (o, s):
+        data = await stored(o, "k")
+        old = o.disks.clients[0].disk_id
+        (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
+        o.disks.chunk_file(0, chunk_id).unlink()
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        await repair.repair_all(s.epoch)
+        assert replicas(o) == {chunk_id.hex(): 3}
+        assert old in rows(o)[chunk_id.hex()].holders
+        assert await counted(o) is None
+        await assert_whole(o, "k", data)
+
+
+@pytest.mark.parametrize("known_by_name", [True, False])
+async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_remember(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known_by_name: bool
+) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(re_replication, "_QUERIED_MAX", 3)
+    monkeypatch.setattr(re_replication, "REMEMBERED_MAX", 2 if known_by_name else 1)
+    async with steward(tmp_path) as (o, s):
+        for key in "abcdefg":
+            await stored(o, key)
+        for chunk_id in [*rows(o)][-2:]:
+            o.disks.chunk_file(0, bytes.fromhex(chunk_id)).unlink()
+        pages = 0
+        read = o.meta.read
+
+        async def count(query: Query[Any], **options: Any) -> Any:
+            nonlocal pages
+            pages += isinstance(query, ListChunks)
+            return await read(query, **options)
+
+        monkeypatch.setattr(o.meta, "read", count)
+        await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert {*replicas(o).values()} == {3}
+        assert pages == 3 * (3 if known_by_name else 4)  # counting, restoring, moving, and counting again
+
+
+@pytest.mark.parametrize("fault", ["corrupt", "missing"])
+async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path: Path, fault: str) -> None:
+    async with steward(tmp_path) as (o, _):
+        data = await stored(o, "k")
+        (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
+        if fault == "corrupt":
+            o.disks.flip(1, chunk_id, 100)
+        else:
+            o.disks.chunk_file(1, chunk_id).unlink()
+        node = o.disks.clients[1]
+        assert await node.report(chunk_id, deadline=trio.current_time() + 5) != "good"
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        with trio.fail_after(60):
+            await wait_while(
+                lambda: not (found := o.disks.nodes.status()[1].status) or not (found.bad or found.missing)
+            )
+        assert await repair.repair_reported() == 1
+        status = await node.status(deadline=trio.current_time() + 5)
+        assert (status.bad, status.missing) == ((), ())
+        assert await node.report(chunk_id, deadline=trio.current_time() + 5) == "good"
+        assert o.disks.chunk_file(1, chunk_id).read_bytes() == o.disks.chunk_file(0, chunk_id).read_bytes()
+        await assert_whole(o, "k", data)
+
+
+async def test_a_corrupt_source_is_passed_over_and_repaired_next(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    async with steward(tmp_path) as (o, s):
+        data = await stored(o, "k")
+        (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
+        numbers = {client.disk_id: number for number, client in enumerate(o.disks.clients[:2])}
+        job = CopyJob(ListedChunk(Replicated(3), chunk_id, DATA_BYTES, ()), frozenset(numbers), (), 1)
+        first, second, third = *(numbers[disk_id] for disk_id in job.ordered_sources()), 2
+        kept = o.disks.chunk_file(first, chunk_id).read_bytes()
+        o.disks.flip(first, chunk_id, 100)
+        o.disks.chunk_file(third, chunk_id).unlink()
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        for _ in range(2):  # the corrupt replica is found by the first copy
+            await repair.repair_all(s.epoch)
+        assert [o.disks.chunk_file(number, chunk_id).read_bytes() for number in (first, second, third)] == 3 * [kept]
+        assert await counted(o) is None
+        await assert_whole(o, "k", data)
+
+
+async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("SETTLE_S", "POLL_S"):
+        monkeypatch.setattr(re_replication, name, 0.01)
+    async with steward(tmp_path) as (o, s):
+        data = await stored(o, "k")
+        old = o.disks.clients[0].disk_id
+        await o.disks.stop(0)
+        new = b"an empty disk..."
+        o.disks.replace_disk(0, new)
+        await o.disks.start(0)
+        repaired = trio.Event()
+
+        async def notice(command: object) -> None:
+            if isinstance(command, CountUnderReplicated) and not command.chunks:
+                repaired.set()
+
+        o.meta.after = notice
+        async with trio.open_nursery() as nursery:
+            repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+            nursery.start_soon(repair.run, s.epoch)
+            await o.meta.commit(ReplaceDisk(old, Disk(new, "n1", "z", 1), ()), deadline=trio.current_time() + 5)
+            with trio.fail_after(60):
+                await repaired.wait()
+            nursery.cancel_scope.cancel()
+        assert await counted(o) is None
+        (row,) = rows(o).values()
+        assert new in row.holders
+        assert sorted(replicas(o).values()) == [3]
+        await assert_whole(o, "k", data)
+
+
+async def test_chunks_are_repaired_at_level_1_which_has_no_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+
+    async def refuse(command: object) -> None:
+        if isinstance(command, CountUnderReplicated):
+            raise Refused("LevelTooLow", "the cluster is at level 1")
+
+    async with steward(tmp_path) as (o, s):
+        await stored(o, "k")
+        (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
+        o.disks.chunk_file(0, chunk_id).unlink()
+        o.meta.before = refuse
+        assert await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert replicas(o) == {chunk_id.hex(): 3}
+
+
+async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(repair_module, "SMALL_AT_ONCE", 2)
+    async with steward(tmp_path) as (o, s):
+        for key in "abcde":
+            await stored(o, key)
+        for chunk_id in rows(o):
+            o.disks.chunk_file(0, bytes.fromhex(chunk_id)).unlink()
+        o.disks.files[0].full = True
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        with capture_logs() as logs:
+            assert not await repair.repair_all(s.epoch)
+        refused = [entry for entry in logs if entry["event"] == "replica_not_made"]
+        assert {entry["code"] for entry in refused} <= {"DiskFull"}  # none once the disk has reported its state
+        assert len(refused) <= 2 * 2  # when restoring, and when moving
+        found = await counted(o)
+        assert found is not None
+        assert found.chunks == 5
+        o.disks.files[0].full = False
+        await wait_while(lambda: not (status := o.disks.nodes.status()[0].status) or status.state != "ok")
+        assert await repair.repair_all(s.epoch)
+        assert set(replicas(o).values()) == {3}
+
+
+async def test_a_corrupt_orphan_in_quarantine_is_deleted(tmp_path: Path) -> None:
+    async with steward(tmp_path) as (o, s):
+        await stored(o, "k")
+        (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
+        o.disks.flip(0, chunk_id, 100)
+        node = o.disks.clients[0]
+        assert await node.report(chunk_id, deadline=trio.current_time() + 5) == "bad"
+        await delete(o, "k")
+        with trio.fail_after(60):
+            await wait_while(lambda: not any(state.status and state.status.bad for state in o.disks.nodes.status()))
+        await s.rounds(4)
+        await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).sweep(node)
+        assert (await node.status(deadline=trio.current_time() + 5)).bad == ()
+
+
+async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("SETTLE_S", "POLL_S"):
+        monkeypatch.setattr(re_replication, name, 0.01)
+    monkeypatch.setattr(re_replication, "PAUSE_S", 3600.0)
+    copy_from = ChunkClient.copy_from
+    held: list[bytes] = []
+
+    async def copy(client: ChunkClient, chunk_id: bytes, *arguments: Any, **options: Any) -> None:
+        if chunk_id in held:
+            raise Unavailable("NotConnected", "a link is down")
+        await copy_from(client, chunk_id, *arguments, **options)
+
+    async def notice(command: object) -> None:
+        if isinstance(command, CountUnderReplicated) and command.chunks == 2:
+            held.clear()  # the first pass is over, and has left two
+
+    monkeypatch.setattr(ChunkClient, "copy_from", copy)
+    async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
+        for key in "abcd":
+            await stored(o, key)
+        chunk_ids = [bytes.fromhex(chunk_id) for chunk_id in rows(o)]
+        held += chunk_ids[2:]
+        for chunk_id in chunk_ids:
+            o.disks.chunk_file(0, chunk_id).unlink()
+        o.meta.after = notice
+        nursery.start_soon(ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).run, s.epoch)
+        with trio.fail_after(60):
+            await wait_while(lambda: {*replicas(o).values()} != {3})
+        assert not held
+        nursery.cancel_scope.cancel()
+
+
+async def test_repairs_keep_their_rate(tmp_path: Path) -> None:
+    async with steward(tmp_path) as (o, _):
+        for key in "abcd":
+            await stored(o, key)
+        for chunk_id in rows(o):
+            chunk = bytes.fromhex(chunk_id)
+            o.disks.chunk_file(0, chunk).unlink()
+            await o.disks.clients[0].report(chunk, deadline=trio.current_time() + 5)
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings, bytes_per_s=10 * DATA_BYTES)
+        await wait_while(lambda: len(status.missing) < 4 if (status := o.disks.nodes.status()[0].status) else True)
+        began = trio.current_time()
+        assert await repair.repair_reported() == 4
+        assert trio.current_time() - began >= 0.3
+
+
+def holders(o: LocalOperations) -> dict[str, set[bytes]]:
+    """The disks that each row names."""
+    return {chunk_id: {*row.holders} for chunk_id, row in rows(o).items()}
+
+
+async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_returns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    async with steward(tmp_path, nodes=4) as (o, s):
+        for key in "abcdefgh":
+            await stored(o, key)
+        before, gone = holders(o), o.disks.clients[0].disk_id
+        deadline = trio.current_time() + 50
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        await o.disks.stop(0)
+        await o.meta.commit(NoteDown(gone, o.meta.state.now_ms), deadline=deadline)
+        assert await repair.repair_all(s.epoch)
+        assert holders(o) == before  # it may come back
+        o.meta.state.now_ms += 901_000
+        assert await repair.repair_all(s.epoch)
+        affected = {chunk_id for chunk_id, disks in before.items() if gone in disks}
+        assert affected
+        for chunk_id, disks in holders(o).items():
+            assert disks >= before[chunk_id]
+            assert len(disks) == 3 + (chunk_id in affected)
+        surplus: list[bool] = []
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=lambda: surplus.append(True))
+        await o.disks.start(0)
+        await wait_while(lambda: o.disks.nodes.status()[0].status is None)
+        await o.meta.commit(NoteDown(gone, None), deadline=deadline)
+        assert await repair.repair_all(s.epoch)
+        assert holders(o) == before
+        assert surplus == [True]
+        found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
+        assert found is not None
+        assert (found.step, found.made, found.left) == ("done", 0, 0)
+        for node in o.disks.clients:
+            await s.rounds(2)
+            await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).sweep(node)
+        assert set(replicas(o).values()) == {3}
+
+
+async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    async with steward(tmp_path, nodes=4) as (o, s):
+        data = {key: await stored(o, key) for key in "abcdefgh"}
+        drained = o.disks.clients[1].disk_id
+        await o.meta.commit(ChangeDisk(drained, state="draining"), deadline=trio.current_time() + 50)
+
+        async def fail(command: object) -> None:
+            if isinstance(command, DropSurplus):
+                raise Unavailable("NoQuorum", "the steward's process ends here")
+
+        o.meta.before = fail
+        with pytest.raises(Unavailable):
+            await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        o.meta.before = None
+        found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
+        assert found is not None
+        assert found.step == "moving"
+        assert found.draining[drained] > 0
+        assert await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
+        assert found is not None
+        assert (found.step, found.draining) == ("done", {drained: 0})
+        assert all(drained not in disks and len(disks) == 3 for disks in holders(o).values())
+        for key, body in data.items():
+            await assert_whole(o, key, body)
+
+
+async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """There, surplus ones could not be dropped."""
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+
+    async def refuse(command: object) -> None:
+        if isinstance(command, CountUnderReplicated | ReportRepair | DropSurplus):
+            raise Refused("LevelTooLow", "the cluster is at level 1")
+
+    async with steward(tmp_path, nodes=4) as (o, s):
+        await o.disks.stop(0)
+        await stored(o, "k")
+        await o.disks.start(0)
+        before = holders(o)
+        o.meta.before = refuse
+        await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert holders(o) == before
+
+
+async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
+        await stored(o, "k")
+        (chunk_id,) = map(bytes.fromhex, rows(o))
+        repair = ReReplication(o.meta, o.disks.nodes, Timings())  # its next count is in four hours
+        await repair.count(s.epoch)
+        assert await counted(o) is None
+        for number, client in enumerate(o.disks.clients):
+            o.disks.chunk_file(number, chunk_id).unlink()
+            await client.report(chunk_id, deadline=trio.current_time() + 30)
+        lost = trio.Event()
+
+        async def notice(command: object) -> None:
+            if isinstance(command, CountUnderReplicated) and command.lost == 1:
+                lost.set()
+
+        o.meta.after = notice
+        nursery.start_soon(repair.run, s.epoch)
+        with trio.fail_after(60):
+            await lost.wait()
+        nursery.cancel_scope.cancel()

@@ -1,0 +1,122 @@
+"""Chunks that a writer stores on too few disks are restored without waiting for the periodic count."""
+
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+import trio
+
+from api.data import chunk_upload as replication
+from api.steward.repair import re_replication
+from api.steward.repair.re_replication import ReReplication
+from chunkd.store import short_chunks
+from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
+from metaraft.protocol.commands import CountUnderReplicated
+from tests.api.chunk_daemons import random_bytes
+from tests.api.local_operations import LocalOperations
+from tests.api.steward.local_steward import DATA_BYTES, replicas, rows, settled, steward, stop_daemon
+from tests.polling import wait_while
+
+
+@asynccontextmanager
+async def repairing(root: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[tuple[LocalOperations, list[int]]]:
+    """A store whose steward has done its first count, and the results of further counts."""
+    for name, value in {"SETTLE_S": 0.0, "POLL_S": 0.02, "PAUSE_S": 3600.0}.items():
+        monkeypatch.setattr(re_replication, name, value)
+    counts: list[int] = []
+
+    async def note(command: object) -> None:
+        if isinstance(command, CountUnderReplicated):
+            counts.append(command.chunks)
+
+    async with steward(root) as (o, s), trio.open_nursery() as nursery:
+        o.meta.after = note
+        nursery.start_soon(ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).run, s.epoch)
+        await wait_while(lambda: not counts)
+        counts.clear()
+        yield o, counts
+        nursery.cancel_scope.cancel()
+
+
+async def refuse(*_: Any, **__: Any) -> None:
+    await trio.lowlevel.checkpoint()
+    raise Unavailable("Overloaded", "not now")
+
+
+async def hang(*_: Any, **__: Any) -> None:
+    await trio.sleep_forever()
+
+
+async def test_a_replica_whose_put_failed_is_made_without_a_count(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with repairing(tmp_path, monkeypatch) as (o, counts):
+        monkeypatch.setattr(o.disks.clients[0], "put", refuse)
+        await o.put("k", random_bytes(DATA_BYTES))
+        await settled(o)
+        assert [*replicas(o).values()] == [3]
+        await wait_while(lambda: any(node.status and node.status.short for node in o.disks.nodes.status()))
+        assert not counts
+
+
+async def test_a_dropped_straggler_is_made_even_if_the_first_copy_fails(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with repairing(tmp_path, monkeypatch) as (o, counts):
+        slow = o.disks.clients[0]
+        copies = [slow.copy_from, refuse, refuse]
+
+        async def copy(*arguments: Any, **options: Any) -> None:
+            await copies.pop()(*arguments, **options)
+
+        monkeypatch.setattr(slow, "put", hang)
+        monkeypatch.setattr(slow, "copy_from", copy)
+        await o.put("k", random_bytes(DATA_BYTES))
+        o.disks.budget.on_shortage()
+        await settled(o)
+        assert not counts
+
+
+async def test_a_commit_whose_outcome_is_unknown_is_reported_too(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with repairing(tmp_path, monkeypatch) as (o, _):
+
+        async def lose_response(_command: object) -> None:
+            if rows(o):
+                raise OutcomeUnknown("DeadlineExceeded", "no response")
+
+        monkeypatch.setattr(o.disks.clients[0], "put", hang)
+        o.meta.after = lose_response
+        with pytest.raises(TrilithError):
+            await o.put("k", random_bytes(DATA_BYTES))
+        o.meta.after = None
+        await settled(o)
+        assert [*replicas(o).values()] == [3]
+
+
+@pytest.mark.parametrize("limit", [(replication, "_QUEUE_MAX"), (short_chunks, "SHORT_MAX")], ids=["writer", "daemon"])
+async def test_all_chunks_are_counted_if_reports_overflow(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str]
+) -> None:
+    async with repairing(tmp_path, monkeypatch) as (o, counts):
+        monkeypatch.setattr(*limit, 0)
+        monkeypatch.setattr(o.disks.clients[0], "put", refuse)
+        await o.put("k", random_bytes(DATA_BYTES))
+        await settled(o)
+        assert counts[0] == 1
+
+
+async def test_chunks_without_a_disk_are_counted_and_restored_when_the_daemon_returns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with repairing(tmp_path, monkeypatch) as (o, counts):
+        await stop_daemon(o, 0)
+        await o.put("k", random_bytes(DATA_BYTES))
+        await wait_while(lambda: len(counts) < 2)  # before and after a pass
+        assert counts == [1, 1]
+        await o.disks.start(0)
+        await settled(o)
+        await wait_while(lambda: counts[-1])

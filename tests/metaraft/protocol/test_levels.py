@@ -1,0 +1,192 @@
+"""The version that each command needs, and a check that no field was added without one."""
+
+import typing
+from typing import Any
+
+import msgspec
+import pytest
+
+from cluster.local.create import FOUNDING_LEVEL
+from metaraft.protocol.commands import (
+    AnyCommand,
+    Command,
+    CompleteUpload,
+    CopyObject,
+    CopyPart,
+    CountUnderReplicated,
+    CreateBucket,
+    CreateUpload,
+    DeleteBucket,
+    PutPart,
+    RegisterDisk,
+    ReplaceDisk,
+    SetAcl,
+    Touch,
+)
+from metaraft.protocol.iam.commands import AccessCommand, AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
+from metaraft.protocol.iam.model import (
+    AccessKey,
+    Entity,
+    Grant,
+    Group,
+    KeyUse,
+    ManagedPolicy,
+    PolicyVersion,
+    Role,
+    User,
+)
+from metaraft.protocol.levels import _COMMANDS_OF_2, version_needed
+from metaraft.protocol.model import Checksum, Disk, Part, Parts, RepairProgress, Replicated
+from metaraft.rows.schema import LEVEL
+from tests.metaraft.metadata import put
+
+FIELDS_OF_1 = """
+AbortUpload bucket key upload_id made_before_ms epoch
+AccessKey access_key user sealed_secret created_ms
+Ack disk_id seen
+AcquireLease holder epoch
+AddAccessKey key
+AddHolders scheme chunks
+AddUser user key
+Assembled upload_id parts
+Checksum value type
+ChunkRef chunk_id offset length chunk_bytes
+Coded k m
+CompleteUpload bucket key upload_id generation parts etag checksums condition
+Condition if_match if_none_match if_modified_since_ms if_unmodified_since_ms if_made_ms if_size
+CopyObject source_bucket source_key bucket key owner source_condition condition replace source_which source_revision replace_tags checksums
+CopyPart bucket key upload_id number etag md5 checksums source_bucket source_key source_revision start stop source_which
+CreateBucket name owner scheme
+CreateUpload bucket key nonce content_type headers user_metadata tags checksum owner
+DeleteBucket name
+DeleteMarker
+DeleteObject bucket key condition which owner
+Dereference limit epoch
+Disk disk_id node zone weight state
+DropHolder scheme chunk_id disk_id horizon epoch
+Inline data
+MarkGarbage horizon limit after epoch
+Part size md5 chunks scheme checksums
+Parts parts
+PutObject bucket bucket_id key size etag content_type body chunks headers user_metadata checksums owner condition tags
+PutPart bucket bucket_id key upload_id number etag part chunks
+RaiseLevel level
+RegisterDisk disk
+RemoveAccessKey access_key
+RemoveUser name
+Replicated n
+SetBucketSetting bucket name value
+SetTags bucket key tags which
+SetVersioning bucket versioning
+StoredChunk chunk_id size acks
+Touch padding
+User name canonical_id display_name email created_ms
+Which revision
+"""  # noqa: E501 - a struct a line
+"""All structs in commands, with their fields in version 1."""
+
+ACCESS_COMMANDS = set(typing.get_args(AccessCommand.__value__)) - {AddUser, RemoveUser, AddAccessKey, RemoveAccessKey}
+
+FIELDS_OF_2 = {
+    "CreateBucket": ["region"],
+    "DeleteBucket": ["with_uploads"],
+    "ReplaceDisk": ["disk_id", "disk", "others"],
+    "CountUnderReplicated": ["revision", "chunks", "lost", "epoch"],
+    "ChangeDisk": ["disk_id", "weight", "zone", "state"],
+    "RemoveDisk": ["disk_id", "others", "restore", "active"],
+    "NoteDown": ["disk_id", "since_ms", "epoch"],
+    "ReportRepair": ["progress", "epoch"],
+    "RepairProgress": [*RepairProgress.__struct_fields__],
+    "DropSurplus": ["scheme", "replicas", "epoch"],
+    "SetScheme": ["bucket", "scheme"],
+    "Convert": ["limit", "epoch"],
+    "SurplusReplica": ["chunk_id", "disk_id", "kept"],
+    "Disk": ["address", "down_since_ms", "seat"],
+    "PutObject": ["acl"],
+    "CopyObject": ["acl"],
+    "CreateUpload": ["acl"],
+    "AddAccessKey": ["account"],
+    "User": ["account", "path", "attached", "groups", "boundary", "tags"],
+    "AccessKey": ["active", "expires_ms", "description", "policy", "used"],
+    **{kind.__name__: [*kind.__struct_fields__] for kind in (*ACCESS_COMMANDS, SetAcl)},
+    **{kind.__name__: [*kind.__struct_fields__] for kind in (Entity, Grant, Group, KeyUse, ManagedPolicy)},
+    **{kind.__name__: [*kind.__struct_fields__] for kind in (PolicyVersion, Role)},
+}
+
+CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
+UPLOAD = b"u" * 16
+
+
+def part(checksums: dict[Any, Checksum]) -> Part:
+    """A part with these checksums."""
+    return Part(1, b"m" * 16, (), Replicated(3), checksums)
+
+
+def commands_with(checksums: dict[Any, Checksum]) -> dict[str, Command]:
+    """Each command that can have checksums, with these."""
+    (algorithm,) = checksums
+    small = put("k")
+    return {
+        "PutObject": msgspec.structs.replace(small, checksums=checksums),
+        "PutObject, in a part": msgspec.structs.replace(small, body=Parts((part(CRC), part(checksums)))),
+        "CopyObject": CopyObject("b", "k", "b", "k", checksums=checksums),
+        "CreateUpload": CreateUpload("b", "k", b"nonce123", "t/p", checksum=(algorithm, "FULL_OBJECT")),
+        "PutPart": PutPart("b", 1, "k", UPLOAD, 1, "e", part(checksums)),
+        "CopyPart": CopyPart("b", "k", UPLOAD, 1, "e", b"m" * 16, checksums, "b", "k", 1, 0, 1),
+        "CompleteUpload": CompleteUpload("b", "k", UPLOAD, 1, (1,), "e", checksums),
+    }
+
+
+@pytest.mark.parametrize("name", commands_with(CRC))
+def test_a_checksum_of_a_new_algorithm_needs_version_2(name: str) -> None:
+    assert version_needed(commands_with(CRC)[name]) == 1
+    assert version_needed(commands_with(NEW)[name]) == 2
+
+
+def test_only_additions_need_version_2() -> None:
+    assert version_needed(Touch()) == 1
+    assert version_needed(CreateUpload("b", "k", b"nonce123", "t/p")) == 1
+    assert version_needed(CreateBucket("b", "o", Replicated(3))) == 1
+    assert version_needed(CreateBucket("b", "o", Replicated(3), region="eu-west-1")) == 2
+    assert version_needed(DeleteBucket("b")) == 1
+    assert version_needed(DeleteBucket("b", with_uploads=True)) == 2
+    assert version_needed(ReplaceDisk(b"a" * 16, Disk(b"b" * 16, "n", "z", 1), ())) == 2
+    assert version_needed(CountUnderReplicated(1, 0, 0)) == 2
+    assert version_needed(RegisterDisk(Disk(b"b" * 16, "n", "z", 1))) == 1
+    assert version_needed(RegisterDisk(Disk(b"b" * 16, "n", "z", 1, address="tcp:h:1"))) == 2
+    assert version_needed(msgspec.structs.replace(put("k"), acl=())) == 2
+
+
+def test_additions_to_users_and_keys_need_version_2() -> None:
+    user, key = User("ann", "1", "", ""), AccessKey("AK", "ann", b"sealed")
+    assert version_needed(AddUser(user, key)) == version_needed(AddAccessKey(key)) == 1
+    assert version_needed(AddUser(msgspec.structs.replace(user, account="2"), key)) == 2
+    assert version_needed(AddUser(msgspec.structs.replace(user, tags={"a": "b"}), key)) == 2
+    inactive = msgspec.structs.replace(key, active=False)
+    assert version_needed(AddUser(user, inactive)) == version_needed(AddAccessKey(inactive)) == 2
+    assert version_needed(AddAccessKey(key, account="1")) == 2
+    assert {kind for kind in ACCESS_COMMANDS if kind not in _COMMANDS_OF_2} == set()
+
+
+def structs_in(kind: Any, found: dict[str, list[str]]) -> dict[str, list[str]]:
+    """The fields of all structs in a type."""
+    if isinstance(kind, typing.TypeAliasType):
+        return structs_in(kind.__value__, found)
+    for inner in typing.get_args(kind):
+        structs_in(inner, found)
+    if isinstance(kind, type) and issubclass(kind, msgspec.Struct) and kind.__name__ not in found:
+        found[kind.__name__] = list(kind.__struct_fields__)
+        for inner in typing.get_type_hints(kind).values():
+            structs_in(inner, found)
+    return found
+
+
+def test_every_field_of_a_command_has_a_version() -> None:
+    known = {name: fields for name, *fields in map(str.split, FIELDS_OF_1.strip().splitlines())}
+    for name, fields in FIELDS_OF_2.items():
+        known[name] = known.get(name, []) + fields
+    assert structs_in(AnyCommand, {}) == known
+
+
+def test_new_clusters_start_at_the_highest_level() -> None:
+    assert FOUNDING_LEVEL == LEVEL
