@@ -1,125 +1,114 @@
-"""The public interface of earlier releases still exists: commands and flags, routes, settings, error and exit codes.
+"""The public interface of each earlier release still exists: commands, routes, settings, error codes and exit codes.
 
-`stored/interface-1.json` is the interface of commit 4288a60, read from its program in the same way. Each later release
-with additions gets its own file.
+`stored/interface-N.json` has the interface of one release, and `stored/interface.py` reads that of this checkout.
 """
 
-import ast
-import importlib
 import json
-import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
-import click
-import msgspec
 import pytest
 
-from api.cli.main import main
-from api.s3.protocol.operations import OPERATIONS
-from cluster.config import Config
-from cluster.exit_codes import CommandExit, RoleExit
-from cluster.limits import RENAMED
 from tests.api.whole_cluster import running_cluster
+from tests.stored import interface
+from tests.stored.error_codes import produced_codes
+from tests.stored.routes import STEPS, wrong_responses
 
-ROOT = Path(__file__).parent.parent
-INTERFACE = json.loads((ROOT / "tests/stored/interface-1.json").read_text("utf-8"))
-
-
-class _Started(Exception):
-    """Another program replaced the process."""
-
-
-def program_of(command: click.Command, monkeypatch: pytest.MonkeyPatch) -> click.Command:
-    """The click command of the program that an external command starts."""
-
-    def execv(_path: str, arguments: list[str]) -> None:
-        raise _Started(*arguments[arguments.index("-m") + 1 :])
-
-    monkeypatch.setattr(os, "execv", execv)
-    with pytest.raises(_Started) as started:
-        command.callback(())
-    module, *names = started.value.args
-    package = importlib.util.find_spec(module).submodule_search_locations is not None
-    found = importlib.import_module(f"{module}.__main__" if package else module).main
-    for name in names:
-        found = found.commands[name]
-    return found
+RELEASES = [
+    json.loads(path.read_text("utf-8")) for path in sorted(Path(__file__).parent.glob("stored/interface-*.json"))
+]
 
 
-def parsers(command: click.Command, name: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[str, click.Command]]:
-    """All commands below this one, with their names."""
-    if command.context_settings.get("ignore_unknown_options"):
-        command = program_of(command, monkeypatch)
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for inner in [*command.list_commands(context), *command.commands]:
-            yield from parsers(command.get_command(context, inner), f"{name} {inner}".strip(), monkeypatch)
-    else:
-        yield name, command
+def recorded(section: str) -> list[Any]:
+    """The entries of a section in all releases; those of a dictionary as pairs."""
+    found = [release[section] for release in RELEASES if section in release]
+    assert found, section
+    return [entry for entries in found for entry in (entries.items() if isinstance(entries, dict) else entries)]
 
 
-def accepts(command: click.Command, flag: str) -> bool:
-    """Whether a command accepts the flag, by its current or a former name."""
-    options = [option for option in command.params if isinstance(option, click.Option)]
-    known = {name for option in options for name in (*option.opts, *option.secondary_opts)}
-    normalize = command.context_settings.get("token_normalize_func", str)
-    return flag in known or f"--{normalize(flag.removeprefix('--'))}" in known
+def missing(section: str, present: Mapping[str, Iterable[Any]]) -> list[str]:
+    """The names in a section, and the items listed for them, that are not in `present`."""
+    names = [name for name, _ in recorded(section) if name not in present]
+    return names + [
+        f"{name}: {item}" for name, items in recorded(section) for item in items if item not in present.get(name, items)
+    ]
 
 
-def test_commands_and_flags(monkeypatch: pytest.MonkeyPatch) -> None:
-    present = dict(parsers(main, "", monkeypatch))
-    assert {name for name in INTERFACE["commands"] if name not in present} == set()
-    for name, given in INTERFACE["commands"].items():
-        assert [flag for flag in given if not accepts(present[name], flag)] == [], name
+def test_commands_and_flags() -> None:
+    present = dict(interface.commands())
+    assert missing("commands", {name: interface.flags(command) for name, command in present.items()}) == []
+    assert missing("argument counts", {name: interface.argument_counts(each) for name, each in present.items()}) == []
 
 
-async def test_routes() -> None:
+def test_flags_of_the_roles() -> None:
+    assert missing("roles", {role: interface.role_flags(role) for role in interface.ROLES}) == []
+
+
+@pytest.mark.parametrize("port", STEPS)
+async def test_routes(port: str) -> None:
+    assert missing("routes", {name: [step.route for step in steps] for name, steps in STEPS.items()}) == []
     async with running_cluster() as cluster:
-        for port, app in (("object port", cluster.apps.object), ("operator port", cluster.apps.operator)):
-            for route in INTERFACE["routes"][port]:
-                method, path = route.split(" ")
-                answer = await cluster.call(method, path, app=app)
-                refused = answer.json["code"] if answer.status >= 400 and method != "HEAD" else ""
-                assert answer.status != 405, route
-                assert refused != "NoSuchPath", route
+        assert await wrong_responses(cluster, port) == []
 
 
 def test_s3_operations_with_their_parameters_and_headers() -> None:
-    present = {operation.name: {*operation.parameters, *operation.understood} for operation in OPERATIONS}
-    missing = {name: set(words) - present[name] for name, words in INTERFACE["s3 operations"].items()}
-    assert {name: words for name, words in missing.items() if words} == {}
+    assert missing("s3 operations", interface.s3_words()) == []
 
 
-def settings(struct: Any, where: str = "") -> Iterator[str]:
-    """The keys of a configuration struct with their sections."""
-    for field in msgspec.structs.fields(struct):
-        inner = [
-            hint for hint in (field.type, *getattr(field.type, "__args__", ())) if hasattr(hint, "__struct_fields__")
-        ]
-        if inner:
-            yield from settings(inner[0], f"{where}{field.encode_name}.")
-        else:
-            yield where + field.encode_name
+async def test_each_s3_operation_is_served() -> None:
+    async with running_cluster() as cluster:
+        for request, response in recorded("s3 responses"):
+            assert await interface.s3_response(cluster, request) == response, request
+
+
+async def test_each_iam_and_sts_action_is_served_and_accepts_its_parameters() -> None:
+    async with running_cluster() as cluster:
+        for action, response in recorded("iam responses"):
+            assert await interface.iam_response(cluster, action) == response, action
+        for action, parameters in recorded("iam actions"):  # unsigned, so that no action changes anything
+            assert "unsupported" not in await interface.iam_response(cluster, action, parameters, sign=False), action
+
+
+async def test_metrics() -> None:
+    async with running_cluster() as cluster:
+        assert set(recorded("metrics")) - (await interface.metrics(cluster)).items() == set()
 
 
 def test_settings() -> None:
-    former = {f"{section}.{name}" for section, names in RENAMED.items() for name in names}
-    assert set(INTERFACE["configuration"]) - set(settings(Config)) - former == set()
+    assert set(recorded("configuration")) - set(interface.configuration_keys()) == set()
 
 
 def test_error_codes() -> None:
-    texts = {
-        node.value
-        for top in ("cluster", "metaraft", "chunkd", "api")
-        for path in (ROOT / top).rglob("*.py")
-        for node in ast.walk(ast.parse(path.read_text("utf-8")))
-        if isinstance(node, ast.Constant) and isinstance(node.value, str)
-    }
-    assert set(INTERFACE["error codes"]) - texts == set()
+    assert set(recorded("error codes")) - interface.error_codes() == set()
+
+
+def test_each_dialect_sends_the_same_status_and_code_for_an_error() -> None:
+    for code, responses in recorded("error responses"):
+        assert interface.error_responses(code) == responses, code
 
 
 def test_exit_codes() -> None:
-    present = {f"command {code.name}": code for code in CommandExit} | {f"role {code.name}": code for code in RoleExit}
-    assert {name: present[name] for name in INTERFACE["exit codes"]} == INTERFACE["exit codes"]
+    assert set(recorded("exit codes")) - interface.exit_codes().items() == set()
+
+
+@pytest.mark.parametrize(
+    ("source", "counts"),
+    [
+        ("raise Refused('Code', 'text')", True),
+        ("def f(): return Failed('unavailable', 'Code', 'text')", True),
+        ("raise Unavailable(error.code if passed else 'Code', 'text')", True),
+        ("_CODE = 'Code'\ndef f(): raise Corrupt(_CODE, 'text')", True),
+        ("def check(value, code): raise Refused(code, 'text')\ncheck(1, 'Code')", True),
+        ("class Setting:\n absent: str\nCORS = Setting(absent='Code')\nraise Refused(CORS.absent, 'text')", True),
+        ("STATUS = {'Code': 404}", False),
+        ("Operation(errors=('Code',))", False),
+        ("if error.code == 'Code': raise Refused(error.code, 'text')", False),
+        ("raise Refused('Other', 'Code')", False),
+        ("Refused('Code', 'never raised')", False),
+        ("_CODE = 'Code'", False),
+        ("def check(value, code): raise Refused(code, 'text')\ncheck('Code', 'Other')", False),
+    ],
+)
+def test_a_string_counts_as_an_error_code_only_where_an_error_gets_it(source: str, counts: bool) -> None:
+    assert ("Code" in produced_codes([source])) == counts
