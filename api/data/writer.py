@@ -18,7 +18,8 @@ from contextlib import asynccontextmanager
 import trio
 
 from api.data.buffers import TRIM_S, BufferPool
-from api.data.chunk_upload import LateAcks, Replication, Resources, ShortReports
+from api.data.chunk_upload import Replication, Resources
+from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import BodyReceiver, Packet, Received, check_size

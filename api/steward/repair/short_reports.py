@@ -1,4 +1,4 @@
-"""Restores the chunks that writers have reported with too few replicas (`api.data.chunk_upload.ShortReports`).
+"""Restores the chunks that writers have reported with too few replicas (`api.data.late_acks.ShortReports`).
 
 A daemon keeps a report until the steward has dealt with it, so another steward finds what is left.
 """

@@ -11,7 +11,8 @@ import trio
 from api.access.call import Call
 from api.access.principal import Principal
 from api.data.buffers import SMALL_BYTES, BufferPool
-from api.data.chunk_upload import LateAcks, NamedChunk, Replication, Resources, ShortReports
+from api.data.chunk_upload import NamedChunk, Replication, Resources
+from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import Received

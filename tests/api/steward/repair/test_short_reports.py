@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import trio
 
-from api.data import chunk_upload as replication
+from api.data import late_acks
 from api.steward.repair import re_replication
 from api.steward.repair.re_replication import ReReplication
 from chunkd.store import short_chunks
@@ -97,7 +97,7 @@ async def test_a_commit_whose_outcome_is_unknown_is_reported_too(
         assert [*replicas(o).values()] == [3]
 
 
-@pytest.mark.parametrize("limit", [(replication, "_QUEUE_MAX"), (short_chunks, "SHORT_MAX")], ids=["writer", "daemon"])
+@pytest.mark.parametrize("limit", [(late_acks, "_QUEUE_MAX"), (short_chunks, "SHORT_MAX")], ids=["writer", "daemon"])
 async def test_all_chunks_are_counted_if_reports_overflow(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, limit: tuple[object, str]
 ) -> None:

@@ -7,8 +7,8 @@ import pytest
 import trio
 import trio.testing
 
-from api.data import chunk_upload as replication
-from api.data.chunk_upload import LateAcks
+from api.data import late_acks
+from api.data.late_acks import LateAcks
 from cluster.errors import Unavailable
 from metaraft.protocol.commands import Ack, AddHolders, Command, StoredChunk
 from metaraft.protocol.model import Replicated
@@ -75,7 +75,7 @@ async def test_acks_that_come_together_are_reported_together(
 async def test_a_command_is_never_longer_than_a_batch(
     nursery: trio.Nursery, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replication, "_BATCH_MAX", 3)
+    monkeypatch.setattr(late_acks, "_BATCH_MAX", 3)
     meta = AckRecorder()
     start(nursery, meta, range(8))
     await later(mock_clock, 5)
@@ -101,7 +101,7 @@ async def test_a_failed_report_is_retried_and_after_some_tries_left_to_repair(
 async def test_a_full_queue_drops_acks(
     nursery: trio.Nursery, mock_clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replication, "_QUEUE_MAX", 4)
+    monkeypatch.setattr(late_acks, "_QUEUE_MAX", 4)
     meta = AckRecorder()
     start(nursery, meta, range(9))
     await later(mock_clock, 5)

@@ -1,0 +1,127 @@
+"""What a writer reports after a commit: late acknowledgements, and chunks that have too few replicas.
+
+A commit waits only for the write quorum. `LateAcks` adds the replicas that arrive later to the metadata. `ShortReports`
+names the chunks that still lack replicas, so that the steward repairs them.
+"""
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+
+import trio
+
+from api.data.nodes import Nodes
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.log import get_logger
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands import AddHolders, StoredChunk
+from metaraft.protocol.model import Scheme
+
+_log = get_logger("writer")
+
+_BATCH_MAX = 1000
+_QUEUE_MAX = 10_000
+_TRIES = 3
+
+
+class ShortReports:
+    """Reports chunks with too few replicas to any chunk daemon, where the steward reads them.
+
+    The queue is bounded. After an overflow the next report has a flag, which makes the steward scan all chunks.
+    """
+
+    def __init__(self, nodes: Nodes, config: Config) -> None:
+        self._nodes = nodes
+        self._timings = config.timings
+        self._queue: dict[bytes, None] = {}
+        self._dropped = 0
+        self._queued = trio.Event()
+
+    def add(self, chunk_id: bytes) -> None:
+        """Queue a chunk."""
+        if len(self._queue) < _QUEUE_MAX:
+            self._queue[chunk_id] = None
+        else:
+            self._dropped += 1
+        self._queued.set()
+
+    async def run(self) -> None:
+        """Report until cancelled: at once, and then once per `timings.late_acks_s`."""
+        while True:
+            await self._queued.wait()
+            ids, dropped = tuple(islice(self._queue, _BATCH_MAX)), self._dropped
+            if not await self._report(ids, dropped=dropped > 0):
+                await trio.sleep(self._timings.reconnect_s)
+                continue
+            self._dropped -= dropped
+            for chunk_id in ids:
+                del self._queue[chunk_id]
+            if not self._queue and not self._dropped:
+                self._queued = trio.Event()
+            await trio.sleep(self._timings.late_acks_s)
+
+    async def _report(self, ids: tuple[bytes, ...], *, dropped: bool) -> bool:
+        """Send the report, and return whether a daemon took it. Daemons that are reliably up are tried first."""
+        is_up = {state.disk_id for state in self._nodes.status() if state.liveness == "up"}
+        for node in sorted(self._nodes.responding(), key=lambda node: node.disk_id not in is_up):
+            with suppress(TrilithError):
+                await node.note_short(ids, dropped=dropped, deadline=trio.current_time() + self._timings.connect_s)
+                return True
+        return False
+
+
+class LateAcks:
+    """Reports acknowledgements that came after their commit: one command per `timings.late_acks_s` and API process.
+
+    Durability does not depend on them, because the commit had its write quorum. So the queue is bounded, and an
+    acknowledgement that cannot be reported is dropped. `on_dropped` is then called with the chunk's id.
+    """
+
+    def __init__(self, meta: Metadata, config: Config, on_dropped: Callable[[bytes], object]) -> None:
+        self._meta = meta
+        self._on_dropped = on_dropped
+        self._timings = config.timings
+        self._queue: deque[tuple[Scheme, StoredChunk]] = deque()
+        self._queued = trio.Event()
+
+    def add(self, scheme: Scheme, chunk: StoredChunk) -> None:
+        """Queue further acknowledgements of a chunk; drop them if the queue is full."""
+        if len(self._queue) >= _QUEUE_MAX:
+            _log.warning("late_acks_dropped", chunk=chunk.chunk_id.hex(), queued=len(self._queue))
+            self._on_dropped(chunk.chunk_id)
+            return
+        self._queue.append((scheme, chunk))
+        self._queued.set()
+
+    async def run(self) -> None:
+        """Report until cancelled."""
+        while True:
+            await self._queued.wait()
+            await trio.sleep(self._timings.late_acks_s)
+            if self._queue:
+                await self._report(self._take())
+            else:
+                self._queued = trio.Event()
+
+    def _take(self) -> AddHolders:
+        """The next command: chunks of one scheme."""
+        scheme = self._queue[0][0]
+        chunks: list[StoredChunk] = []
+        while self._queue and self._queue[0][0] == scheme and len(chunks) < _BATCH_MAX:
+            chunks.append(self._queue.popleft()[1])
+        return AddHolders(scheme=scheme, chunks=tuple(chunks))
+
+    async def _report(self, batch: AddHolders) -> None:
+        for _ in range(_TRIES):
+            try:
+                await self._meta.commit(batch, deadline=trio.current_time() + self._timings.metadata_deadline_s)
+            except TrilithError as error:
+                _log.info("late_acks_failed", chunks=len(batch.chunks), code=error.code, reason=error.message)
+                await trio.sleep(self._timings.reconnect_s)
+            else:
+                return
+        _log.warning("late_acks_dropped", chunks=len(batch.chunks))
+        for chunk in batch.chunks:
+            self._on_dropped(chunk.chunk_id)
