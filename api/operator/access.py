@@ -27,6 +27,7 @@ from api.native.errors import no_route
 from api.native.headers import known_parameters
 from api.operations.commits import read
 from api.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
+from api.operator.schema import Explanation, PolicyChecked
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.iam.model import AccessKey, Entity, ManagedPolicy
@@ -70,7 +71,7 @@ class AccessHandlers:
             policy = await self._access.check_policy(query["bucket"], document, call, context)
         else:
             policy = _parse_identity(document)
-        return json_response(200, {"statements": len(policy.statements)})
+        return json_response(200, PolicyChecked(len(policy.statements)))
 
     async def _explain(self, request: Request, query: Mapping[str, str], call: Call) -> Response:
         conditions = {name.lower(): value for name, value in query.items() if ":" in name}
@@ -85,10 +86,9 @@ class AccessHandlers:
         policy = parse(document, "bucket", check.bucket) if document else None
         caller, note = await self._of_user(own, call) if "user" in own else (await self._of_key(own, call), "")
         if isinstance(caller, str):
-            return json_response(200, {"allowed": False, "reason": f"denied: {caller}"})
+            return json_response(200, Explanation(allowed=False, reason=f"denied: {caller}"))
         decision = await self._authorizer.explain(caller, check, call, policy)
-        noted = {"note": note} if note else {}
-        return json_response(200, {"allowed": decision.allowed, "reason": str(decision), **noted})
+        return json_response(200, Explanation(decision.allowed, str(decision), note))
 
     async def _of_user(self, query: Mapping[str, str], call: Call) -> tuple[Caller, str]:
         """The caller of a user's key that has no policy of its own, and a note if no key of the user works."""

@@ -15,7 +15,7 @@ from api.access.principal import Principal
 from api.http.messages import Request, Response
 from api.native.bodies import json_response
 from api.native.errors import no_route
-from api.operator.status import RepairFacts, StatusFacts
+from api.operator.schema import RepairFacts, StatusFacts
 
 STEP_S = 5
 """A step costs a call to each member, and one query (chosen, not measured)."""

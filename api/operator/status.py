@@ -17,6 +17,7 @@ from api.data.space import disks_in_use, is_absent
 from api.http.messages import Request, Response
 from api.native.bodies import json_response
 from api.native.errors import no_route
+from api.operator.schema import ApiFacts, ChunkdFacts, MemberFacts, RepairFacts, StatusFacts, UnderReplicatedFacts
 from chunkd.protocol.client import NodeStatus
 from cluster.config import Address, Config, TcpAddress, address
 from cluster.errors import TrilithError
@@ -26,126 +27,6 @@ from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
 
 PATH = b"/status"
-
-
-class MemberFacts(msgspec.Struct):
-    """A metadata member: its `MemberStatus`. `set_hash` is equal at equal `applied`; `compared` is the newest index at
-    which a majority was found to be equal. The current scrub has read `walk_rows`; the last one ended at `walked_ms`,
-    by the wall clock. `error`: why the member cannot be reached, or how its database is corrupt. `host`: where this
-    process reaches it; empty for a Unix socket."""
-
-    name: str
-    slot: int
-    up: bool
-    role: str
-    term: int
-    commit: int
-    applied: int
-    last_index: int
-    revision: int
-    set_hash: str
-    log_bytes: int
-    bytes_free: int
-    pid: int
-    refusal: str
-    skew_ms: int
-    compared: int
-    rows: int
-    walk_rows: int
-    walked_ms: int
-    error: str
-    host: str = ""
-
-
-class ChunkdFacts(msgspec.Struct):
-    """A chunk daemon and its disk. `bad`: corrupt replicas that are not restored yet. `down_since_ms`: by state time,
-    from which its replicas are `absent` after a while. `draining`: how many chunks a draining disk still has (None: it
-    is not draining, or they are not counted yet). `latency_ms`: average time to the first byte of recent reads.
-    `scrubbed_ms`: end of the last scrub by the wall clock; `scrub_percent` of the present one are done, and it ends in
-    about `scrub_seconds_left`. `errors`: failed disk calls and corrupt replicas since the daemon's start. `host`: where
-    other nodes reach it; empty for a Unix socket, and for a daemon of another host while there is no leader."""
-
-    name: str
-    up: bool
-    disk_id: str
-    zone: str
-    registered: bool
-    state: str
-    reason: str
-    chunks: int
-    bytes_total: int
-    bytes_free: int
-    bad: int
-    weight: int = 0
-    down_since_ms: int | None = None
-    absent: bool = False
-    is_draining: bool = False
-    draining: int | None = None
-    latency_ms: float = 0.0
-    scrubbed_ms: int = 0
-    scrub_percent: float = 0.0
-    scrub_seconds_left: int = 0
-    bad_bytes: int = 0
-    errors: int = 0
-    host: str = ""
-
-
-class ApiFacts(msgspec.Struct):
-    """This API process."""
-
-    name: str
-    pid: int
-    up_s: float
-    requests_in_flight: int
-    connections: int
-
-
-class UnderReplicatedFacts(msgspec.Struct):
-    """Chunks with fewer replicas than their bucket requires; `lost`: those without any.
-    `chunks` is None until they are counted."""
-
-    chunks: int | None
-    lost: int
-
-
-class RepairFacts(msgspec.Struct):
-    """The steward's work on the replicas: see `RepairProgress`. `seconds_left` is None while it is not known."""
-
-    step: str
-    chunks: int
-    checked: int
-    made: int
-    made_bytes: int
-    left: int
-    left_bytes: int
-    bytes_per_s: int
-    seconds_left: int | None
-    garbage_bytes: int
-
-
-class StatusFacts(msgspec.Struct):
-    """The response. `ready`: the default bucket exists and each configured disk is registered, except for new ones that
-    an operator has yet to take into use.
-
-    `state`: `ok`; `degraded` if anything is down or refuses requests, or chunks are under-replicated; `unavailable`
-    without a leader with a quorum, or with fewer disks than a write needs; `reasons` says why. `level` is the feature
-    level, `level_max` the one that it can be raised to (0: not known).
-    """
-
-    cluster_id: str
-    state: str
-    ready: bool
-    leader: str | None
-    term: int
-    state_time_ms: int
-    members: list[MemberFacts]
-    chunkds: list[ChunkdFacts]
-    api: ApiFacts
-    level: int
-    level_max: int
-    under_replicated: UnderReplicatedFacts | None = None
-    reasons: list[str] = []
-    repair: RepairFacts | None = None
 
 
 class Process:

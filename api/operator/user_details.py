@@ -6,6 +6,7 @@ from api.access.call import Call
 from api.access.rights import rights_in
 from api.http.timestamps import iso_time
 from api.operations.commits import read
+from api.operator.schema import KeyDetails
 from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import AccessKey, User
@@ -14,18 +15,6 @@ from metaraft.protocol.queries import GetAccessKey
 
 KEYS_MAX = 200
 """Keys that one page of users may have, unless they are all of one user: each costs a read (chosen)."""
-
-
-class KeyDetails(msgspec.Struct):
-    """An access key. `rights` narrow it to a part of what its user may; None: it may all that."""
-
-    access_key: str
-    active: bool
-    created: str
-    expires: str | None
-    used: str | None
-    description: str
-    rights: str | None
 
 
 class UserDetails(msgspec.Struct):

@@ -15,8 +15,7 @@ that part of what its user may.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable
 from urllib.parse import unquote_to_bytes
 
 import msgspec
@@ -24,14 +23,24 @@ import msgspec
 from api.access.call import Call
 from api.access.identities import user_arn
 from api.access.principal import Context, Principal, common_facts
-from api.access.rights import Right, Rights, rights_on
+from api.access.rights import Rights, rights_on
 from api.http.messages import Request, Response, parse_query
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.native.bodies import json_response, read_whole
 from api.native.errors import no_route
 from api.native.headers import idempotency_key, known_parameters, page_limit
 from api.operations.users import NewKey, NewUser, Users
-from api.operator.user_details import KEYS_MAX, KeyDetails, read_details
+from api.operator.schema import (
+    DetailedUserEntry,
+    KeyAdded,
+    KeyBody,
+    KeyChange,
+    UserBody,
+    UserChange,
+    UserEntry,
+    UserPage,
+)
+from api.operator.user_details import KEYS_MAX, read_details
 from cluster.errors import Refused, TrilithError
 from cluster.identity import Credentials
 from cluster.limits import LIST_LIMIT_MAX, Limits
@@ -42,70 +51,6 @@ PREFIXES = (b"/users", b"/keys")
 """Prefixes of all paths of this module."""
 
 type Handler = Callable[[Request, str, Call], Awaitable[Response]]
-
-
-class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that adds a key."""
-
-    access_key: str | None = None
-    secret_key: str | None = None
-    expires: str | None = None
-    description: str = ""
-    buckets: tuple[str, ...] = ()
-    rights: tuple[Right, ...] = ()
-    policy: dict[str, Any] | None = None
-
-    def __repr__(self) -> str:
-        return f"{type(self).__name__}({self.access_key!r}, [hidden])"
-
-
-class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that adds a user."""
-
-    name: str
-    id: str | None = None
-    display_name: str | None = None
-    email: str | None = None
-
-
-class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that changes the rights of a user."""
-
-    buckets: tuple[str, ...]
-    rights: tuple[Right, ...]
-
-
-class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that changes a key."""
-
-    active: bool | None = None
-    expires: str | msgspec.UnsetType | None = msgspec.UNSET
-
-
-class UserEntry(msgspec.Struct):
-    """A user in a listing."""
-
-    name: str
-    id: str
-    display_name: str
-    email: str
-    created: str
-    access_keys: tuple[str, ...]
-    arn: str
-
-
-class DetailedUserEntry(UserEntry):
-    """The same with `UserDetails`."""
-
-    rights: tuple[str, ...] | None
-    keys: tuple[KeyDetails, ...]
-
-
-class UserPage(msgspec.Struct):
-    """One page of users; `next` is the `after` of the next page, None at the end."""
-
-    users: Sequence[UserEntry]
-    next: str | None
 
 
 class UserHandlers:
@@ -174,7 +119,7 @@ class UserHandlers:
         new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights)
         user, key = await self._users.add(new, call)
         added = {"name": user.name, "id": user.canonical_id, "display_name": user.display_name, "email": user.email}
-        return _key_added(added | {"arn": user_arn(user)}, key, body, rights)
+        return _key_added(key, body, rights, **added, arn=user_arn(user))
 
     async def _change(self, request: Request, name: str, call: Call) -> Response:
         body = await self._body(request, UserChange)
@@ -186,10 +131,8 @@ class UserHandlers:
         rights = _rights(body)
         key = await self._users.add_key(name, _new_key(body, rights), call)
         request.notes.resource = f"/users/{name}/keys/{key.access_key}"
-        added = {"user": name}
-        if rights is not None and (warning := await self._warning(request, name, key.access_key, rights, call)):
-            added["warning"] = warning
-        return _key_added(added, key, body, rights)
+        warning = rights and await self._warning(request, name, key.access_key, rights, call)
+        return _key_added(key, body, rights, user=name, warning=warning or None)
 
     async def _warning(self, request: Request, name: str, access_key: str, rights: Rights, call: Call) -> str:
         """Why a new key cannot use all its rights; empty if it can."""
@@ -253,13 +196,13 @@ def _expires_ms(text: str | None) -> int:
     return expires_ms
 
 
-def _key_added(added: dict[str, str], key: Credentials, body: KeyBody, rights: Rights | None) -> Response:
+def _key_added(key: Credentials, body: KeyBody, rights: Rights | None, **fields: str | None) -> Response:
     """The response with a new key. It has the secret only if that was generated here."""
-    added |= {"access_key": key.access_key}
-    if body.secret_key is None:
-        added["secret_key"] = key.secret_key
-    if body.expires is not None:
-        added["expires"] = iso_time(_expires_ms(body.expires))
-    if rights is not None:
-        added["rights"] = str(rights)
+    added = KeyAdded(
+        access_key=key.access_key,
+        secret_key=key.secret_key if body.secret_key is None else None,
+        expires=body.expires and iso_time(_expires_ms(body.expires)),
+        rights=rights and str(rights),
+        **fields,
+    )
     return _json(201, added)

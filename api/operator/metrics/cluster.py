@@ -6,7 +6,7 @@ from typing import get_args
 from prometheus_client.core import Metric
 
 from api.operator.metrics.families import Row, gauges, states
-from api.operator.status import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from metaraft.protocol.messages import Role
 from metaraft.protocol.queries import UsageFound
 

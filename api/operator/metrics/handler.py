@@ -21,7 +21,8 @@ from api.native.errors import error_response, no_route
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.metrics.token import PREFIX, derived_tokens
-from api.operator.status import StatusFacts, StatusHandler
+from api.operator.schema import StatusFacts
+from api.operator.status import StatusHandler
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.operator.history import EVENTS_MAX, Events
-from api.operator.status import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from tests.api.console.signed_in import Browser
 from tests.api.operator.test_metrics import scrape, value
 from tests.api.whole_cluster import refused, running_cluster

@@ -1,0 +1,245 @@
+"""The JSON bodies of the operator API's requests and responses, shared by the server and the `trilith` command.
+
+The command must start quickly, so this module imports nothing slower than msgspec. A field that older servers do not
+send has a default. Fields are sent in the order in which they are declared.
+"""
+
+from typing import Any
+
+import msgspec
+
+from api.access.rights import Right
+
+
+class MemberFacts(msgspec.Struct):
+    """A metadata member: its `MemberStatus`. `set_hash` is equal at equal `applied`; `compared` is the newest index at
+    which a majority was found to be equal. The current scrub has read `walk_rows`; the last one ended at `walked_ms`,
+    by the wall clock. `error`: why the member cannot be reached, or how its database is corrupt. `host`: where this
+    process reaches it; empty for a Unix socket."""
+
+    name: str
+    slot: int
+    up: bool
+    role: str
+    term: int
+    commit: int
+    applied: int
+    last_index: int
+    revision: int
+    set_hash: str
+    log_bytes: int
+    bytes_free: int
+    pid: int
+    refusal: str
+    skew_ms: int
+    compared: int
+    rows: int
+    walk_rows: int
+    walked_ms: int
+    error: str
+    host: str = ""
+
+
+class ChunkdFacts(msgspec.Struct):
+    """A chunk daemon and its disk. `bad`: corrupt replicas that are not restored yet. `down_since_ms`: by state time,
+    from which its replicas are `absent` after a while. `draining`: how many chunks a draining disk still has (None: it
+    is not draining, or they are not counted yet). `latency_ms`: average time to the first byte of recent reads.
+    `scrubbed_ms`: end of the last scrub by the wall clock; `scrub_percent` of the present one are done, and it ends in
+    about `scrub_seconds_left`. `errors`: failed disk calls and corrupt replicas since the daemon's start. `host`: where
+    other nodes reach it; empty for a Unix socket, and for a daemon of another host while there is no leader."""
+
+    name: str
+    up: bool
+    disk_id: str
+    zone: str
+    registered: bool
+    state: str
+    reason: str
+    chunks: int
+    bytes_total: int
+    bytes_free: int
+    bad: int
+    weight: int = 0
+    down_since_ms: int | None = None
+    absent: bool = False
+    is_draining: bool = False
+    draining: int | None = None
+    latency_ms: float = 0.0
+    scrubbed_ms: int = 0
+    scrub_percent: float = 0.0
+    scrub_seconds_left: int = 0
+    bad_bytes: int = 0
+    errors: int = 0
+    host: str = ""
+
+
+class ApiFacts(msgspec.Struct):
+    """This API process."""
+
+    name: str
+    pid: int
+    up_s: float
+    requests_in_flight: int
+    connections: int
+
+
+class UnderReplicatedFacts(msgspec.Struct):
+    """Chunks with fewer replicas than their bucket requires; `lost`: those without any.
+    `chunks` is None until they are counted."""
+
+    chunks: int | None
+    lost: int
+
+
+class RepairFacts(msgspec.Struct):
+    """The steward's work on the replicas: see `RepairProgress`. `seconds_left` is None while it is not known."""
+
+    step: str
+    chunks: int
+    checked: int
+    made: int
+    made_bytes: int
+    left: int
+    left_bytes: int
+    bytes_per_s: int
+    seconds_left: int | None
+    garbage_bytes: int
+
+
+class StatusFacts(msgspec.Struct):
+    """The response to `GET /status`.
+
+    `ready`: the default bucket exists and each configured disk is registered, except for new ones that an operator
+    has yet to take into use.
+
+    `state`: `ok`; `degraded` if anything is down or refuses requests, or chunks are under-replicated; `unavailable`
+    without a leader with a quorum, or with fewer disks than a write needs; `reasons` says why. `level` is the feature
+    level, and `level_max` the level that it can be raised to; 0 means unknown.
+    """
+
+    cluster_id: str
+    state: str
+    ready: bool
+    leader: str | None
+    term: int
+    state_time_ms: int
+    members: list[MemberFacts]
+    chunkds: list[ChunkdFacts]
+    api: ApiFacts
+    level: int = 0
+    level_max: int = 0
+    under_replicated: UnderReplicatedFacts | None = None
+    reasons: list[str] = []
+    repair: RepairFacts | None = None
+
+
+class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The body of a request that adds a key."""
+
+    access_key: str | None = None
+    secret_key: str | None = None
+    expires: str | None = None
+    description: str = ""
+    buckets: tuple[str, ...] = ()
+    rights: tuple[Right, ...] = ()
+    policy: dict[str, Any] | None = None
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({self.access_key!r}, [hidden])"
+
+
+class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """The body of a request that adds a user."""
+
+    name: str
+    id: str | None = None
+    display_name: str | None = None
+    email: str | None = None
+
+
+class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that changes the rights of a user."""
+
+    buckets: tuple[str, ...]
+    rights: tuple[Right, ...]
+
+
+class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that changes a key."""
+
+    active: bool | None = None
+    expires: str | msgspec.UnsetType | None = msgspec.UNSET
+
+
+class KeyAdded(msgspec.Struct, omit_defaults=True, kw_only=True):
+    """The response to a request that adds a user (with the fields from `name` to `arn`) or a key (with `user`).
+
+    `secret_key` is present only if the server generated it. `warning` says why the key cannot use all its rights.
+    """
+
+    name: str | None = None
+    id: str | None = None
+    display_name: str | None = None
+    email: str | None = None
+    arn: str | None = None
+    user: str | None = None
+    warning: str | None = None
+    access_key: str
+    secret_key: str | None = None
+    expires: str | None = None
+    rights: str | None = None
+
+    def __repr__(self) -> str:
+        return f"KeyAdded({self.access_key!r}, [hidden])"
+
+
+class KeyDetails(msgspec.Struct):
+    """An access key. `rights` restrict it to a part of its user's rights; None means that it has all of them."""
+
+    access_key: str
+    active: bool
+    created: str
+    expires: str | None
+    used: str | None
+    description: str
+    rights: str | None
+
+
+class UserEntry(msgspec.Struct):
+    """A user in a listing."""
+
+    name: str
+    id: str
+    display_name: str
+    email: str
+    created: str
+    access_keys: tuple[str, ...]
+    arn: str = ""
+
+
+class DetailedUserEntry(UserEntry):
+    """A user in a listing with `details=true`. `rights` is None for an IAM user without keys, who can do nothing."""
+
+    rights: tuple[str, ...] | None = None
+    keys: tuple[KeyDetails, ...] = ()
+
+
+class UserPage[T: UserEntry](msgspec.Struct):
+    """The response to `GET /users`. `next` is the `after` of the next page, or None on the last page."""
+
+    users: list[T]
+    next: str | None
+
+
+class PolicyChecked(msgspec.Struct):
+    """The response to `POST /access/check`."""
+
+    statements: int
+
+
+class Explanation(msgspec.Struct, omit_defaults=True):
+    """The response to `POST /access/explain`. It has a `note` if the user has no access key that works."""
+
+    allowed: bool
+    reason: str
+    note: str = ""
