@@ -202,7 +202,7 @@ def _key_added(key: Credentials, body: KeyBody, rights: Rights | None, **fields:
         access_key=key.access_key,
         secret_key=key.secret_key if body.secret_key is None else None,
         expires=body.expires and iso_time(_expires_ms(body.expires)),
-        rights=rights and str(rights),
+        rights=None if rights is None else str(rights),
         **fields,
     )
     return _json(201, added)
