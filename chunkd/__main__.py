@@ -7,13 +7,13 @@ unmounted disk).
 
 import argparse
 import ctypes
-import secrets
 import signal
 import sys
 from pathlib import Path
 
 import trio
 
+from chunkd.prepare import prepare_replacement
 from chunkd.protocol.messages import DiskState
 from chunkd.server import ChunkServer, DiskGone
 from chunkd.store import layout
@@ -27,8 +27,6 @@ from cluster.limits import MIB
 from cluster.local.hints import replace_disk
 from cluster.log import get_logger
 from cluster.process import leaves, notify_ready, start_role
-
-DISK_ID_BYTES = 16
 
 _M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # malloc.h
 
@@ -64,8 +62,7 @@ def _prepare(node: ChunkdConfig, config: Config) -> None:
     if not Path(config.base, FILE_NAME).exists():  # while a cluster is being created, its file has another name
         layout.prepare(directory, config.cluster_id, node.disk_id)
         return
-    disk_id = secrets.token_hex(DISK_ID_BYTES)
-    layout.prepare(directory, config.cluster_id, disk_id, node.name)
+    disk_id = prepare_replacement(config, node)
     _log.info("prepared", folder=str(directory), disk=disk_id, next=replace_disk(node.name, config.base))
     ask_to_start(Path(config.base, RUN_NAME), node.name)
 

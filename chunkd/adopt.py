@@ -1,9 +1,9 @@
-"""`python -P -m chunkd.adopt FOLDER --cluster-id ID`: gives a disk of an old cluster to a restored one.
+"""Gives a disk of an old cluster to a restored one.
 
 Rules:
 * The disk keeps its id, by which the restored metadata refers to it; only its cluster id changes. From then on daemons
   of the old cluster refuse the folder. The chunk files stay as they are.
-* A folder in use by a daemon is refused, and the folder stays locked until this program ends.
+* A folder in use by a daemon is refused, and the folder stays locked until the disk has changed its cluster.
 * Deleted chunks still in the trash are restored first: the metadata is older than the disk, so it may refer to chunks
   deleted since. Those that nothing refers to are orphans and are deleted again as such. This happens only while the
   disk changes its cluster: what the new cluster deleted stays deleted.
@@ -14,10 +14,8 @@ Rules:
 
 from pathlib import Path
 
-import click
 import msgspec
 
-from api.cli.output import command, print_json
 from chunkd.store import layout as folder
 from chunkd.store.layout import Layout
 from cluster.disk import Disk, lock_folder
@@ -81,21 +79,3 @@ def _restore_deleted(disk: Disk, layout: Layout) -> int:
 
 def _count(disk: Disk, layout: Layout) -> int:
     return sum(1 for _ in folder.chunk_names(disk, layout))
-
-
-@click.command()
-@click.argument("directory", metavar="FOLDER", type=click.Path(path_type=Path))
-@click.option("--cluster-id", help="The cluster that gets the disk; without it nothing is changed.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@command
-def main(directory: Path, cluster_id: str | None, as_json: bool) -> None:
-    """Give the disk in FOLDER to a restored cluster."""
-    done = look(directory) if cluster_id is None else adopt(directory, cluster_id)
-    if as_json:
-        print_json(done)
-    else:
-        click.echo(f"disk {done.disk_id}: from {done.cluster_id}, {done.chunks} chunks, {done.taken_back} restored")
-
-
-if __name__ == "__main__":
-    main()

@@ -52,6 +52,8 @@ api.console, api.s3 < api
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
 api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
+api.cli.local < api.cli.nodes
+api.cli.metadata < api.cli.check
 api.cli.users < api.cli.importing
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
@@ -151,6 +153,8 @@ def violation(root: Path, importer: str, module: str) -> str | None:
         return "data from a network or a disk is never unpickled"
     if top == "pysyncobj" and not within(importer, PYSYNCOBJ):
         return "only the Raft core uses pysyncobj, and the simulator, which removes its guards"
+    if top == "click" and package in ("cluster", "metaraft", "chunkd"):
+        return "commands belong to the command line"
     if within(importer, (COMMAND_LINE,)) and top in ("metaraft", "chunkd"):
         return None
     if top in TOPS and not within(module, TOPS[package]):
@@ -214,6 +218,9 @@ def test_all_packages_are_checked() -> None:
     ("file", "source"),
     [
         ("cluster/local/create.py", "import api.cli.main"),
+        ("cluster/local/create.py", "import click"),
+        ("metaraft/members/replace.py", "from click import echo"),
+        ("chunkd/adopt.py", "import click"),
         ("api/app.py", "from api.cli import main"),
         ("api/cli/main.py", "import chaos.bench.throughput"),
         ("cluster/config.py", "from metaraft.protocol.model import Bucket"),

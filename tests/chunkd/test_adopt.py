@@ -1,12 +1,8 @@
 """Giving a disk to a restored cluster: it keeps its id and chunks, and gets back those deleted recently."""
 
 import os
-import subprocess
-import sys
 from pathlib import Path
-from typing import Any
 
-import msgspec
 import pytest
 
 from chunkd.adopt import Adopted, adopt, look
@@ -15,7 +11,6 @@ from chunkd.store import layout
 from chunkd.store.store import Store
 from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
-from cluster.exit_codes import CommandExit
 from cluster.limits import Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
 from tests.chunkd.daemon import CLUSTER, open_disk, random_bytes
@@ -153,21 +148,16 @@ def test_after_a_power_cut_at_any_step_adopting_again_succeeds(tmp_path: Path, *
     raise AssertionError(f"there are more than {STEPS_MAX} steps")
 
 
-def test_the_program_prints_its_result_or_its_error(tmp_path: Path) -> None:
-    layout.prepare(tmp_path / "disk", CLUSTER, DISK)
-
-    def run(*arguments: str) -> tuple[int, dict[str, Any]]:
-        command = [sys.executable, "-P", "-m", "chunkd.adopt", *arguments, "--json"]
-        done = subprocess.run(command, capture_output=True, check=False)
-        return done.returncode, msgspec.json.decode(done.stdout, type=dict[str, Any])
-
-    disk = str(tmp_path / "disk")
-    assert run(disk) == (0, {"disk_id": DISK, "cluster_id": CLUSTER, "chunks": 0, "taken_back": 0})
-    assert run(disk, "--cluster-id", NEW)[0] == 0
-    assert layout.read_format(tmp_path / "disk").cluster_id == NEW
-    lock = lock_folder(tmp_path / "disk")
-    code, said = run(disk, "--cluster-id", "third")
+def test_a_disk_is_described_and_adopted_or_the_error_says_why_not(tmp_path: Path) -> None:
+    disk = tmp_path / "disk"
+    layout.prepare(disk, CLUSTER, DISK)
+    assert look(disk) == Adopted(disk_id=DISK, cluster_id=CLUSTER, chunks=0, taken_back=0)
+    adopt(disk, NEW)
+    assert layout.read_format(disk).cluster_id == NEW
+    lock = lock_folder(disk)
+    with pytest.raises(Refused) as in_use:
+        adopt(disk, "third")
     os.close(lock)
-    assert (code, said["error"]["code"]) == (CommandExit.REFUSED, "DiskInUse")
-    code, said = run(str(tmp_path / "none"))
-    assert (code, said["error"]["code"]) == (CommandExit.REFUSED, "NoDisk")
+    with pytest.raises(Refused) as absent:
+        look(tmp_path / "none")
+    assert (in_use.value.code, absent.value.code) == ("DiskInUse", "NoDisk")

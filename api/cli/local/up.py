@@ -17,6 +17,7 @@ import msgspec
 import trio
 
 from api.cli.local import foreground
+from api.cli.local.new_node import add_node, plan_node
 from api.cli.options import directory_argument, shape_of, shape_options
 from api.cli.output import command, say
 from api.client.endpoint import directory_of
@@ -27,7 +28,6 @@ from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hints import program
 from cluster.local.hosts import local_nodes_only
-from cluster.local.new_node import add_node, plan_node
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
 from cluster.local.systemd import unit
 from cluster.log import configure, redirect

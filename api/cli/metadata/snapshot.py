@@ -18,6 +18,8 @@ from api.cli.options import directory_argument, shape_of, shape_options
 from api.cli.output import command, print_json, say
 from api.client.endpoint import directory_of
 from api.client.progress import shown
+from chunkd.adopt import adopt as adopt_disk
+from chunkd.adopt import look
 from cluster import identity
 from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, load, role_of
 from cluster.errors import Refused
@@ -44,15 +46,6 @@ class _Found(msgspec.Struct):
     snapshot: Snapshot
     disks: tuple[OldDisk, ...]
     access_keys: list[_Key]
-
-
-class _Adopted(msgspec.Struct):
-    """The output of `chunkd.adopt`."""
-
-    disk_id: str
-    cluster_id: str
-    chunks: int
-    taken_back: int
 
 
 @click.group()
@@ -151,7 +144,7 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
     require_utf8_path(folder)
     with locked(base / RUN_NAME):
         config = load(base / FILE_NAME)
-        found = _run("chunkd.adopt", str(folder), shape=_Adopted, as_json=as_json)
+        found = look(folder)
         restored = read_restored(Path(config.base))
         disk = restored.disk(found.disk_id)
         owners = (owner or restored.snapshot.cluster_id, config.cluster_id)
@@ -166,7 +159,7 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
         node = next(chunkd for chunkd in wanted.chunkd if chunkd.disk_id == disk.disk_id)
         if isinstance(address(node.listen, config.base), TcpAddress):
             identity.make_node_certificate(config.path(config.identity.tls), node.name, role_of(node))
-        done = _run("chunkd.adopt", str(folder), "--cluster-id", config.cluster_id, shape=_Adopted, as_json=as_json)
+        done = adopt_disk(folder, config.cluster_id)
         if wanted != config:
             write_config(wanted)
     if as_json:

@@ -1,6 +1,6 @@
 """`trilith node add`: a new chunk daemon on this host joins the running cluster.
 
-The steps are those of `cluster.local.new_node`; then the supervisor starts the process, and the disk is registered with
+The steps are those of `api.cli.local.new_node`; then the supervisor starts the process, and the disk is registered with
 the address of its daemon, by which APIs and stewards find it. Interrupted anywhere, the command completes the node when
 it is repeated. On a host without the keys of a member, API or steward it only sets the daemon up; `--remote` registers
 that from another host.
@@ -13,6 +13,7 @@ import click
 import msgspec
 import trio
 
+from api.cli.local.new_node import add_node, has_disk, plan_node
 from api.cli.nodes.change import WEIGHT
 from api.cli.nodes.movement import DIRECTORY_HELP, deadline, rebalancing
 from api.cli.nodes.replace import pid_file, wait_started
@@ -27,7 +28,6 @@ from cluster.errors import Refused, Unavailable
 from cluster.identity import operator_identity, speaks_tcp
 from cluster.local.hints import replace_disk
 from cluster.local.hosts import local_nodes_only
-from cluster.local.new_node import add_node, has_disk, plan_node
 from cluster.local.role_logs import last_reason
 from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
 from cluster.ports import is_taken

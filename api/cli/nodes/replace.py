@@ -9,8 +9,6 @@ Rules:
   new one stays in use, because it may have chunks already; when the command is repeated, the old one is removed.
 """
 
-import subprocess
-import sys
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -27,11 +25,11 @@ from api.cli.session import operate, silent
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use, disks_of_node
+from chunkd.prepare import prepare_replacement
 from cluster.config import FILE_NAME, ChunkdConfig, Config, load
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import make_copies, status
 from cluster.local.hosts import local_nodes_only
-from cluster.local.role_logs import reason_in
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient, Metadata
@@ -216,9 +214,7 @@ def _refuse_loss(plan: Plan, node: ChunkdConfig, folder: str, *, lose_chunks: bo
 
 
 def _prepare(config: Config, node: ChunkdConfig) -> None:
-    """Make the folder a disk with the daemon's own program. Raises Refused (PrepareFailed, OtherHost)."""
-    file = str(Path(config.base, FILE_NAME))
-    command_line = [sys.executable, "-P", "-m", "chunkd", "--config", file, "--node", node.name, "--prepare"]
+    """Format the folder as a new disk, and start the daemon. Raises Refused (PrepareFailed, OtherHost)."""
     if node not in local_nodes_only(config).chunkd:
         raise Refused(
             "OtherHost",
@@ -226,11 +222,11 @@ def _prepare(config: Config, node: ChunkdConfig) -> None:
             f"new disk there with `python -P -m chunkd --config cluster.toml --node {node.name} --prepare`, "
             f"start {node.name}, and run this again",
         )
-    done = subprocess.run(  # noqa: S603 - ourselves
-        command_line, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False
-    )
-    if done.returncode != 0:
-        raise Refused("PrepareFailed", f"no disk could be made for {node.name}: {reason_in(done.stdout)}")
+    try:
+        prepare_replacement(config, node)
+    except (Refused, OSError) as error:
+        raise Refused("PrepareFailed", f"no disk could be made for {node.name}: {error}") from error
+    ask_to_start(Path(config.base, RUN_NAME), node.name)
 
 
 async def _wait_for_disk(nodes: Nodes, node: ChunkdConfig) -> bytes:

@@ -8,14 +8,13 @@ it a new node gets a folder that does not exist.
 import os
 import re
 import secrets
-import subprocess
-import sys
 from collections.abc import Collection, Mapping
 from itertools import count
 from pathlib import Path
 
 import msgspec
 
+from chunkd.prepare import prepare_first_disk
 from cluster.config import CHUNK_DAEMON, ChunkdConfig, Config, MemberConfig, TcpAddress, UnixAddress, address, invalid
 from cluster.errors import Refused
 from cluster.identity import make_node_certificate, speaks_tcp
@@ -25,12 +24,6 @@ from cluster.local.sections import add_section
 from cluster.ports import free_ports, is_taken
 
 _NAME = "chunk-"
-
-
-class Prepared(msgspec.Struct, frozen=True):
-    """The output of `chunkd.prepare`: the disk in a folder."""
-
-    disk_id: str
 
 
 def plan_node(
@@ -122,16 +115,15 @@ def add_node(
             raise Refused("DiskInUse", f"{folder} is the folder of {other.name}")
     if speaks_tcp(config):
         _certify(config, node.name)
-    command = [sys.executable, "-P", "-m", "chunkd.prepare", str(folder), "--cluster-id", config.cluster_id, "--json"]
-    done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, check=False)  # noqa: S603 - ourselves
-    if done.returncode != 0:
-        reason = done.stderr.decode(errors="replace").strip().removeprefix("trilith: ")
-        raise Refused("PrepareFailed", f"no disk was made for {node.name}: {reason}")
-    found = msgspec.json.decode(done.stdout, type=Prepared)
-    owner = ({other.disk_id: other.name for other in config.chunkd} | {**(in_use or {})}).get(found.disk_id)
+    try:
+        disk_id = prepare_first_disk(folder, config.cluster_id)
+    except (Refused, OSError) as error:
+        reason = f"{error.code}: {error}" if isinstance(error, Refused) else error
+        raise Refused("PrepareFailed", f"no disk was made for {node.name}: {reason}") from error
+    owner = ({other.disk_id: other.name for other in config.chunkd} | {**(in_use or {})}).get(disk_id)
     if owner is not None:
         raise Refused("DiskInUse", f"{folder} is the disk of {owner}")
-    node = msgspec.structs.replace(node, disk_id=found.disk_id)
+    node = msgspec.structs.replace(node, disk_id=disk_id)
     return add_section(config.base, node), node
 
 

@@ -5,11 +5,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from api.cli.local.new_node import add_node, plan_node
 from cluster.config import FILE_NAME, Config, TcpAddress, address
 from cluster.errors import Refused
 from cluster.identity import load_identity
 from cluster.local.create import Shape, create
-from cluster.local.new_node import add_node, plan_node
 
 
 def made(folder: Path, **shape: object) -> Config:
