@@ -15,12 +15,12 @@ from click.shell_completion import CompletionItem
 from api.cli.external import external_command
 
 _MODULES = {
-    **dict.fromkeys(("init", "up", "down", "service"), "lifecycle"),
-    "node": "nodes",
-    "snapshot": "snapshot",
+    **dict.fromkeys(("init", "up", "down", "service"), "local.up"),
+    "node": "nodes.node",
+    "snapshot": "metadata.snapshot",
     "completion": "shell.completion",
     "man": "shell.man",
-    "status": "status",
+    "status": "local.status",
     "check": "external",
     "join": "external",
     "host": "external",
@@ -28,16 +28,16 @@ _MODULES = {
     "member": "external",
     "level": "external",
     "cluster-key": "external",
-    "user": "access.users",
-    "key": "access.keys",
-    "policy": "access.policies",
-    "share": "access.share",
-    "uploads": "uploads",
-    **dict.fromkeys(("mb", "rb", "ls", "versioning", "bucket"), "buckets"),
-    **dict.fromkeys(("put", "get", "cat", "cp", "rm", "stat"), "objects"),
-    "sync": "contents.sync",
-    **dict.fromkeys(("find", "du"), "contents.search"),
-    **dict.fromkeys(("tag", "cors"), "contents.settings"),
+    "user": "users.users",
+    "key": "users.keys",
+    "policy": "users.policies",
+    "share": "users.share",
+    "uploads": "objects.uploads",
+    **dict.fromkeys(("mb", "rb", "ls", "versioning", "bucket"), "objects.buckets"),
+    **dict.fromkeys(("put", "get", "cat", "cp", "rm", "stat"), "objects.objects"),
+    "sync": "objects.sync",
+    **dict.fromkeys(("find", "du"), "objects.search"),
+    **dict.fromkeys(("tag", "cors"), "objects.settings"),
 }
 """The module of each command."""
 
