@@ -174,6 +174,8 @@ def folder(root: Path, module: str) -> str:
     """The layer of a module: its package, unless it is a package or has a place of its own in LAYERS."""
     if module.endswith(".base"):
         return module
+    if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries")):
+        return "metaraft.protocol"  # they import its model, and its client imports them
     return module if root.joinpath(*module.split(".")).is_dir() else module.rpartition(".")[0]
 
 

@@ -27,7 +27,8 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS
 from metaraft.protocol.model import Bucket, Version, Which
-from metaraft.protocol.queries import GetBucket, GetBucketAccess, GetObject
+from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
+from metaraft.protocol.queries.objects import GetObject
 
 _CACHE_MAX = 1024
 """Buckets whose rules are cached (chosen)."""

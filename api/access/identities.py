@@ -28,7 +28,7 @@ from metaraft.protocol.iam.model import (
     User,
 )
 from metaraft.protocol.iam.queries import AppliedPolicy, IdentityFound, RoleIdentityFound
-from metaraft.protocol.queries import BucketAccessFound
+from metaraft.protocol.queries.buckets import BucketAccessFound
 
 DEFAULT_BLOCK = PublicAccessBlock()
 NO_BLOCK = PublicAccessBlock(block_acls=False, ignore_acls=False)

@@ -22,7 +22,7 @@ from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.iam.queries import GetIdentity, GetRoleIdentity
-from metaraft.protocol.queries import GetAccessKey
+from metaraft.protocol.queries.users import GetAccessKey
 
 CACHE_S = 5.0
 """How long a removed key may still work at level 1 (chosen)."""

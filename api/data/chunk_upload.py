@@ -20,7 +20,7 @@ from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
 from cluster.placement import cached_at
-from metaraft.protocol.commands import Ack, StoredChunk
+from metaraft.protocol.commands.chunks import Ack, StoredChunk
 from metaraft.protocol.model import Replicated, SpaceInfo
 
 _log = get_logger("writer")

@@ -16,7 +16,7 @@ from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import AddHolders, StoredChunk
+from metaraft.protocol.commands.chunks import AddHolders, StoredChunk
 from metaraft.protocol.model import Scheme
 
 _log = get_logger("writer")

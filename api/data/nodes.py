@@ -37,7 +37,7 @@ from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.placement import place
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import RegisterDisk
+from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
 _log = get_logger("nodes")

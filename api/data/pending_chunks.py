@@ -12,7 +12,7 @@ from api.data.space import METADATA_SHARE
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
-from metaraft.protocol.commands import StoredChunk
+from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Replicated, SpaceInfo
 
 _log = get_logger("writer")

@@ -22,9 +22,11 @@ from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
+from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Assembled, Inline, Parts, Scheme
-from metaraft.protocol.queries import GetHolders, ObjectFound, Query
+from metaraft.protocol.queries.chunks import GetHolders
+from metaraft.protocol.queries.objects import ObjectFound
 
 _log = get_logger("reader")
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from api.http.ranges import Span
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, UploadedPart, Version
-from metaraft.protocol.queries import GetParts, ObjectFound, PartsFound
+from metaraft.protocol.queries.objects import GetParts, ObjectFound, PartsFound
 
 _PARTS_MAX = 256
 """Parts in one query: a response has no more."""

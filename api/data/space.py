@@ -12,7 +12,7 @@ from cluster.config import ChunkdConfig, Config
 from cluster.errors import Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, SpaceInfo
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.queries.chunks import GetSpace
 
 METADATA_SHARE = 0.9
 """Share of `metadata_deadline_s` for the metadata calls of one request: its refusal must arrive within the whole."""

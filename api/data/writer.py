@@ -27,7 +27,7 @@ from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import StoredChunk
+from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Replicated
 
 _CHECK_S = 0.5

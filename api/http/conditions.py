@@ -1,6 +1,6 @@
 """Conditional requests (RFC 9110 13). Pure.
 
-Conditions are read from headers into `metaraft.protocol.commands.Condition`: entity tags without quotes, dates in
+Conditions are read from headers into the metadata's `Condition`: entity tags without quotes, dates in
 milliseconds. On a write they travel with the command and are decided at its place in the log; here a write is only
 refused early when it can no longer succeed. Tags without quotes are accepted, because S3 clients send them. An invalid
 date is ignored, as the RFC demands.
@@ -16,7 +16,7 @@ from typing import Literal
 
 from api.http.timestamps import parse_iso_ms
 from cluster.errors import Refused
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 
 NO_CONDITION = Condition()
 

@@ -33,7 +33,7 @@ from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Version
-from metaraft.protocol.queries import ObjectFound
+from metaraft.protocol.queries.objects import ObjectFound
 
 
 class ObjectHandlers:

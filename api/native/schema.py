@@ -20,7 +20,9 @@ from metaraft.protocol.model import (
     Upload,
     Versioning,
 )
-from metaraft.protocol.queries import BucketFound, ListedObject, ListedVersion, ObjectFound, PartsListed
+from metaraft.protocol.queries.buckets import BucketFound
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectFound
+from metaraft.protocol.queries.uploads import PartsListed
 
 
 class ObjectEntry(msgspec.Struct):

@@ -12,16 +12,10 @@ from api.operations.names import check_bucket, may_exist
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import (
-    AbortUpload,
-    CreateBucket,
-    DeleteBucket,
-    SetBucketSetting,
-    SetScheme,
-    SetVersioning,
-)
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetScheme, SetVersioning
+from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Bucket, Replicated, Scheme, Upload
-from metaraft.protocol.queries import (
+from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
     BucketFound,
     BucketSettingFound,
@@ -29,11 +23,11 @@ from metaraft.protocol.queries import (
     GetBucket,
     GetBucketAccess,
     GetBucketSetting,
-    GetSpace,
     ListBuckets,
-    ListUploads,
-    ListVersions,
 )
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.objects import ListVersions
+from metaraft.protocol.queries.uploads import ListUploads
 
 CACHE_S = 10.0
 """Maximum age of a cached row, for writes only: their commit checks it again (chosen)."""

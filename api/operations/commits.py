@@ -7,11 +7,12 @@ from api.access.call import Call
 from api.data.writer import Stored
 from api.http.conditions import with_header
 from cluster.errors import Refused, Unavailable
+from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Command
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries import GetObject, GetSpace, ObjectFound, Query
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
 
 
 async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:

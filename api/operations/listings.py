@@ -12,22 +12,11 @@ import msgspec
 
 from api.access.call import Call
 from api.operations.commits import read
+from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Bucket, Which
-from metaraft.protocol.queries import (
-    GetUpload,
-    ListedObject,
-    ListObjects,
-    ListParts,
-    ListUploads,
-    ListVersions,
-    ObjectsFound,
-    PartsListed,
-    Query,
-    UploadFound,
-    UploadsFound,
-    VersionsFound,
-)
+from metaraft.protocol.queries.objects import ListedObject, ListObjects, ListVersions, ObjectsFound, VersionsFound
+from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListUploads, PartsListed, UploadFound, UploadsFound
 
 LISTING_S = 5.0
 """A page that is not full after this time is returned short, with its marker (sparse listings read many rows)."""

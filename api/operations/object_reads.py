@@ -18,9 +18,9 @@ from api.operations.values import Source
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, Inline, PartHead, Which
-from metaraft.protocol.queries import GetObject, GetParts, ObjectFound
+from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 
 
 class Reads:

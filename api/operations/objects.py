@@ -22,10 +22,10 @@ from api.operations.object_reads import Reads
 from api.operations.values import Deleted, Description, Source, Written, done_version, shown_version
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Condition, CopyObject, DeleteObject, PutObject, SetAcl, SetTags
+from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject, SetAcl, SetTags
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
-from metaraft.protocol.queries import ObjectFound
+from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import ObjectDone
 
 UNREAD = 0

@@ -22,8 +22,10 @@ from api.operations.values import PartStored, Source, shown_version
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Condition, CopyPart, PutPart
-from metaraft.protocol.queries import ObjectFound, UploadFound
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.commands.uploads import CopyPart, PutPart
+from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.queries.uploads import UploadFound
 
 
 class UploadParts(UploadReads):

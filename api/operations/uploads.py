@@ -20,7 +20,8 @@ from api.operations.upload_parts import UploadParts
 from api.operations.values import Description, NamedPart, Written
 from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX, UPLOAD_PARTS_MAX
-from metaraft.protocol.commands import AbortUpload, CompleteUpload, Condition, CreateUpload
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
 

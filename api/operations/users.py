@@ -35,7 +35,8 @@ from metaraft.protocol.iam.commands import (
 )
 from metaraft.protocol.iam.model import INLINE_CHARACTERS_MAX, POLICY_CHARACTERS_MAX, AccessKey, Entity, User
 from metaraft.protocol.iam.queries import GetEntity, GetIdentity
-from metaraft.protocol.queries import GetBucket, ListUsers, UsersFound
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.users import ListUsers, UsersFound
 
 DISPLAY_NAME_CHARS_MAX = 64
 EMAIL_CHARS_MAX = 254

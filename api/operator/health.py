@@ -16,7 +16,7 @@ from api.operator.status import Process
 from cluster.errors import TrilithError
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.queries.chunks import GetSpace
 
 CACHE_S = 1.0
 PROBE_S = 3.0

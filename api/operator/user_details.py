@@ -11,7 +11,7 @@ from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.protocol.iam.queries import AppliedPolicy, GetIdentity
-from metaraft.protocol.queries import GetAccessKey
+from metaraft.protocol.queries.users import GetAccessKey
 
 KEYS_MAX = 200
 """Keys that one page of users may have, unless they are all of one user: each costs a read (chosen)."""

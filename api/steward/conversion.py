@@ -15,7 +15,7 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Convert
+from metaraft.protocol.commands.chunks import Convert
 
 POLL_S = 2.0
 """How often the steward checks if there is something to convert (chosen)."""

@@ -14,7 +14,7 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.commands import NoteDown
+from metaraft.protocol.commands.disks import NoteDown
 
 _log = get_logger("steward")
 

@@ -39,9 +39,11 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.base import Command
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.commands import AbortUpload, Command, Dereference, DropHolder, MarkGarbage
-from metaraft.protocol.queries import ListStaleUploads
+from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.queries.uploads import ListStaleUploads
 from metaraft.protocol.results import GarbageChunk
 
 REFERENCES = 200

@@ -1,7 +1,7 @@
 """The steward's lease: acquired when it is free, renewed while the work runs; the work ends when it is lost.
 
 No clock can rule out that two processes take themselves for the holder at the same time, and none needs to: commands of
-a replaced one are refused by their epoch (`metaraft.protocol.commands.AcquireLease`).
+a replaced one are refused by their epoch (`metaraft.protocol.commands.steward.AcquireLease`).
 """
 
 from collections.abc import Awaitable, Callable
@@ -12,7 +12,7 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import AcquireLease
+from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS
 
 RENEW_S = STEWARD_LEASE_MS / 1000 / 3

@@ -32,7 +32,7 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.queries import FindOrphans
+from metaraft.protocol.queries.chunks import FindOrphans
 
 PAGE = 500
 """Chunks in one step (chosen): some milliseconds of a daemon's time and of the leader's."""

@@ -27,7 +27,10 @@ from cluster.local.create import Shape
 from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import AnyCommand, CreateBucket, PutObject, Touch
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import PutObject
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, SnapshotPiece, SnapshotRequest, encode
 from metaraft.protocol.model import Inline, Replicated

@@ -17,9 +17,10 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.config import Config
 from cluster.identity import load_identity
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, PutObject
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.model import Bucket, Inline, Replicated
-from metaraft.protocol.queries import GetBucket
+from metaraft.protocol.queries.buckets import GetBucket
 
 _LOADERS = 256
 _EMPTY_ETAG = "d41d8cd98f00b204e9800998ecf8427e"

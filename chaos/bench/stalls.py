@@ -35,7 +35,7 @@ from cluster.config import CHUNK_DAEMON, FILE_NAME
 from cluster.limits import CHUNK_BYTES, MIB
 from cluster.local.create import STEWARD_NAME, Shape
 from cluster.local.supervisor import role_command
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.queries.chunks import GetSpace
 
 CLIENTS = 16
 

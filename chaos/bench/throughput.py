@@ -24,8 +24,8 @@ from cluster.config import Config
 from cluster.identity import load_identity
 from cluster.limits import MIB
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import Touch
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.commands.steward import Touch
+from metaraft.protocol.queries.chunks import GetSpace
 
 SMALL_BYTES = 4096
 

@@ -20,7 +20,7 @@ from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.store.layout import Layout, parse_chunk, read_format
 from cluster.errors import TrilithError
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import GetHolders
+from metaraft.protocol.queries.chunks import GetHolders
 
 CORRUPT_MAX = 3
 """Replicas that are corrupted at once."""

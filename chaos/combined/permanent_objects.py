@@ -16,7 +16,7 @@ from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed
 from chunkd.protocol.chunk_format import name_chunk
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import GetHolders
+from metaraft.protocol.queries.chunks import GetHolders
 
 OBJECTS = 1500
 """Enough that chance alone changes no disk's share by a tenth: with five disks that would be 4.7 standard

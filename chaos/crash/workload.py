@@ -23,7 +23,9 @@ from cluster.limits import Limits
 from cluster.local.supervisor import role_command
 from cluster.process import end_with_parent
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import AnyCommand, CreateBucket, DeleteObject, PutObject, SetBucketSetting
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
+from metaraft.protocol.commands.objects import DeleteObject, PutObject
 from metaraft.protocol.model import Inline, Replicated
 
 CLIENTS = 3

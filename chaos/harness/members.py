@@ -16,11 +16,12 @@ from cluster.config import Config, address
 from cluster.errors import TrilithError
 from cluster.identity import load_identity
 from cluster.rpc.server import Channel
-from metaraft.protocol.commands import Touch
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_read_response, decode_status, encode
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.protocol.queries import GetObject, ObjectFound, QueryRequest, QueryResult
+from metaraft.protocol.queries import QueryRequest, QueryResult
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import Failed
 
 _STATUS_TIMEOUT_S = 1.0

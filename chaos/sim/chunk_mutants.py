@@ -11,7 +11,7 @@ from chaos.sim import simulate as metadata
 from chaos.sim.mutants import MUTANTS, mutant
 from chaos.sim.simulate_chunks import simulate
 from chunkd.store.seen_revisions import Name, Seen
-from metaraft.protocol.commands import StoredChunk
+from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.state import chunks
 
 OPERATIONS = 3000

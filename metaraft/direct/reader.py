@@ -29,7 +29,7 @@ from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 from metaraft.direct.notices import NOTICE_BYTES, Offer, confirmed_leader, decode_notice
 from metaraft.protocol.messages import SERVICE, Method, encode
-from metaraft.protocol.queries import GetObject
+from metaraft.protocol.queries.objects import GetObject
 from metaraft.query.objects import get_object
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbReader
 from metaraft.rows.lookups import access_revision

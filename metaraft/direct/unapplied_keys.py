@@ -10,7 +10,10 @@ from operator import or_
 import msgspec
 
 from metaraft.direct.notices import ALL_KEYS, key_bit
-from metaraft.protocol.commands import AddHolders, AnyCommand, DeleteObject, PutObject, PutPart
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.chunks import AddHolders
+from metaraft.protocol.commands.objects import DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.envelope import Batch, Envelope
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode

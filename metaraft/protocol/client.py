@@ -18,11 +18,11 @@ from cluster.errors import UNDECODABLE, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address
-from metaraft.protocol.commands import Command
+from metaraft.protocol.base import Command, Query
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.protocol.queries import GetObject, Query
+from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.retry import Backoff, Call, Commit, Index, Members, Read, majority_leader
 
 MEMBERSHIP_POLL_S = 1.0

@@ -8,7 +8,7 @@ well, and fail if there is no version. Dates are compared in whole seconds, the 
 
 from typing import NamedTuple
 
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.results import Failed, refused
 
 

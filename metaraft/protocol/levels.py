@@ -11,31 +11,16 @@ from typing import Any
 
 import msgspec
 
-from metaraft.protocol.commands import (
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetScheme
+from metaraft.protocol.commands.chunks import Convert, DropSurplus
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
+from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
+from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AddUser,
-    AnyCommand,
-    ChangeDisk,
-    CompleteUpload,
-    Convert,
-    CopyObject,
-    CopyPart,
-    CountUnderReplicated,
-    CreateBucket,
-    CreateUpload,
-    DeleteBucket,
-    DropSurplus,
-    NoteDown,
-    PutObject,
-    PutPart,
-    RegisterDisk,
-    RemoveDisk,
-    ReplaceDisk,
-    ReportRepair,
-    SetAcl,
-    SetScheme,
-)
-from metaraft.protocol.iam.commands import (
     AttachPolicy,
     ChangeAccessKey,
     ChangePolicyVersion,

@@ -9,9 +9,7 @@ from typing import Literal
 
 import msgspec
 
-from metaraft.protocol.iam.model import AccessKey as AccessKey
 from metaraft.protocol.iam.model import Acl
-from metaraft.protocol.iam.model import User as User
 
 DEFAULT_SPACE = 1
 """The only space that exists so far."""

@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from metaraft.protocol.base import Done as Done
+from metaraft.protocol.base import Done
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Scheme, Upload, Versioning
 
 

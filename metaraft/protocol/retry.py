@@ -27,7 +27,8 @@ from typing import NamedTuple, Protocol, cast
 import msgspec
 
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from metaraft.protocol.commands import AnyCommand, Command
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Envelope, Objects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import (
@@ -40,7 +41,7 @@ from metaraft.protocol.messages import (
     encode,
 )
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.protocol.queries import AnyQuery, Query, QueryRequest, QueryResult
+from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 
 ATTEMPT_S = 1.5

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import msgspec
 
 from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, Version
-from metaraft.protocol.queries import (
+from metaraft.protocol.queries.chunks import (
     ChunksFound,
     ListChunks,
     ListedChunk,

@@ -88,17 +88,17 @@ def _usage(rows: Reader, bucket: Bucket) -> Usage:
     return Usage() if row is None else _decode_usage(row)
 
 
-def _get_bucket(rows: Reader, _space: int, query: queries.GetBucket, _rows_max: int) -> QueryResult:
+def _get_bucket(rows: Reader, _space: int, query: queries.buckets.GetBucket, _rows_max: int) -> QueryResult:
     bucket = find_bucket(rows, query.name)
     if isinstance(bucket, Failed):
         return bucket
-    return queries.BucketFound(bucket, _usage(rows, bucket), is_converting(rows, bucket))
+    return queries.buckets.BucketFound(bucket, _usage(rows, bucket), is_converting(rows, bucket))
 
 
-def _get_usage(rows: Reader, space: int, query: queries.GetUsage, rows_max: int) -> QueryResult:
+def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_max: int) -> QueryResult:
     if query.bucket:
         bucket = find_bucket(rows, query.bucket)
-        return bucket if isinstance(bucket, Failed) else queries.UsageFound(_usage(rows, bucket))
+        return bucket if isinstance(bucket, Failed) else queries.buckets.UsageFound(_usage(rows, bucket))
     size, objects = 0, 0
     owners = space_key(space, Kind.OWNER_USAGE)
     for rows_read, (_, value) in enumerate(rows.scan(owners, successor(owners))):
@@ -107,20 +107,22 @@ def _get_usage(rows: Reader, space: int, query: queries.GetUsage, rows_max: int)
         usage = _decode_usage(value)
         size, objects = size + usage.bytes, objects + usage.objects
     state = rows.get(STATE_KEY)
-    return queries.UsageFound(Usage(size, objects), 0 if state is None else _decode_state(state).buckets)
+    return queries.buckets.UsageFound(Usage(size, objects), 0 if state is None else _decode_state(state).buckets)
 
 
-def _get_bucket_setting(rows: Reader, bucket: Bucket, query: queries.GetBucketSetting, _rows_max: int) -> QueryResult:
+def _get_bucket_setting(
+    rows: Reader, bucket: Bucket, query: queries.buckets.GetBucketSetting, _rows_max: int
+) -> QueryResult:
     value = None
     if 0 < len(query.name) <= _SETTING_NAME_CHARACTERS_MAX:
         value = rows.get(setting_key(bucket.space, bucket.bucket_id, query.name))
-    return queries.BucketSettingFound(bucket, value)
+    return queries.buckets.BucketSettingFound(bucket, value)
 
 
-def _list_buckets(rows: Reader, _space: int, query: queries.ListBuckets, rows_max: int) -> QueryResult:
+def _list_buckets(rows: Reader, _space: int, query: queries.buckets.ListBuckets, rows_max: int) -> QueryResult:
     limit = min(max(query.limit, 1), LIST_LIMIT_MAX)
     if len(query.prefix) > BUCKET_NAME_CHARACTERS_MAX:
-        return queries.BucketsFound((), more=False)
+        return queries.buckets.BucketsFound((), more=False)
     begin = name_key(query.prefix)
     after = query.after.partition("\x00")[0][:BUCKET_NAME_CHARACTERS_MAX]
     start = max(begin, name_key(after) + b"\x00") if after else begin
@@ -128,24 +130,24 @@ def _list_buckets(rows: Reader, _space: int, query: queries.ListBuckets, rows_ma
     last = ""
     for rows_read, (_, value) in enumerate(rows.scan(start, successor(begin))):
         if rows_read == rows_max:
-            return queries.BucketsFound(tuple(buckets), more=True, next_after=last)
+            return queries.buckets.BucketsFound(tuple(buckets), more=True, next_after=last)
         name = decode_name(value)
         row = rows.get(bucket_key(name.space, name.bucket_id))
         assert row is not None, "a NAME row names a bucket that exists"
         bucket = decode_bucket(row)
         if query.owner is None or bucket.owner == query.owner:
             if len(buckets) == limit:
-                return queries.BucketsFound(tuple(buckets), more=True, next_after=last)
+                return queries.buckets.BucketsFound(tuple(buckets), more=True, next_after=last)
             buckets.append(bucket)
         last = bucket.name
-    return queries.BucketsFound(tuple(buckets), more=False)
+    return queries.buckets.BucketsFound(tuple(buckets), more=False)
 
 
 def _no_such_space(space: int) -> Failed:
     return refused("NoSuchSpace", f"there is no space {space}")
 
 
-def _get_space(rows: Reader, space: int, _query: queries.GetSpace, _rows_max: int) -> QueryResult:
+def _get_space(rows: Reader, space: int, _query: queries.chunks.GetSpace, _rows_max: int) -> QueryResult:
     row = rows.get(space_key(space))
     if row is None:
         return _no_such_space(space)
@@ -153,7 +155,7 @@ def _get_space(rows: Reader, space: int, _query: queries.GetSpace, _rows_max: in
     count = rows.get(space_key(space, Kind.UNDER_REPLICATED))
     repair = rows.get(space_key(space, Kind.REPAIR))
     conversions = space_key(space, Kind.CONVERSION)
-    return queries.SpaceFound(
+    return queries.chunks.SpaceFound(
         SpaceInfo(
             space=space,
             revision=found.revision,
@@ -166,7 +168,7 @@ def _get_space(rows: Reader, space: int, _query: queries.GetSpace, _rows_max: in
     )
 
 
-def _find_orphans(rows: Reader, space: int, query: queries.FindOrphans, rows_max: int) -> QueryResult:
+def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, rows_max: int) -> QueryResult:
     row = rows.get(space_key(space))
     if row is None:
         return _no_such_space(space)
@@ -187,7 +189,7 @@ def _find_orphans(rows: Reader, space: int, query: queries.FindOrphans, rows_max
         if referenced:
             holders = {disk_id for chunk in referenced.values() for disk_id in chunk.holders}
             needed[chunk_id] = max(parse_scheme(scheme).disks for scheme in referenced), tuple(sorted(holders))
-    return queries.OrphansFound(tuple(orphans), _decode_space(row).horizon, needed)
+    return queries.chunks.OrphansFound(tuple(orphans), _decode_space(row).horizon, needed)
 
 
 def _in_bucket(
@@ -203,27 +205,27 @@ def _in_bucket(
 
 
 _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
-    queries.GetBucket: _get_bucket,
-    queries.GetBucketSetting: _in_bucket(_get_bucket_setting),
-    queries.GetUsage: _get_usage,
-    queries.ListBuckets: _list_buckets,
-    queries.GetObject: objects.get_object,
-    queries.GetParts: objects.get_parts,
-    queries.GetHolders: objects.get_holders,
-    queries.FindOrphans: _find_orphans,
-    queries.ListChunks: chunks.list_chunks,
-    queries.ListReferences: chunks.list_references,
-    queries.ListObjects: _in_bucket(list_objects),
-    queries.ListVersions: _in_bucket(list_versions),
-    queries.GetUpload: _in_bucket(list_uploads.get_upload),
-    queries.ListParts: _in_bucket(list_uploads.list_parts),
-    queries.ListUploads: _in_bucket(list_uploads.list_uploads),
-    queries.ListStaleUploads: list_uploads.list_stale_uploads,
-    queries.GetAccessKey: users.get_access_key,
-    queries.GetUser: users.get_user,
-    queries.ListUsers: users.list_users,
-    queries.GetSpace: _get_space,
-    queries.GetBucketAccess: _in_bucket(identities.get_bucket_access),
+    queries.buckets.GetBucket: _get_bucket,
+    queries.buckets.GetBucketSetting: _in_bucket(_get_bucket_setting),
+    queries.buckets.GetUsage: _get_usage,
+    queries.buckets.ListBuckets: _list_buckets,
+    queries.objects.GetObject: objects.get_object,
+    queries.objects.GetParts: objects.get_parts,
+    queries.chunks.GetHolders: objects.get_holders,
+    queries.chunks.FindOrphans: _find_orphans,
+    queries.chunks.ListChunks: chunks.list_chunks,
+    queries.chunks.ListReferences: chunks.list_references,
+    queries.objects.ListObjects: _in_bucket(list_objects),
+    queries.objects.ListVersions: _in_bucket(list_versions),
+    queries.uploads.GetUpload: _in_bucket(list_uploads.get_upload),
+    queries.uploads.ListParts: _in_bucket(list_uploads.list_parts),
+    queries.uploads.ListUploads: _in_bucket(list_uploads.list_uploads),
+    queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
+    queries.users.GetAccessKey: users.get_access_key,
+    queries.users.GetUser: users.get_user,
+    queries.users.ListUsers: users.list_users,
+    queries.chunks.GetSpace: _get_space,
+    queries.buckets.GetBucketAccess: _in_bucket(identities.get_bucket_access),
     access.GetIdentity: identities.get_identity,
     access.GetRoleIdentity: identities.get_role_identity,
     access.GetEntity: entities.get_entity,

@@ -14,7 +14,8 @@ from metaraft.protocol.iam.queries import (
     RoleIdentityFound,
 )
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries import BucketAccessFound, GetBucketAccess, QueryResult
+from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.queries.buckets import BucketAccessFound, GetBucketAccess
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.users import find_access_key
 from metaraft.rows.access import (

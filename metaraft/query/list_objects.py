@@ -10,7 +10,7 @@ import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm
-from metaraft.protocol.queries import ListedObject, ListObjects, ObjectsFound
+from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, after_key, group_of, span_after
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
 

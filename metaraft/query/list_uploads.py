@@ -6,7 +6,7 @@ import msgspec
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, PartHead, Upload
-from metaraft.protocol.queries import (
+from metaraft.protocol.queries.uploads import (
     GetUpload,
     ListParts,
     ListStaleUploads,

@@ -7,7 +7,7 @@ in that order; its version need not exist (any more).
 
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.queries import ListedVersion, ListVersions, VersionsFound
+from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
 from metaraft.query.key_ranges import scan_groups, span_after
 from metaraft.query.list_objects import decode_head
 from metaraft.query.objects import newest_version, null_version

@@ -9,7 +9,9 @@ from collections.abc import Iterable, Sequence
 import msgspec
 
 from metaraft.protocol.model import Assembled, Body, Bucket, Chunk, Parts, Replicated, UploadedPart, Which
-from metaraft.protocol.queries import GetHolders, GetObject, GetParts, HoldersFound, PartsFound, QueryResult
+from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
+from metaraft.protocol.queries.objects import GetObject, GetParts, PartsFound
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.list_objects import decode_head
 from metaraft.rows.lookups import (

@@ -3,16 +3,9 @@
 import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.model import AccessKey, User
-from metaraft.protocol.queries import (
-    AccessKeyFound,
-    GetAccessKey,
-    GetUser,
-    ListUsers,
-    QueryResult,
-    UserFound,
-    UsersFound,
-)
+from metaraft.protocol.iam.model import AccessKey, User
+from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUser, ListUsers, UserFound, UsersFound
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import scan_after
 from metaraft.rows.access import decode_access_key, decode_name, decode_user

@@ -20,26 +20,29 @@ import msgspec
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Limits
 from metaraft.protocol import commands
-from metaraft.protocol.commands import AnyCommand, RaiseLevel, SetBucketSetting
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import SetBucketSetting
+from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
+from metaraft.protocol.iam.commands import AddAccessKey, AddUser
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
 from metaraft.storage.applier import Executed
 
 GROWING = (
-    commands.PutObject,
-    commands.CopyObject,
-    commands.SetTags,
-    commands.CreateUpload,
-    commands.PutPart,
-    commands.CopyPart,
-    commands.CompleteUpload,
-    commands.CreateBucket,
-    commands.SetBucketSetting,
-    commands.AddUser,
-    commands.AddAccessKey,
-    commands.AddHolders,
+    commands.objects.PutObject,
+    commands.objects.CopyObject,
+    commands.objects.SetTags,
+    commands.uploads.CreateUpload,
+    commands.uploads.PutPart,
+    commands.uploads.CopyPart,
+    commands.uploads.CompleteUpload,
+    commands.buckets.CreateBucket,
+    commands.buckets.SetBucketSetting,
+    AddUser,
+    AddAccessKey,
+    commands.chunks.AddHolders,
     access.CreateUser,
     access.CreateGroup,
     access.CreateRole,
@@ -252,7 +255,7 @@ def _grows(command: AnyCommand) -> bool:
     match command:
         case SetBucketSetting(value=value) | access.SetInlinePolicy(document=value):
             return value is not None
-        case commands.SetAcl(acl=acl):
+        case commands.objects.SetAcl(acl=acl):
             return bool(acl)
         case access.AttachPolicy(attached=added) | access.SetMembership(member=added):
             return added

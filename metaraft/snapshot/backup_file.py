@@ -22,7 +22,8 @@ from blake3 import blake3
 
 from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
-from metaraft.protocol.model import DEFAULT_SPACE, AccessKey, Disk
+from metaraft.protocol.iam.model import AccessKey
+from metaraft.protocol.model import DEFAULT_SPACE, Disk
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import disks_of
 from metaraft.rows.schema import LEVEL, SCHEMA, STATE_KEY, Kind, Reader, Space, State, space_key

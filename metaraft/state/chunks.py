@@ -30,9 +30,10 @@ from typing import NamedTuple
 import msgspec
 
 from cluster.limits import CHUNK_BYTES
-from metaraft.protocol.commands import AddHolders, DropHolder, DropSurplus, MarkGarbage, StoredChunk
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.chunks import AddHolders, DropHolder, DropSurplus, MarkGarbage, StoredChunk
 from metaraft.protocol.model import COPIES_MAX, Chunk, Part, Replicated, Scheme
-from metaraft.protocol.results import Done, Failed, GarbageChunk, GarbageMarked, Result, refused
+from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
 from metaraft.rows.lookups import chunk_schemes
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,

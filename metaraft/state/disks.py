@@ -11,17 +11,11 @@ Rules:
 
 import msgspec
 
-from metaraft.protocol.commands import (
-    ChangeDisk,
-    CountUnderReplicated,
-    NoteDown,
-    RegisterDisk,
-    RemoveDisk,
-    ReplaceDisk,
-    ReportRepair,
-)
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, UnderReplicated
-from metaraft.protocol.results import Done, Failed, Result, refused
+from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.schema import DISK_ID_BYTES, Kind, space_key
 from metaraft.state.counters import Counters, encode
 

@@ -11,15 +11,9 @@ from collections.abc import Callable
 
 import msgspec
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    AcquireLease,
-    Convert,
-    CountUnderReplicated,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-)
+from metaraft.protocol.commands.chunks import Convert, Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.steward import AcquireLease, CountUnderReplicated
+from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import Failed, LeaseGranted, Result, refused
 from metaraft.rows.schema import LEASE_KEY, LeaseRow

@@ -23,11 +23,12 @@ import msgspec
 
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
+from metaraft.protocol.base import Done
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
-from metaraft.protocol.results import Done, Failed, Result, refused
+from metaraft.protocol.results import Failed, Result, refused
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
 from metaraft.rows.schema import (
@@ -44,7 +45,7 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
-from metaraft.state import buckets, chunks, disks, lease, objects, parts, trash, uploads
+from metaraft.state import buckets, chunks, conversion, disks, lease, objects, parts, trash, uploads
 from metaraft.state.counters import Counters, encode, encode_result, encode_state, no_such_bucket
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.lease import fenced
@@ -75,11 +76,11 @@ class UnknownMeaning(Exception):
     """An entry cannot be applied: a newer program wrote it, or it is corrupt. The member must stop."""
 
 
-def _touch(counters: Counters, space: int, _command: commands.Touch) -> Result:
+def _touch(counters: Counters, space: int, _command: commands.steward.Touch) -> Result:
     return Done(counters.revision(space))
 
 
-def _raise_level(counters: Counters, space: int, command: commands.RaiseLevel) -> Result:
+def _raise_level(counters: Counters, space: int, command: commands.steward.RaiseLevel) -> Result:
     level = counters.state.level
     if not 0 < command.level <= level + 1:
         return refused(
@@ -104,21 +105,21 @@ def _in_bucket(apply: Callable[[Counters, Bucket, Any], Result]) -> Callable[[Co
 
 
 _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
-    commands.CreateBucket: buckets.create_bucket,
-    commands.DeleteBucket: buckets.delete_bucket,
-    commands.SetVersioning: _in_bucket(buckets.set_versioning),
-    commands.SetScheme: _in_bucket(buckets.set_scheme),
-    commands.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
-    commands.PutObject: objects.put_object,
-    commands.CopyObject: objects.copy_object,
-    commands.DeleteObject: _in_bucket(objects.delete_object),
-    commands.SetTags: _in_bucket(objects.set_tags),
-    commands.SetAcl: _in_bucket(objects.set_acl),
-    commands.CreateUpload: uploads.create_upload,
-    commands.PutPart: _in_bucket(parts.put_part),
-    commands.CopyPart: _in_bucket(parts.copy_part),
-    commands.CompleteUpload: _in_bucket(uploads.complete_upload),
-    commands.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
+    commands.buckets.CreateBucket: buckets.create_bucket,
+    commands.buckets.DeleteBucket: buckets.delete_bucket,
+    commands.buckets.SetVersioning: _in_bucket(buckets.set_versioning),
+    commands.buckets.SetScheme: _in_bucket(buckets.set_scheme),
+    commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
+    commands.objects.PutObject: objects.put_object,
+    commands.objects.CopyObject: objects.copy_object,
+    commands.objects.DeleteObject: _in_bucket(objects.delete_object),
+    commands.objects.SetTags: _in_bucket(objects.set_tags),
+    commands.objects.SetAcl: _in_bucket(objects.set_acl),
+    commands.uploads.CreateUpload: uploads.create_upload,
+    commands.uploads.PutPart: _in_bucket(parts.put_part),
+    commands.uploads.CopyPart: _in_bucket(parts.copy_part),
+    commands.uploads.CompleteUpload: _in_bucket(uploads.complete_upload),
+    commands.uploads.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
     access.AddUser: users.add_user,
     access.RemoveUser: users.remove_user,
     access.CreateUser: users.create_user,
@@ -140,22 +141,22 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     access.SetBoundary: policies.set_boundary,
     access.CreatePolicyVersion: policies.create_policy_version,
     access.ChangePolicyVersion: policies.change_policy_version,
-    commands.RegisterDisk: disks.register_disk,
-    commands.ReplaceDisk: disks.replace_disk,
-    commands.ChangeDisk: disks.change_disk,
-    commands.RemoveDisk: disks.remove_disk,
-    commands.NoteDown: fenced(disks.note_down),
-    commands.ReportRepair: fenced(disks.report_repair),
-    commands.CountUnderReplicated: fenced(disks.count_under_replicated),
-    commands.AddHolders: chunks.add_holders,
-    commands.DropSurplus: fenced(chunks.drop_surplus),
-    commands.DropHolder: fenced(chunks.drop_holder),
-    commands.Dereference: fenced(trash.dereference),
-    commands.Convert: fenced(buckets.convert),
-    commands.MarkGarbage: fenced(chunks.mark_garbage),
-    commands.AcquireLease: lease.acquire_lease,
-    commands.RaiseLevel: _raise_level,
-    commands.Touch: _touch,
+    commands.disks.RegisterDisk: disks.register_disk,
+    commands.disks.ReplaceDisk: disks.replace_disk,
+    commands.disks.ChangeDisk: disks.change_disk,
+    commands.disks.RemoveDisk: disks.remove_disk,
+    commands.disks.NoteDown: fenced(disks.note_down),
+    commands.steward.ReportRepair: fenced(disks.report_repair),
+    commands.steward.CountUnderReplicated: fenced(disks.count_under_replicated),
+    commands.chunks.AddHolders: chunks.add_holders,
+    commands.chunks.DropSurplus: fenced(chunks.drop_surplus),
+    commands.chunks.DropHolder: fenced(chunks.drop_holder),
+    commands.chunks.Dereference: fenced(trash.dereference),
+    commands.chunks.Convert: fenced(conversion.convert),
+    commands.chunks.MarkGarbage: fenced(chunks.mark_garbage),
+    commands.steward.AcquireLease: lease.acquire_lease,
+    commands.steward.RaiseLevel: _raise_level,
+    commands.steward.Touch: _touch,
 }
 
 

@@ -7,7 +7,7 @@ or deleted version leaves its bucket and the usage at once, and its references g
 
 import msgspec
 
-from metaraft.protocol.commands import CopyObject, DeleteObject, PutObject, SetAcl, SetTags
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject, SetAcl, SetTags
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.envelope import ObjectAccess, ObjectName, access_of
 from metaraft.protocol.model import (

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from metaraft.protocol.commands import CopyPart, PutPart
+from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import (
     Assembled,
     Body,

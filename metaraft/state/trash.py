@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from metaraft.protocol.commands import Dereference
+from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts
 from metaraft.protocol.results import Dereferenced, Result
 from metaraft.rows.lookups import decode_part_chunks, decode_part_head

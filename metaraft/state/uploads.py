@@ -12,10 +12,11 @@ Rules:
 
 import struct
 
-from metaraft.protocol.commands import AbortUpload, CompleteUpload, CreateUpload
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.model import Assembled, Bucket, Upload, Version
-from metaraft.protocol.results import Done, Failed, ObjectDone, Result, UploadDone, refused
+from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
 from metaraft.state.counters import Counters, encode_with_acl
 from metaraft.state.parts import OpenUpload, find_upload, part_heads

@@ -8,7 +8,7 @@ Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning
   touches O(1) rows.
 * A new null version replaces the key's null version, even if that is not the newest; any other new version is added to
   the others. Versioning cannot be turned off again, so where it is off a key has only a null version.
-* A new version whose chunks have another scheme than its bucket gets a CONVERSION row (`metaraft.state.buckets`).
+* A new version whose chunks have another scheme than its bucket gets a CONVERSION row (`metaraft.state.conversion`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
 
@@ -16,7 +16,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from metaraft.protocol.commands import CopyObject, CreateUpload, PutObject
+from metaraft.protocol.commands.objects import CopyObject, PutObject
+from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.conditions import Present
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which

@@ -25,7 +25,10 @@ from cluster.disk import FULL
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.log import get_logger
 from metaraft.journal.journal import Journal
-from metaraft.protocol.commands import HEAVY, AddHolders, DeleteObject, PutObject, PutPart
+from metaraft.protocol.commands import HEAVY
+from metaraft.protocol.commands.chunks import AddHolders
+from metaraft.protocol.commands.objects import DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.model import Inline
 from metaraft.raft.log import Entry

@@ -26,11 +26,15 @@ from cluster.config import Config
 from cluster.disk import Disk as DaemonDisk
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
+from metaraft.protocol.base import Command, Done, Query
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import AddHolders, Command, RegisterDisk
+from metaraft.protocol.commands.chunks import AddHolders
+from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Bucket, Chunk, Disk, Replicated, SpaceInfo, Version
-from metaraft.protocol.queries import GetHolders, GetSpace, HoldersFound, ObjectFound, Query, QueryResult, SpaceFound
-from metaraft.protocol.results import Done, Result
+from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
+from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.results import Result
 from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
 from tests.polling import wait_while

@@ -13,10 +13,10 @@ from api.operations.permissions.bucket_access import BucketAccess
 from cluster.errors import Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
+from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.commands import Command
 from metaraft.protocol.envelope import Objects
-from metaraft.protocol.queries import Query, QueryResult
+from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.rows.lookups import access_revision
 from metaraft.rows.schema import LEVEL

@@ -16,7 +16,7 @@ from api.operations.operations import Operations
 from api.operations.values import Description, NamedPart, Written
 from cluster.limits import Limits
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
-from metaraft.protocol.queries import ObjectFound
+from metaraft.protocol.queries.objects import ObjectFound
 from tests.api.chunk_daemons import ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata
 

@@ -12,7 +12,7 @@ from api.router import Router
 from api.s3.protocol import xml
 from api.server.server import Server
 from cluster.errors import TrilithError
-from metaraft.protocol.commands import CreateBucket
+from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from tests.api.s3.browser_forms import CONTENT_TYPE, body, signed
 from tests.api.s3.messages import message

@@ -20,7 +20,7 @@ from chunkd.server import ChunkServer
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
 from cluster.identity import Credentials, NodeIdentity
 from cluster.limits import Limits, Timings
-from metaraft.protocol.queries import GetObject, ObjectFound
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.storage.member_folder import prepare

@@ -7,28 +7,15 @@ from random import Random
 from lmdb.verify import verify
 
 from cluster.limits import MIB, Limits
-from metaraft.protocol.commands import (
-    AcquireLease,
-    AddAccessKey,
-    AddHolders,
-    AddUser,
-    Command,
-    CopyObject,
-    CreateBucket,
-    DeleteBucket,
-    DeleteObject,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-    RegisterDisk,
-    RemoveAccessKey,
-    RemoveUser,
-    SetBucketSetting,
-    SetVersioning,
-    StoredChunk,
-    Touch,
-)
-from metaraft.protocol.model import AccessKey, Disk, User
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
+from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
+from metaraft.protocol.commands.steward import AcquireLease, Touch
+from metaraft.protocol.iam.commands import AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
+from metaraft.protocol.iam.model import AccessKey, User
+from metaraft.protocol.model import Disk
 from metaraft.rows.memory import MemoryRows
 from metaraft.state.machine import Machine, initialize
 from metaraft.storage.database import Store

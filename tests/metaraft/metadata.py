@@ -5,11 +5,15 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from metaraft.protocol.commands import Ack, Command, Condition, CreateBucket, PutObject, RegisterDisk, StoredChunk
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.chunks import Ack, StoredChunk
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import Condition, PutObject
 from metaraft.protocol.envelope import Batch, Envelope, Objects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Disk, Inline, Part, Parts, Replicated
-from metaraft.protocol.queries import Query, QueryRequest, QueryResult
+from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.query import dispatch
 from metaraft.rows.memory import MemoryRows

@@ -6,16 +6,10 @@ from typing import Any
 
 import msgspec
 
-from metaraft.protocol.commands import (
-    Command,
-    CompleteUpload,
-    CopyPart,
-    CreateUpload,
-    Dereference,
-    PutPart,
-    SetVersioning,
-    StoredChunk,
-)
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands.buckets import SetVersioning
+from metaraft.protocol.commands.chunks import Dereference, StoredChunk
+from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.model import (
     Chunk,
     ChunkRef,
@@ -29,7 +23,7 @@ from metaraft.protocol.model import (
     Version,
     Versioning,
 )
-from metaraft.protocol.results import Dereferenced, Done, ObjectDone, PartDone, UploadDone
+from metaraft.protocol.results import Dereferenced, ObjectDone, PartDone, UploadDone
 from metaraft.rows.schema import (
     Assembly,
     Kind,

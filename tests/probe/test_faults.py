@@ -26,7 +26,7 @@ from cluster.identity import load_identity
 from cluster.local.create import Shape
 from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.queries import GetObject, ObjectFound
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from tests.probe.conftest import Http, leader_of
 
 pytestmark = pytest.mark.probe

@@ -20,7 +20,7 @@ from cluster.exit_codes import RoleExit
 from cluster.identity import make_ca, make_cluster_key, make_credentials, make_node_certificate
 from cluster.local.create import Shape, create
 from cluster.sealing import Sealer
-from metaraft.protocol.queries import AccessKeyFound, GetAccessKey
+from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
 from tests.api.iam.sdk import ROOT, Sdk, document, running_sdk
 from tests.api.operations.test_users import (
     ANN,

@@ -21,9 +21,9 @@ from api.steward.repair.repair import Place
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import CountUnderReplicated
+from metaraft.protocol.commands.steward import CountUnderReplicated
 from metaraft.protocol.model import Scheme, SpaceInfo, Usage
-from metaraft.protocol.queries import Reference
+from metaraft.protocol.queries.chunks import Reference
 
 NAMED_MAX = 100_000
 """Chunks and objects in the report (chosen: some 30 MB of each); all are counted."""

@@ -30,9 +30,9 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import CountUnderReplicated
+from metaraft.protocol.commands.steward import CountUnderReplicated
 from metaraft.protocol.model import SpaceInfo
-from metaraft.protocol.queries import GetSpace, ListChunks, ListedChunk, Reference
+from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, Reference
 
 NAMED_MAX = 100_000
 """Objects in the report (chosen: some 30 MB); all are counted."""

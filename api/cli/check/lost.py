@@ -22,9 +22,12 @@ from api.steward.repair.throttle import throttled
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import AbortUpload, Condition, DeleteObject, Dereference
+from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.objects import Condition, DeleteObject
+from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries import GetObject, Reference
+from metaraft.protocol.queries.chunks import Reference
+from metaraft.protocol.queries.objects import GetObject
 
 _AT_ONCE = 100
 """Objects that are deleted after one look at the disks (chosen)."""

@@ -15,7 +15,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
-from metaraft.protocol.queries import FindOrphans, GetHolders
+from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 
 INTERVALS = 2
 """An orphan is old after so many intervals between the steward's sweeps of a disk (chosen)."""

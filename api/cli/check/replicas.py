@@ -24,9 +24,9 @@ from api.steward.repair.replicas import find_replicas, read_rows
 from api.steward.repair.throttle import throttled
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import DropSurplus, SurplusReplica
+from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
 from metaraft.protocol.model import Scheme, SpaceInfo
-from metaraft.protocol.queries import GetSpace, ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk
 
 RECHECKS = 2
 """How often a difference is looked at again, after `SETTLE_S` each time (chosen)."""

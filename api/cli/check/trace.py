@@ -9,7 +9,7 @@ from api.steward.repair.repair import Place
 from api.steward.repair.throttle import throttled
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.queries import ListReferences, Reference
+from metaraft.protocol.queries.chunks import ListReferences, Reference
 
 type OnObject = Callable[[Reference, set[Place]], object]
 """Called for each affected version or upload, with those of the given chunks that it references. The reference names

@@ -14,7 +14,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.local.sections import move_member
 from metaraft.protocol.addresses import dial_address
 from metaraft.protocol.client import MetaClient, Metadata
-from metaraft.protocol.commands import RegisterDisk
+from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.messages import Method, decode_members
 from metaraft.protocol.model import SpaceInfo
 

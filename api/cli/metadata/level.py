@@ -9,7 +9,7 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.log import quiet
 from metaraft.members.operator import CHANGE_S, Member, Operator
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import RaiseLevel
+from metaraft.protocol.commands.steward import RaiseLevel
 
 _NEXT = 0
 """As a wanted level: the one after the present one. The first level is 1."""

@@ -14,7 +14,7 @@ from cluster.errors import Corrupt, TrilithError
 from cluster.identity import operator_identity, read_cluster_keys
 from cluster.log import quiet
 from cluster.sealing import Sealer
-from metaraft.protocol.model import AccessKey
+from metaraft.protocol.iam.model import AccessKey
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot.backup_file import Contents, Manifest, read_manifest
 from metaraft.snapshot.backup_file import verify as verify_file

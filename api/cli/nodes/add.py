@@ -33,7 +33,7 @@ from cluster.local.supervisor import PID_FILE, RUN_NAME, ask_to_start
 from cluster.ports import is_taken
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient, Metadata
-from metaraft.protocol.commands import RegisterDisk, RemoveDisk
+from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
 _LEVEL = 2

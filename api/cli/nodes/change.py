@@ -18,7 +18,7 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import ChangeDisk
+from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
 WEIGHT = click.IntRange(0, 2**63 - 1)

@@ -12,9 +12,9 @@ from api.cli.nodes.movement import deadline
 from api.steward.repair.throttle import throttled
 from cluster.config import Config
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import RemoveDisk
+from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Scheme, SpaceInfo
-from metaraft.protocol.queries import GetHolders, ListChunks
+from metaraft.protocol.queries.chunks import GetHolders, ListChunks
 
 _QUERIED_MAX = 1000
 

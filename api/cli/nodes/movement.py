@@ -13,7 +13,8 @@ from cluster.config import Config
 from cluster.placement import place
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, Replicated
-from metaraft.protocol.queries import ListBuckets, ListChunks, ListedChunk
+from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 
 DIRECTORY_HELP = "Folder of the cluster, on one of its hosts (or TRILITH_DIR; default ./data)."
 

@@ -32,7 +32,7 @@ from cluster.local.sections import remove_section
 from cluster.local.supervisor import RUN_NAME, ask_to_end
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient, Metadata
-from metaraft.protocol.commands import RemoveDisk
+from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 
 _POLL_S = 0.05

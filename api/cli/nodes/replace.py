@@ -33,9 +33,9 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient, Metadata
-from metaraft.protocol.commands import RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.disks import RemoveDisk, ReplaceDisk
 from metaraft.protocol.model import Disk
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.queries.chunks import GetSpace
 
 START_S = 60.0
 """How long a daemon may take to start on its new disk (chosen)."""

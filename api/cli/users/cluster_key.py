@@ -32,7 +32,8 @@ from cluster.ports import parse_listen
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys, Sealer, key_id
 from metaraft.protocol.client import AccessMetadata, MetaClient, Metadata
 from metaraft.protocol.iam.commands import ReplaceSealedSecrets
-from metaraft.protocol.queries import GetAccessKey, GetSpace, ListUsers
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
 FORMER_MAX = 8
 """Former keys in the file (chosen)."""

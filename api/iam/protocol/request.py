@@ -16,11 +16,10 @@ from api.operations.commits import commit, read
 from api.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.sealing import Sealer
+from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.commands import Command
 from metaraft.protocol.iam.model import TAG_KEY_CHARACTERS_MAX, Entity, EntityKind
 from metaraft.protocol.iam.queries import EntityFound, GetEntity
-from metaraft.protocol.queries import Query
 
 ITEMS_MAX = 1000
 """Items of a page (IAM: MaxItems)."""

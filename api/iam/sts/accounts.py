@@ -9,7 +9,7 @@ from api.access.principal import account_id
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.queries import ListUsers
+from metaraft.protocol.queries.users import ListUsers
 
 
 class Accounts:

@@ -13,10 +13,9 @@ from api.operations.commits import read
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.iam.model import Entity, EntityKind, Role
+from metaraft.protocol.iam.model import Entity, EntityKind, Role, User
 from metaraft.protocol.iam.queries import GetEntity
-from metaraft.protocol.model import User
-from metaraft.protocol.queries import GetUser, ListUsers
+from metaraft.protocol.queries.users import GetUser, ListUsers
 
 _ABSENT = ("NoSuchUser", "NoSuchEntity")
 

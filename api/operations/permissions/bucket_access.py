@@ -38,7 +38,7 @@ from metaraft.protocol.iam.model import (
     Ownership,
     PublicAccessBlock,
 )
-from metaraft.protocol.queries import BucketAccessFound
+from metaraft.protocol.queries.buckets import BucketAccessFound
 
 CONFIRM_REMOVAL = "x-amz-confirm-remove-self-bucket-access"
 """The header with which a client accepts that it may not change the policy again."""

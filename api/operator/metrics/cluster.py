@@ -8,7 +8,7 @@ from prometheus_client.core import Metric
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from metaraft.protocol.messages import Role
-from metaraft.protocol.queries import UsageFound
+from metaraft.protocol.queries.buckets import UsageFound
 
 
 def _leader_term(facts: StatusFacts) -> int | None:

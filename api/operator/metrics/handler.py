@@ -28,7 +28,7 @@ from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.queries import GetUsage, UsageFound
+from metaraft.protocol.queries.buckets import GetUsage, UsageFound
 
 PATH = b"/metrics"
 

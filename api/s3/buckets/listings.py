@@ -22,7 +22,8 @@ from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries import UploadsFound, VersionsFound
+from metaraft.protocol.queries.objects import VersionsFound
+from metaraft.protocol.queries.uploads import UploadsFound
 
 
 @dataclass(frozen=True, slots=True)

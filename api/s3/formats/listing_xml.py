@@ -20,7 +20,8 @@ from api.s3.protocol.checksums import HEADERS, elements_of
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.unsupported_headers import STORAGE_CLASS
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
-from metaraft.protocol.queries import ListedObject, ListedVersion, UploadsFound, VersionsFound
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, VersionsFound
+from metaraft.protocol.queries.uploads import UploadsFound
 
 _CLASS = f"<StorageClass>{STORAGE_CLASS}</StorageClass>"
 

@@ -25,7 +25,7 @@ from api.s3.protocol.errors import s3_code, s3_message
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused, TrilithError
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
 
 KEYS_MAX = 1000

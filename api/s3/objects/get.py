@@ -26,7 +26,7 @@ from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
-from metaraft.protocol.queries import ObjectFound
+from metaraft.protocol.queries.objects import ObjectFound
 
 _SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
 """Headers with which the response may be other than the whole object."""

@@ -7,9 +7,9 @@ from api.operations.values import Deleted
 from api.s3.formats.headers import requested_version
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries import ObjectFound
+from metaraft.protocol.queries.objects import ObjectFound
 
 _MISSING = {"NoSuchKey": "The specified key does not exist.", "NoSuchVersion": "The specified version does not exist."}
 

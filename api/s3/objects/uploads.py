@@ -30,7 +30,7 @@ from api.s3.protocol.unsupported_headers import STORAGE_CLASS
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
 from metaraft.protocol.model import ChecksumAlgorithm, ChecksumType
-from metaraft.protocol.queries import PartsListed
+from metaraft.protocol.queries.uploads import PartsListed
 
 _ALGORITHM, _TYPE = "x-amz-checksum-algorithm", "x-amz-checksum-type"
 _SIZE = "x-amz-mp-object-size"

@@ -37,10 +37,11 @@ from api.steward.repair.throttle import throttled
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
+from metaraft.protocol.base import Command
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.commands import Command, CountUnderReplicated, ReportRepair
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import COPIES_MAX, RepairProgress, Replicated, Scheme, SpaceInfo
-from metaraft.protocol.queries import ChunksFound, ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 
 POLL_S = 2.0
 """How often the steward checks if there is something to repair (chosen)."""

@@ -16,8 +16,8 @@ from cluster.limits import Timings
 from cluster.log import get_logger
 from cluster.placement import place
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Ack, AddHolders, StoredChunk
-from metaraft.protocol.queries import GetSpace, ListedChunk
+from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
+from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
 
 _log = get_logger("repair")
 

@@ -23,9 +23,9 @@ from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB, Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Ack, AddHolders, StoredChunk
+from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.model import Scheme
-from metaraft.protocol.queries import GetSpace, ListedChunk
+from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
 
 LARGE_AT_ONCE = 4
 """Chunks on their way between daemons (chosen): clients are served meanwhile."""

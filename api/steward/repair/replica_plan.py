@@ -20,7 +20,7 @@ import msgspec
 from api.data.space import is_absent
 from cluster.placement import place
 from metaraft.protocol.model import Disk
-from metaraft.protocol.queries import ListedChunk
+from metaraft.protocol.queries.chunks import ListedChunk
 
 
 @dataclass(frozen=True, slots=True)

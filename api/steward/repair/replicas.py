@@ -22,9 +22,9 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import DropSurplus, SurplusReplica
+from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
 from metaraft.protocol.model import Scheme
-from metaraft.protocol.queries import GetHolders, ListedChunk
+from metaraft.protocol.queries.chunks import GetHolders, ListedChunk
 
 _DROPPED_MAX = 1000
 """Replicas in one command."""

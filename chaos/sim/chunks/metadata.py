@@ -14,11 +14,12 @@ import trio
 
 from chaos.sim.chunks.world import Process, World
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
-from metaraft.protocol.commands import AnyCommand, Command
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Batch, Envelope, Objects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE
-from metaraft.protocol.queries import AnyQuery, Query, QueryRequest, QueryResult
+from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.query.dispatch import run_query
 from metaraft.rows.memory import MemoryRows

@@ -15,9 +15,11 @@ from chaos.sim.chunks.cluster import BUCKETS, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig
 from cluster.errors import Refused, TrilithError, Unavailable
-from metaraft.protocol.commands import ChangeDisk, Command, CreateBucket, SetScheme
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
+from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
-from metaraft.protocol.queries import GetBucket
+from metaraft.protocol.queries.buckets import GetBucket
 
 ACTIVE_MIN = 4
 """Disks that take chunks, at least: one more than a bucket has copies."""

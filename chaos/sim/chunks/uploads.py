@@ -21,8 +21,8 @@ from api.http.digests import ContentDigests, ExpectedDigests
 from api.operations.commits import Commits
 from chaos.sim.chunks.damage import Damage
 from chaos.sim.chunks.world import World
+from metaraft.protocol.base import Command
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import Command
 from metaraft.protocol.model import ChunkRef, Replicated
 
 CHUNK_BYTES = 1000

@@ -12,18 +12,12 @@ from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.world import TIMINGS, World
 from cluster.errors import TrilithError
-from metaraft.protocol.commands import (
-    AbortUpload,
-    CompleteUpload,
-    CopyObject,
-    CopyPart,
-    CreateUpload,
-    DeleteObject,
-    PutObject,
-    PutPart,
-)
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.model import Bucket, Replicated
-from metaraft.protocol.queries import GetBucket, GetObject, ListParts
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.queries.uploads import ListParts
 
 type Upload = tuple[str, str, bytes]
 """Bucket, key and id of a multipart upload."""

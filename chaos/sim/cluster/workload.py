@@ -11,42 +11,20 @@ from typing import NamedTuple
 
 from chaos.sim.oracle.model import CHUNK_BYTES, SCHEME
 from cluster.errors import OutcomeUnknown
-from metaraft.protocol.commands import (
-    AbortUpload,
-    Ack,
-    AnyCommand,
-    CompleteUpload,
-    Condition,
-    CreateBucket,
-    CreateUpload,
-    DeleteBucket,
-    DeleteObject,
-    Dereference,
-    MarkGarbage,
-    PutObject,
-    PutPart,
-    RegisterDisk,
-    StoredChunk,
-    Touch,
-)
+from metaraft.protocol.base import Query
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject
+from metaraft.protocol.commands.steward import Touch
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.model import ChunkRef, Disk, Inline, Part, Parts
-from metaraft.protocol.queries import (
-    AnyQuery,
-    BucketFound,
-    BucketsFound,
-    GetBucket,
-    GetHolders,
-    GetObject,
-    GetSpace,
-    ListBuckets,
-    ListObjects,
-    ListParts,
-    ObjectFound,
-    ObjectsFound,
-    PartsListed,
-    Query,
-    SpaceFound,
-)
+from metaraft.protocol.queries import AnyQuery
+from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBucket, ListBuckets
+from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
+from metaraft.protocol.queries.objects import GetObject, ListObjects, ObjectFound, ObjectsFound
+from metaraft.protocol.queries.uploads import ListParts, PartsListed
 from metaraft.protocol.results import BucketDone, UploadDone
 
 BUCKETS = ("bucket-a", "bucket-b")

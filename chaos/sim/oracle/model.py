@@ -10,29 +10,18 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    Ack,
-    CompleteUpload,
-    Condition,
-    CreateBucket,
-    CreateUpload,
-    DeleteBucket,
-    DeleteObject,
-    Dereference,
-    MarkGarbage,
-    PutObject,
-    PutPart,
-    RegisterDisk,
-    StoredChunk,
-    Touch,
-)
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject
+from metaraft.protocol.commands.steward import Touch
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.model import Assembled, Bucket, Chunk, Disk, PartHead, Parts, Replicated, Upload, Version
 from metaraft.protocol.results import (
     BucketDone,
     Dereferenced,
-    Done,
     Failed,
     GarbageChunk,
     GarbageMarked,

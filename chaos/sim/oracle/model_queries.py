@@ -5,25 +5,11 @@ from typing import Any
 
 from chaos.sim.oracle.model import CHUNK_BYTES, ROWS_MAX, Model, names_of, refused, same
 from metaraft.protocol.model import Assembled, ChunkRef, Parts, SpaceInfo, UploadedPart, Usage, Version
-from metaraft.protocol.queries import (
-    AnyQuery,
-    BucketFound,
-    BucketsFound,
-    GetBucket,
-    GetHolders,
-    GetObject,
-    GetSpace,
-    HoldersFound,
-    ListBuckets,
-    ListedObject,
-    ListObjects,
-    ListParts,
-    ObjectFound,
-    ObjectsFound,
-    PartsListed,
-    QueryResult,
-    SpaceFound,
-)
+from metaraft.protocol.queries import AnyQuery, QueryResult
+from metaraft.protocol.queries.buckets import BucketFound, BucketsFound, GetBucket, ListBuckets
+from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
+from metaraft.protocol.queries.objects import GetObject, ListedObject, ListObjects, ObjectFound, ObjectsFound
+from metaraft.protocol.queries.uploads import ListParts, PartsListed
 
 
 def agrees(model: Model, query: AnyQuery, answer: QueryResult) -> bool:

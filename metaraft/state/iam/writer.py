@@ -8,6 +8,7 @@ from typing import Protocol
 
 import msgspec
 
+from metaraft.protocol.base import Done
 from metaraft.protocol.iam.model import (
     AWS_ACCOUNT,
     PATH_CHARACTERS_MAX,
@@ -19,7 +20,7 @@ from metaraft.protocol.iam.model import (
     EntityKind,
     User,
 )
-from metaraft.protocol.results import Done, Failed, refused
+from metaraft.protocol.results import Failed, refused
 from metaraft.rows.access import (
     NAME_BYTES_MAX,
     AccountCounts,

@@ -21,20 +21,14 @@ from api.operations.users import NewKey, NewUser, Users
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
-from metaraft.protocol.commands import (
-    AddUser,
-    Command,
-    CreateBucket,
-    DeleteBucket,
-    RemoveAccessKey,
-    SetBucketSetting,
-    SetVersioning,
-)
-from metaraft.protocol.iam.commands import AddAccessKey, ChangeAccessKey
-from metaraft.protocol.iam.model import BUCKET_POLICY
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
+from metaraft.protocol.iam.commands import AddAccessKey, AddUser, ChangeAccessKey, RemoveAccessKey
+from metaraft.protocol.iam.model import BUCKET_POLICY, AccessKey, User
 from metaraft.protocol.iam.queries import GetIdentity
-from metaraft.protocol.model import AccessKey, Replicated, User
-from metaraft.protocol.queries import GetBucket, GetBucketAccess, GetObject, Query
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
+from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import FakeMetadata
 

@@ -10,10 +10,11 @@ import trio.testing
 from api.data import late_acks
 from api.data.late_acks import LateAcks
 from cluster.errors import Unavailable
-from metaraft.protocol.commands import Ack, AddHolders, Command, StoredChunk
+from metaraft.protocol.base import Command, Done, Query
+from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import Query, QueryResult
-from metaraft.protocol.results import Done, Result
+from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.results import Result
 from tests.chunkd.daemon import make_config
 
 

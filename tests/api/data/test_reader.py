@@ -25,7 +25,7 @@ from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
-from metaraft.protocol.queries import ObjectFound
+from metaraft.protocol.queries.objects import ObjectFound
 from tests.api.chunk_daemons import ChunkDaemons, all_returned, random_bytes, running_daemons
 from tests.polling import wait_while
 

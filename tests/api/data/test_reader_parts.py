@@ -10,8 +10,9 @@ from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB
-from metaraft.protocol.commands import CompleteUpload, CopyPart
-from metaraft.protocol.queries import GetHolders, GetParts
+from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
+from metaraft.protocol.queries.chunks import GetHolders
+from metaraft.protocol.queries.objects import GetParts
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.refusals import refusal

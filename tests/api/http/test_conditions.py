@@ -17,7 +17,7 @@ from api.http.conditions import (
     write_must_fail,
 )
 from cluster.errors import Refused
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.conditions import Present, unmet
 
 AT = 784111777_000  # Sun, 06 Nov 1994 08:49:37 GMT

@@ -12,10 +12,13 @@ from api.access.principal import Principal
 from api.operations import buckets
 from api.operations.buckets import Buckets
 from cluster.errors import Refused, Unavailable
+from metaraft.protocol.base import Command
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands import AbortUpload, Command, CreateBucket, CreateUpload, PutObject
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import PutObject
+from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import Inline, Replicated
-from metaraft.protocol.queries import ListUploads, UploadsFound
+from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 from metaraft.protocol.results import Result
 from metaraft.rows.schema import LEVEL
 from metaraft.state.buckets import UPLOADS_ENDED_MAX

@@ -4,7 +4,8 @@ from pathlib import Path
 
 import trio
 
-from metaraft.protocol.commands import CreateBucket, DeleteBucket, DeleteObject
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Replicated
 from tests.api.local_operations import running_operations
 from tests.api.refusals import refusal

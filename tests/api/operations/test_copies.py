@@ -14,9 +14,10 @@ from api.http.version_ids import parse_version
 from api.operations.values import Description, NamedPart, PartStored, Source, Written
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, Limits
-from metaraft.protocol.commands import Command, Condition, CopyObject, CopyPart
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.objects import Condition, CopyObject
+from metaraft.protocol.commands.uploads import CopyPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, Replicated, Upload, Which
-from metaraft.protocol.queries import Query
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import PLAIN, LocalOperations, running_operations
 from tests.api.refusals import refusal

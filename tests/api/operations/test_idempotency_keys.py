@@ -12,7 +12,7 @@ import pytest
 from api.access.principal import Principal
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
-from metaraft.protocol.commands import CreateUpload
+from metaraft.protocol.commands.uploads import CreateUpload
 from tests.api.local_metadata import access_over
 from tests.api.s3.dialect_client import ROOT
 from tests.api.s3.local_dialect import completion, running_dialect

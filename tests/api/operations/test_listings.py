@@ -6,7 +6,8 @@ from trio.testing import MockClock
 from api.access.call import Call
 from api.access.principal import Principal
 from api.operations.listings import Listing
-from metaraft.protocol.commands import CreateBucket, DeleteObject, SetVersioning
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Replicated
 from tests.api.local_metadata import FakeMetadata
 

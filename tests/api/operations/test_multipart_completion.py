@@ -10,9 +10,11 @@ import trio
 from api.http.conditions import NO_CONDITION
 from api.http.digests import DIGESTS, Digester
 from api.operations.values import NamedPart, Written
-from metaraft.protocol.commands import Command, CompleteUpload, Condition, CopyPart
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload
-from metaraft.protocol.queries import ListParts, Query
+from metaraft.protocol.queries.uploads import ListParts
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import PART_BYTES_MIN, PLAIN, LocalOperations, digest, etag_of, running_operations
 from tests.api.refusals import refusal

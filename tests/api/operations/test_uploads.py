@@ -14,7 +14,7 @@ from api.http.ranges import Span
 from api.http.version_ids import parse_version
 from api.operations.values import Description, NamedPart, Source
 from cluster.limits import CHUNK_BYTES, Limits
-from metaraft.protocol.commands import PutPart
+from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import PART_BYTES_MIN, PLAIN, Body, Caller, digest, etag_of, running_operations

@@ -14,7 +14,7 @@ from api.http.digests import ExpectedDigests
 from api.operations.values import Description
 from cluster.errors import Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, Answer, WholeCluster, running_cluster
 
 SMALL = b"hello"

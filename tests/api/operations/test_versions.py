@@ -11,9 +11,9 @@ from api.http.digests import ExpectedDigests
 from api.http.version_ids import parse_version, version_id, which_id
 from api.operations.values import Deleted, Description, parse_upload_id, shown_version, upload_id
 from cluster.errors import Refused
-from metaraft.protocol.commands import Condition
+from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries import ListedVersion
+from metaraft.protocol.queries.objects import ListedVersion
 from tests.api.local_operations import PLAIN, Body, LocalOperations, running_operations
 from tests.api.refusals import refusal
 

@@ -23,8 +23,9 @@ from api.s3.protocol import xml
 from api.s3.protocol.request import Authenticated, Handler
 from api.s3.settings.configurations import ConfigurationHandlers
 from api.s3.settings.cors import CorsHandlers
+from metaraft.protocol.base import Command
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.commands import Command, CreateBucket
+from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.results import Result
 from tests.api.local_metadata import FakeMetadata, access_over

@@ -5,7 +5,8 @@ from urllib.parse import quote
 
 from hypothesis import strategies as st
 
-from metaraft.protocol.commands import DeleteObject, SetVersioning
+from metaraft.protocol.commands.buckets import SetVersioning
+from metaraft.protocol.commands.objects import DeleteObject
 from tests.api.local_metadata import FakeMetadata
 from tests.api.s3.dialect_client import ROOT, Answer, MemoryDialect
 from tests.metaraft.metadata import put

@@ -10,25 +10,14 @@ from pathlib import Path
 import pytest
 import trio
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    Command,
-    CreateBucket,
-    CreateUpload,
-    DeleteBucket,
-    DeleteObject,
-    PutObject,
-)
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.objects import DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import Inline, Replicated
-from metaraft.protocol.queries import (
-    BucketFound,
-    GetBucket,
-    GetBucketSetting,
-    GetObject,
-    ListUploads,
-    ListVersions,
-    Query,
-)
+from metaraft.protocol.queries.buckets import BucketFound, GetBucket, GetBucketSetting
+from metaraft.protocol.queries.objects import GetObject, ListVersions
+from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.protocol.results import UploadDone
 from tests.api.local_metadata import FakeMetadata
 from tests.api.s3.dialect_client import ALICE, BOB

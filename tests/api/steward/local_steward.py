@@ -12,9 +12,9 @@ from api.http.conditions import NO_CONDITION
 from api.steward.garbage_collector import GarbageCollector, Tally
 from api.steward.horizon import Horizon
 from cluster.errors import Unavailable
-from metaraft.protocol.commands import AcquireLease, Command
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import Chunk
-from metaraft.protocol.queries import Query
 from metaraft.protocol.results import LeaseGranted
 from metaraft.rows.schema import Kind
 from tests.api.chunk_daemons import random_bytes

@@ -10,17 +10,10 @@ import pytest
 
 from chunkd.store.seen_revisions import Seen
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.commands import (
-    Ack,
-    AddHolders,
-    Command,
-    DeleteObject,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-    StoredChunk,
-)
-from metaraft.protocol.queries import FindOrphans, GetHolders
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.chunks import Ack, AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 from metaraft.protocol.results import GarbageMarked
 from tests.metaraft.metadata import COPIES, chunk_id, disk_id, put_chunks, with_bucket
 

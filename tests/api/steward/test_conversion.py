@@ -12,9 +12,9 @@ from api.steward.conversion import BucketConversion
 from api.steward.repair import re_replication
 from api.steward.repair.re_replication import ReReplication
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.commands import Convert
+from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import GetHolders
+from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.rows.schema import scheme_bytes
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations

@@ -13,7 +13,10 @@ from api.steward import garbage_collector
 from api.steward.garbage_collector import Tally
 from api.steward.horizon import Horizon
 from cluster.errors import Refused, Unavailable
-from metaraft.protocol.commands import AbortUpload, Command, Dereference, DropHolder, MarkGarbage, PutObject
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.objects import PutObject
+from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from tests.api.chunk_daemons import random_bytes
 from tests.api.refusals import refusal

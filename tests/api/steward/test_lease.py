@@ -8,9 +8,9 @@ from trio.testing import MockClock
 from api.steward.lease import RENEW_S, StewardLease
 from cluster.errors import Unavailable
 from cluster.limits import Timings
-from metaraft.protocol.commands import AcquireLease, Command
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS
-from metaraft.protocol.queries import Query
 from tests.api.local_metadata import FakeMetadata
 from tests.metaraft.metadata import START_MS
 

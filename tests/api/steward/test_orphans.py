@@ -15,8 +15,8 @@ from api.steward.repair.re_replication import ReReplication
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity
-from metaraft.protocol.commands import Command, PutObject
-from metaraft.protocol.queries import Query
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.objects import PutObject
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations
 from tests.api.refusals import refusal

@@ -15,8 +15,8 @@ from api.steward import horizon, lease, orphans
 from api.steward.repair import throttle
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES
-from metaraft.protocol.commands import AcquireLease
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.commands.steward import AcquireLease
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.state import lease as lease_rows
 from tests.api.local_operations import PLAIN, Body
 from tests.api.refusals import refusal

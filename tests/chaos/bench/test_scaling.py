@@ -18,7 +18,7 @@ from chaos.bench.scaling import fits
 from chaos.harness.processes import Roles
 from cluster.limits import GIB, MIB
 from metaraft.protocol.model import Usage
-from metaraft.protocol.queries import GetBucket
+from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import store_directory
 

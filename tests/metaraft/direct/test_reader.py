@@ -19,9 +19,10 @@ from cluster.limits import Limits
 from metaraft.direct.notices import decode_notice, encode_keys, key_bit
 from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, DeleteObject
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
-from metaraft.protocol.queries import GetObject, ObjectFound
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import (

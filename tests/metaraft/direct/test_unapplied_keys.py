@@ -2,7 +2,9 @@
 
 from metaraft.direct.notices import ALL_KEYS, key_bit
 from metaraft.direct.unapplied_keys import UnappliedKeys
-from metaraft.protocol.commands import AddHolders, DeleteObject, RaiseLevel
+from metaraft.protocol.commands.chunks import AddHolders
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.model import Replicated
 from tests.metaraft.metadata import START_MS, batch, envelope, key_of, put
 

@@ -5,9 +5,9 @@ import trio
 
 from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket
+from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import ListBuckets
+from metaraft.protocol.queries.buckets import ListBuckets
 from tests.metaraft.cluster import soon, until
 from tests.metaraft.members.test_replace import all_answer, leader, site
 

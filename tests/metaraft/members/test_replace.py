@@ -26,10 +26,11 @@ from metaraft.members.operator import Operator, connected, member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import make_note, note_file, noted
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, RaiseLevel
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import BucketsFound, ListBuckets
+from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from tests.metaraft.cluster import (
     PATIENCE_S,
     Processes,

@@ -14,7 +14,7 @@ from cluster.identity import OPERATOR_NAME
 from cluster.rpc.frames import Frame, Kind
 from cluster.rpc.server import Channel, Peer, Request, TransferPool
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.protocol.commands import RaiseLevel, Touch
+from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import SERVICE, Method, MoveLeader, encode
 from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter

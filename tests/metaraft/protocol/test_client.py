@@ -16,13 +16,16 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.rpc.server import Reply, Request, Service, serve
+from metaraft.protocol.base import Done
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, Touch
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import SERVICE, CommitResponse, MemberStatus, Method, ReadResponse, encode
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import BucketsFound, ListBuckets, QueryRequest
-from metaraft.protocol.results import Done, Failed
+from metaraft.protocol.queries import QueryRequest
+from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
+from metaraft.protocol.results import Failed
 from metaraft.protocol.retry import ATTEMPT_S, Members, Read, Send
 from metaraft.server.proposals import not_leader
 from tests.folders import short_folder

@@ -7,22 +7,13 @@ import msgspec
 import pytest
 
 from cluster.local.create import FOUNDING_LEVEL
-from metaraft.protocol.commands import (
-    AnyCommand,
-    Command,
-    CompleteUpload,
-    CopyObject,
-    CopyPart,
-    CountUnderReplicated,
-    CreateBucket,
-    CreateUpload,
-    DeleteBucket,
-    PutPart,
-    RegisterDisk,
-    ReplaceDisk,
-    SetAcl,
-    Touch,
-)
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
+from metaraft.protocol.commands.objects import CopyObject, SetAcl
+from metaraft.protocol.commands.steward import CountUnderReplicated, Touch
+from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import AccessCommand, AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
 from metaraft.protocol.iam.model import (
     AccessKey,

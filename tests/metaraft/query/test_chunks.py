@@ -5,9 +5,11 @@ from collections.abc import Sequence
 
 import pytest
 
-from metaraft.protocol.commands import CopyObject, CreateBucket, DeleteObject, Dereference, SetVersioning
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import ChunksFound, ListChunks, ListReferences, Reference, ReferencesFound
+from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListReferences, Reference, ReferencesFound
 from metaraft.protocol.results import Failed
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, put, put_chunks, with_bucket
 from tests.metaraft.versions import assembled, begin, put_parts

@@ -5,29 +5,24 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cluster.errors import Refused
-from metaraft.protocol.commands import CreateBucket, DeleteObject, Dereference, MarkGarbage, SetBucketSetting
+from metaraft.protocol.base import Query
+from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
+from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Coded, Replicated, SpaceInfo, Usage
-from metaraft.protocol.queries import (
+from metaraft.protocol.queries.buckets import (
     BucketFound,
     BucketSettingFound,
     BucketsFound,
-    FindOrphans,
     GetBucket,
     GetBucketSetting,
-    GetHolders,
-    GetObject,
-    GetParts,
-    GetSpace,
     GetUsage,
-    HoldersFound,
     ListBuckets,
-    ListObjects,
-    ListStaleUploads,
-    OrphansFound,
-    Query,
-    SpaceFound,
     UsageFound,
 )
+from metaraft.protocol.queries.chunks import FindOrphans, GetHolders, GetSpace, HoldersFound, OrphansFound, SpaceFound
+from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects
+from metaraft.protocol.queries.uploads import ListStaleUploads
 from metaraft.protocol.results import Failed
 from metaraft.query import dispatch
 from tests.examples import examples

@@ -7,9 +7,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from metaraft.protocol.commands import CreateBucket, DeleteObject, PutObject
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import DeleteObject, PutObject
 from metaraft.protocol.model import Checksum
-from metaraft.protocol.queries import ListObjects, ObjectsFound
+from metaraft.protocol.queries.objects import ListObjects, ObjectsFound
 from tests.examples import examples
 from tests.metaraft.metadata import (
     COPIES,

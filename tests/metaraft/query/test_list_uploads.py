@@ -4,15 +4,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from metaraft.protocol.commands import CreateBucket
+from metaraft.protocol.base import Query
+from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import PartHead, Replicated, Upload
-from metaraft.protocol.queries import (
+from metaraft.protocol.queries.uploads import (
     GetUpload,
     ListParts,
     ListStaleUploads,
     ListUploads,
     PartsListed,
-    Query,
     StaleUploadsFound,
     UploadFound,
     UploadsFound,

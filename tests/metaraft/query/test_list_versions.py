@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from metaraft.protocol.commands import CreateBucket
+from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Checksum
-from metaraft.protocol.queries import ListedVersion, ListVersions, VersionsFound
+from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
 from metaraft.protocol.results import Failed
 from metaraft.rows.schema import version_key, versions_key
 from tests.examples import examples

@@ -6,35 +6,33 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    CompleteUpload,
-    CreateUpload,
-    DeleteObject,
-    PutPart,
-    SetVersioning,
-    StoredChunk,
-)
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.buckets import SetVersioning
+from metaraft.protocol.commands.chunks import StoredChunk
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.model import Assembled, ChunkRef, Part, Upload, Versioning, Which
-from metaraft.protocol.queries import (
+from metaraft.protocol.queries.objects import (
     GetObject,
     GetParts,
-    GetUpload,
     ListObjects,
-    ListParts,
-    ListStaleUploads,
-    ListUploads,
     ListVersions,
     ObjectFound,
     ObjectsFound,
     PartsFound,
+    VersionsFound,
+)
+from metaraft.protocol.queries.uploads import (
+    GetUpload,
+    ListParts,
+    ListStaleUploads,
+    ListUploads,
     PartsListed,
     StaleUploadsFound,
     UploadFound,
     UploadsFound,
-    VersionsFound,
 )
-from metaraft.protocol.results import Done, Failed, ObjectDone, PartDone, UploadDone
+from metaraft.protocol.results import Failed, ObjectDone, PartDone, UploadDone
 from tests.examples import examples
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, put, with_bucket
 

@@ -3,9 +3,9 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import SetVersioning
+from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, DeleteMarker, PartHead, UploadedPart, Which
-from metaraft.protocol.queries import GetObject, GetParts, ObjectFound, PartsFound
+from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound, PartsFound
 from metaraft.protocol.results import Failed
 from metaraft.query.objects import FIRST_REFERENCES_MAX, REFERENCES_MAX
 from metaraft.rows.schema import (

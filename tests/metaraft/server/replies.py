@@ -3,7 +3,7 @@
 import msgspec
 
 from cluster.errors import TrilithError
-from metaraft.protocol.commands import Touch
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.messages import decode_commit_response, encode
 from metaraft.protocol.results import Result

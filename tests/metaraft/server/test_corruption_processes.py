@@ -19,7 +19,8 @@ from metaraft.members.operator import connected
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import make_note
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, Touch
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind

@@ -14,12 +14,14 @@ from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unava
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.server import Channel
 from metaraft.journal.journal import Journal
+from metaraft.protocol.base import Done
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, DeleteBucket, RaiseLevel, Touch
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.steward import RaiseLevel, Touch
 from metaraft.protocol.messages import SERVICE, Method
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import BucketFound, GetBucket, ListBuckets
-from metaraft.protocol.results import BucketDone, Done
+from metaraft.protocol.queries.buckets import BucketFound, GetBucket, ListBuckets
+from metaraft.protocol.results import BucketDone
 from metaraft.rows.schema import LEVEL, Kind
 from metaraft.server.member import Member
 from metaraft.storage.applier import DiskFailed

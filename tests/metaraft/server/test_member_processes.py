@@ -15,11 +15,12 @@ import trio.testing
 from cluster.config import FILE_NAME, Config
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.exit_codes import RoleExit
+from metaraft.protocol.base import Done
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, Touch
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import BucketsFound, ListBuckets
-from metaraft.protocol.results import Done
+from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from tests.metaraft.cluster import Processes, client_of, cluster_folder, equal_rows, processes_of, soon, until
 from tests.metaraft.server.no_pickle import UNPICKLED
 

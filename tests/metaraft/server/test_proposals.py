@@ -5,7 +5,10 @@ import pytest
 
 from cluster.errors import Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.commands import Command, CreateBucket, RaiseLevel, SetAcl, SetBucketSetting
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
+from metaraft.protocol.commands.objects import SetAcl
+from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam.commands import (
     AttachPolicy,
@@ -16,7 +19,6 @@ from metaraft.protocol.iam.commands import (
 from metaraft.protocol.iam.model import Entity, Grant
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, decode_commit_response, encode
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.results import Done
 from metaraft.server.proposals import NESTED_BYTES_MIN, SHORT_COMMANDS_MAX, ProposalQueue
 from metaraft.storage.applier import Executed
 from tests.metaraft.server.replies import Kept, batch_of, envelope

@@ -17,10 +17,10 @@ from cluster.errors import Corrupt
 from cluster.limits import Limits, Timings
 from metaraft.journal.journal import Entry, Journal
 from metaraft.journal.preallocation import Preallocation
-from metaraft.protocol.commands import Touch
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.envelope import Batch
 from metaraft.protocol.messages import encode
-from metaraft.protocol.results import Done
 from metaraft.query.dispatch import Answer
 from metaraft.raft.core import Core
 from metaraft.raft.membership import Membership, SlotAssignment

@@ -10,8 +10,8 @@ import msgspec
 import pytest
 
 from cluster.errors import Corrupt, Refused
-from metaraft.protocol.commands import AddUser
-from metaraft.protocol.model import AccessKey, User
+from metaraft.protocol.iam.commands import AddUser
+from metaraft.protocol.iam.model import AccessKey, User
 from metaraft.rows.schema import SCHEMA
 from metaraft.snapshot import backup_file
 from metaraft.snapshot.backup_file import FOOTER_BYTES, Manifest, decode_footer, encode_footer, read_manifest, verify

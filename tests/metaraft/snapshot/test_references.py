@@ -6,7 +6,8 @@ from itertools import islice
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import AbortUpload, CopyObject, DeleteObject
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
+from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Chunk, Usage
 from metaraft.rows.schema import Kind, bucket_key, chunk_key, owner_key, scheme_bytes
 from metaraft.snapshot import references

@@ -12,7 +12,9 @@ from cluster.config import FORMAT, Config, MemberConfig
 from cluster.errors import Corrupt, Refused
 from cluster.limits import MIB, Limits
 from metaraft.journal.journal import Journal
-from metaraft.protocol.commands import AcquireLease, MarkGarbage, PutObject, Touch
+from metaraft.protocol.commands.chunks import MarkGarbage
+from metaraft.protocol.commands.objects import PutObject
+from metaraft.protocol.commands.steward import AcquireLease, Touch
 from metaraft.protocol.model import DEFAULT_SPACE, Inline
 from metaraft.protocol.results import LeaseGranted, ObjectDone
 from metaraft.rows.memory import MemoryRows

@@ -21,7 +21,8 @@ from cluster.exit_codes import CommandExit
 from cluster.limits import KIB
 from cluster.rpc.server import TransferPool
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, PutObject
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.messages import SERVICE
 from metaraft.protocol.model import Inline, Replicated
 from metaraft.rows.schema import Kind, bucket_key

@@ -9,7 +9,7 @@ import trio
 
 from cluster.limits import KIB, Limits
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import Touch
+from metaraft.protocol.commands.steward import Touch
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
 from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, members_of, soon, until

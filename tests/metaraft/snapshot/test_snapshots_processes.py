@@ -16,9 +16,10 @@ from cluster.config import Config
 from cluster.exit_codes import RoleExit
 from cluster.limits import KIB, MIB, Limits
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.commands import CreateBucket, SetBucketSetting, Touch
+from metaraft.protocol.commands.buckets import CreateBucket, SetBucketSetting
+from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries import GetBucketSetting
+from metaraft.protocol.queries.buckets import GetBucketSetting
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
 from tests.metaraft.cluster import (

@@ -2,7 +2,7 @@
 
 from collections import Counter
 
-from metaraft.protocol.commands import Convert
+from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Assembled, Parts, Version
 from metaraft.protocol.results import Converted
 from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind

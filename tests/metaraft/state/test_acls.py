@@ -3,20 +3,14 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import (
-    Command,
-    CompleteUpload,
-    CopyObject,
-    CreateUpload,
-    DeleteObject,
-    RaiseLevel,
-    SetAcl,
-    SetTags,
-    SetVersioning,
-)
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.buckets import SetVersioning
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetAcl, SetTags
+from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload
 from metaraft.protocol.iam.model import Acl, Grant
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries import GetObject, ObjectFound
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.protocol.results import ObjectDone, UploadDone
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import Metadata, put, with_bucket

@@ -2,19 +2,14 @@
 
 import pytest
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    CreateBucket,
-    CreateUpload,
-    DeleteBucket,
-    DeleteObject,
-    SetBucketSetting,
-    SetVersioning,
-)
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.iam.model import BUCKET_POLICY
 from metaraft.protocol.model import Bucket, Versioning, Which
-from metaraft.protocol.queries import BucketFound, BucketSettingFound, GetBucket, GetBucketSetting
-from metaraft.protocol.results import Done, Failed, ObjectDone, UploadDone
+from metaraft.protocol.queries.buckets import BucketFound, BucketSettingFound, GetBucket, GetBucketSetting
+from metaraft.protocol.results import Failed, ObjectDone, UploadDone
 from metaraft.rows.lookups import access_revision
 from metaraft.rows.schema import Kind
 from metaraft.state.buckets import SETTING_BYTES_MAX, SETTINGS_MAX

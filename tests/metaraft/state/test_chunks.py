@@ -3,19 +3,14 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import (
-    AddHolders,
-    CopyObject,
-    CreateBucket,
-    DeleteObject,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-    StoredChunk,
-)
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.chunks import AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Chunk, Coded, Disk, Replicated, Scheme
-from metaraft.protocol.queries import GetHolders, GetObject, HoldersFound, ObjectFound
-from metaraft.protocol.results import Dereferenced, Done, Failed, GarbageChunk, GarbageMarked, ObjectDone
+from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.results import Dereferenced, Failed, GarbageChunk, GarbageMarked, ObjectDone
 from metaraft.rows.schema import Kind, disk_key
 from metaraft.state.chunks import ROWS_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, encode, put_chunks, with_bucket

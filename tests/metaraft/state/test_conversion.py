@@ -2,21 +2,16 @@
 
 import pytest
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    AcquireLease,
-    Convert,
-    CopyObject,
-    CountUnderReplicated,
-    CreateBucket,
-    DeleteBucket,
-    DeleteObject,
-    MarkGarbage,
-    SetScheme,
-)
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetScheme
+from metaraft.protocol.commands.chunks import Convert, MarkGarbage
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
+from metaraft.protocol.commands.steward import AcquireLease, CountUnderReplicated
+from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Assembled, Coded, Parts, Replicated, Scheme, UnderReplicated
-from metaraft.protocol.queries import BucketFound, GetBucket, GetSpace, SpaceFound
-from metaraft.protocol.results import BucketDone, Converted, Done, LeaseGranted, PartDone
+from metaraft.protocol.queries.buckets import BucketFound, GetBucket
+from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
+from metaraft.protocol.results import BucketDone, Converted, LeaseGranted, PartDone
 from metaraft.rows.schema import Kind, assembly_key, scheme_bytes
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put, put_chunks, with_bucket
 from tests.metaraft.state.references import convert, recount

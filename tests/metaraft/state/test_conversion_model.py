@@ -10,24 +10,12 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, MultipleResults, RuleBasedStateMachine, invariant, multiple, rule
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    CompleteUpload,
-    Convert,
-    CopyObject,
-    CreateBucket,
-    CreateUpload,
-    DeleteObject,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-    PutObject,
-    PutPart,
-    SetScheme,
-    SetVersioning,
-)
+from metaraft.protocol.commands.buckets import CreateBucket, SetScheme, SetVersioning
+from metaraft.protocol.commands.chunks import Convert, Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.model import Assembled, Parts, Replicated, Upload, Version
-from metaraft.protocol.queries import GetBucket
+from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.results import GarbageMarked, ObjectDone, PartDone, UploadDone
 from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind
 from tests.examples import examples

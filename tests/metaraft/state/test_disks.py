@@ -3,25 +3,21 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import (
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.chunks import (
     AddHolders,
-    ChangeDisk,
-    CountUnderReplicated,
-    DeleteObject,
     Dereference,
     DropSurplus,
     MarkGarbage,
-    NoteDown,
-    RegisterDisk,
-    RemoveDisk,
-    ReplaceDisk,
-    ReportRepair,
     StoredChunk,
     SurplusReplica,
 )
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, ReplaceDisk
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo, UnderReplicated
-from metaraft.protocol.queries import ChunksFound, GetHolders, GetSpace, HoldersFound, ListChunks, SpaceFound
-from metaraft.protocol.results import Done, GarbageChunk, GarbageMarked
+from metaraft.protocol.queries.chunks import ChunksFound, GetHolders, GetSpace, HoldersFound, ListChunks, SpaceFound
+from metaraft.protocol.results import GarbageChunk, GarbageMarked
 from metaraft.rows.schema import disk_key
 from metaraft.state.disks import DISKS_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, encode, put_chunks, with_bucket

@@ -2,18 +2,13 @@
 
 import pytest
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    AcquireLease,
-    Command,
-    CreateUpload,
-    DeleteObject,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-)
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.steward import AcquireLease
+from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
-from metaraft.protocol.results import Dereferenced, Done, GarbageMarked, LeaseGranted, UploadDone
+from metaraft.protocol.results import Dereferenced, GarbageMarked, LeaseGranted, UploadDone
 from metaraft.state.lease import HOLDER_BYTES_MAX
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, put_chunks, with_bucket
 

@@ -15,34 +15,16 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import Bundle, MultipleResults, RuleBasedStateMachine, invariant, multiple, precondition, rule
 
-from metaraft.protocol.commands import (
-    Ack,
-    AcquireLease,
-    AddHolders,
-    Command,
-    Condition,
-    CopyObject,
-    CreateBucket,
-    DeleteBucket,
-    DeleteObject,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-    RegisterDisk,
-    StoredChunk,
-)
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.chunks import Ack, AddHolders, Dereference, DropHolder, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject
+from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS, Chunk, Disk, Replicated, Usage
-from metaraft.protocol.queries import GetUsage, ListObjects, ObjectsFound, UsageFound
-from metaraft.protocol.results import (
-    BucketDone,
-    Dereferenced,
-    Done,
-    Failed,
-    GarbageMarked,
-    LeaseGranted,
-    ObjectDone,
-    Result,
-)
+from metaraft.protocol.queries.buckets import GetUsage, UsageFound
+from metaraft.protocol.queries.objects import ListObjects, ObjectsFound
+from metaraft.protocol.results import BucketDone, Dereferenced, Failed, GarbageMarked, LeaseGranted, ObjectDone, Result
 from metaraft.rows.schema import Kind
 from tests.examples import examples
 from tests.metaraft.metadata import COPIES, Metadata, chunk_id, disk_id, envelope, etag, put, put_chunks

@@ -3,11 +3,14 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import Command, Condition, CopyObject, CreateBucket, DeleteBucket, DeleteObject
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject
 from metaraft.protocol.conditions import Present, unmet
 from metaraft.protocol.model import Bucket, Coded, DeleteMarker, Inline, Parts, Replicated, Usage, Version
-from metaraft.protocol.queries import BucketFound, GetBucket, GetObject, GetUsage, ObjectFound, UsageFound
-from metaraft.protocol.results import BucketDone, Done, Failed, ObjectDone
+from metaraft.protocol.queries.buckets import BucketFound, GetBucket, GetUsage, UsageFound
+from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.results import BucketDone, Failed, ObjectDone
 from metaraft.rows.schema import Kind, owner_key
 from metaraft.state.buckets import BUCKETS_MAX
 from tests.metaraft.metadata import (

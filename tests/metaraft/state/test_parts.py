@@ -3,7 +3,9 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import Command, CreateBucket, DeleteObject
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Checksum, Coded, PartHead, Replicated, Upload, Usage, Which
 from metaraft.protocol.results import Failed, PartDone
 from metaraft.state.parts import PART_REFERENCES_MAX

@@ -3,9 +3,12 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import Condition, CreateBucket, RaiseLevel, Touch
-from metaraft.protocol.queries import ListBuckets
-from metaraft.protocol.results import BucketDone, Done, Failed, ObjectDone
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.commands.steward import RaiseLevel, Touch
+from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.results import BucketDone, Failed, ObjectDone
 from metaraft.rows.schema import LEVEL, Kind
 from metaraft.state.machine import RESULT_KEPT_MS, SWEEP_ROWS, Machine, UnknownMeaning
 from tests.metaraft.metadata import (

@@ -2,7 +2,8 @@
 
 import pytest
 
-from metaraft.protocol.commands import AbortUpload, CopyObject, DeleteObject
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
+from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.rows.schema import Kind, PartRows
 from tests.metaraft.metadata import with_bucket
 from tests.metaraft.versions import (

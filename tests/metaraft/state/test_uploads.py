@@ -5,18 +5,12 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    Condition,
-    CopyObject,
-    CreateBucket,
-    CreateUpload,
-    DeleteBucket,
-    DeleteObject,
-    PutObject,
-)
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import Assembled, Checksum, ChecksumAlgorithm, Upload, Usage, Versioning, Which
-from metaraft.protocol.results import Done, Failed, ObjectDone, UploadDone
+from metaraft.protocol.results import Failed, ObjectDone, UploadDone
 from metaraft.rows.schema import Assembly, Kind, PartRows
 from metaraft.state.buckets import UPLOADS_ENDED_MAX
 from tests.metaraft.metadata import COPIES, START_MS, Metadata, acks, etag, put, put_chunks, with_bucket

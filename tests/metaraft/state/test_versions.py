@@ -5,7 +5,9 @@ from collections.abc import Iterator
 import msgspec
 import pytest
 
-from metaraft.protocol.commands import Command, Condition, CopyObject, DeleteObject, Dereference, SetTags
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
 from metaraft.protocol.conditions import Present, unmet
 from metaraft.protocol.model import (
     Checksum,

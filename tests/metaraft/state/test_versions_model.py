@@ -14,32 +14,14 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    Command,
-    Condition,
-    CopyObject,
-    CreateBucket,
-    CreateUpload,
-    DeleteObject,
-    Dereference,
-    DropHolder,
-    MarkGarbage,
-    RegisterDisk,
-    SetTags,
-    SetVersioning,
-)
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, SetTags
+from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
 from metaraft.protocol.model import Assembled, DeleteMarker, Disk, Replicated, Upload, Usage, Versioning, Which
-from metaraft.protocol.results import (
-    Dereferenced,
-    Done,
-    Failed,
-    GarbageMarked,
-    ObjectDone,
-    PartDone,
-    Result,
-    UploadDone,
-)
+from metaraft.protocol.results import Dereferenced, Failed, GarbageMarked, ObjectDone, PartDone, Result, UploadDone
 from metaraft.rows.schema import Assembly, Kind, scheme_bytes
 from tests.examples import examples
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, disk_id, envelope, etag, put, put_chunks

@@ -21,8 +21,8 @@ import msgspec
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, rule
 
-from metaraft.protocol.commands import Command
-from metaraft.protocol.queries import Query, QueryRequest, QueryResult
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.results import Result
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.memory import MemoryRows

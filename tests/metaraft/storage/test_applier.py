@@ -7,7 +7,11 @@ import pytest
 import trio
 import trio.testing
 
-from metaraft.protocol.commands import Command, CompleteUpload, CopyObject, DeleteObject, Dereference, RaiseLevel, Touch
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
+from metaraft.protocol.commands.steward import RaiseLevel, Touch
+from metaraft.protocol.commands.uploads import CompleteUpload
 from metaraft.raft.log import Entry
 from metaraft.storage.applier import INLINE_BYTES_MAX, LINGER_S, SLICE_ENTRIES_MAX, Applier
 from metaraft.storage.latency import LatencyEstimate

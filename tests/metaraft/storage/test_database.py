@@ -13,32 +13,15 @@ import pytest
 
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, Limits
-from metaraft.protocol.commands import CreateBucket
+from metaraft.protocol.base import Query
+from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Inline, Usage, Which
-from metaraft.protocol.queries import (
-    GetAccessKey,
-    GetBucket,
-    GetBucketSetting,
-    GetHolders,
-    GetObject,
-    GetParts,
-    GetSpace,
-    GetUpload,
-    GetUsage,
-    GetUser,
-    ListBuckets,
-    ListObjects,
-    ListParts,
-    ListStaleUploads,
-    ListUploads,
-    ListUsers,
-    ListVersions,
-    ObjectFound,
-    Query,
-    QueryRequest,
-    QueryResult,
-    UsageFound,
-)
+from metaraft.protocol.queries import QueryRequest, QueryResult
+from metaraft.protocol.queries.buckets import GetBucket, GetBucketSetting, GetUsage, ListBuckets, UsageFound
+from metaraft.protocol.queries.chunks import GetHolders, GetSpace
+from metaraft.protocol.queries.objects import GetObject, GetParts, ListObjects, ListVersions, ObjectFound
+from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListStaleUploads, ListUploads
+from metaraft.protocol.queries.users import GetAccessKey, GetUser, ListUsers
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import Kind, successor

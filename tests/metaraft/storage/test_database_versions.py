@@ -6,20 +6,12 @@ from random import Random
 
 import pytest
 
-from metaraft.protocol.commands import (
-    AbortUpload,
-    Command,
-    CopyObject,
-    CopyPart,
-    CreateBucket,
-    CreateUpload,
-    DeleteObject,
-    Dereference,
-    PutPart,
-    RegisterDisk,
-    SetTags,
-    SetVersioning,
-)
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.chunks import Dereference
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject, SetTags
+from metaraft.protocol.commands.uploads import AbortUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.model import Disk, Upload, Which
 from metaraft.protocol.results import ObjectDone, PartDone, Result, UploadDone
 from metaraft.rows.schema import Kind

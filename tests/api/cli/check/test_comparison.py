@@ -17,19 +17,12 @@ from api.steward.orphans import HORIZONS
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
-from metaraft.protocol.commands import (
-    Ack,
-    AddHolders,
-    CopyObject,
-    DropHolder,
-    DropSurplus,
-    RegisterDisk,
-    SetVersioning,
-    StoredChunk,
-    SurplusReplica,
-)
+from metaraft.protocol.commands.buckets import SetVersioning
+from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, DropSurplus, StoredChunk, SurplusReplica
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
-from metaraft.protocol.queries import GetHolders, GetSpace, SpaceFound
+from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, once, rows, settled, stop_daemon, stored

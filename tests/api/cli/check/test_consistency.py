@@ -10,9 +10,10 @@ import trio
 from api.cli.check import consistency
 from api.cli.check.consistency import Affected, ConsistencyCheck, Report
 from api.cli.session import silent
-from metaraft.protocol.commands import DropHolder, ReplaceDisk
+from metaraft.protocol.commands.chunks import DropHolder
+from metaraft.protocol.commands.disks import ReplaceDisk
 from metaraft.protocol.model import Disk, Replicated
-from metaraft.protocol.queries import GetSpace, SpaceFound
+from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, replicas, rows, settled, stop_daemon, stored
 from tests.polling import wait_while

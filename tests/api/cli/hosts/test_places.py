@@ -17,9 +17,9 @@ from api.cli.hosts.places import (
 from api.data.nodes import NodeState
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
 from cluster.errors import Refused
-from metaraft.protocol.commands import RegisterDisk
+from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk, SpaceInfo
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.local_metadata import FakeMetadata
 
 

@@ -14,9 +14,9 @@ from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Unavailable
 from cluster.local.create import Shape, create
 from cluster.local.sections import remove_section
-from metaraft.protocol.commands import RegisterDisk, RemoveDisk
+from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
 from metaraft.protocol.model import Disk, SpaceInfo
-from metaraft.protocol.queries import GetSpace
+from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.local_metadata import FakeMetadata
 
 

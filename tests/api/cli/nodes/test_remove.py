@@ -9,9 +9,11 @@ import trio
 from api.cli.nodes.movement import copies_needed, leaving, rebalancing, why_needed
 from api.cli.nodes.remove import DiskRemoval, complete_removal, was_removed
 from cluster.errors import Refused
-from metaraft.protocol.commands import ChangeDisk, Command, DropHolder, RemoveDisk
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.chunks import DropHolder
+from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
-from metaraft.protocol.queries import GetSpace, Query
+from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import rows, stop_daemon, stored
 from tests.polling import wait_while

@@ -9,7 +9,7 @@ from api.cli.check.consistency import Report
 from api.cli.nodes.last_replicas import removed_disks
 from api.cli.nodes.replace import Plan, refuse_last_replicas, take_into_use
 from cluster.errors import Refused
-from metaraft.protocol.commands import Ack, AddHolders, DropSurplus, StoredChunk, SurplusReplica
+from metaraft.protocol.commands.chunks import Ack, AddHolders, DropSurplus, StoredChunk, SurplusReplica
 from metaraft.protocol.model import Replicated
 from tests.api.cli.nodes.test_remove import disks_of, leave_on, space_of
 from tests.api.local_operations import LocalOperations

@@ -4,7 +4,7 @@ import pytest
 
 from api.access.principal import ANONYMOUS, Principal
 from api.s3.buckets.buckets import BUCKETS_LISTED_MAX
-from metaraft.protocol.commands import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.model import Replicated
 from metaraft.state.buckets import BUCKETS_MAX
 from tests.api.s3.dialect_client import ALICE, BOB, ROOT, MemoryDialect

@@ -5,7 +5,7 @@ from urllib.parse import quote, unquote
 import pytest
 from hypothesis import given, settings
 
-from metaraft.protocol.commands import DeleteObject
+from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Checksum
 from tests.api.s3.dialect_client import ROOT, MemoryDialect
 from tests.api.s3.filled_buckets import (

@@ -7,9 +7,11 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from api.http.version_ids import parse_version, version_id
-from metaraft.protocol.commands import CreateUpload, DeleteObject, SetVersioning
+from metaraft.protocol.commands.buckets import SetVersioning
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.model import Which
-from metaraft.protocol.queries import ListVersions, VersionsFound
+from metaraft.protocol.queries.objects import ListVersions, VersionsFound
 from metaraft.protocol.results import ObjectDone, UploadDone
 from tests.api.s3.dialect_client import ALICE, ROOT, Answer, MemoryDialect
 from tests.api.s3.filled_buckets import (

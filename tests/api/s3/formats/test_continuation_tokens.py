@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from api.s3.formats.continuation_tokens import decode_token, encode_token
 from cluster.errors import Refused
-from metaraft.protocol.commands import SetBucketSetting
+from metaraft.protocol.commands.buckets import SetBucketSetting
 from tests.api.s3.dialect_client import MemoryDialect
 
 MARKER = st.text(st.characters(codec="utf-8"), max_size=1024)

@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from cluster.limits import Limits
-from metaraft.protocol.commands import Command, CopyObject
-from metaraft.protocol.queries import Query
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.objects import CopyObject
 from tests.api.local_operations import LIMITS
 from tests.api.s3.dialect_client import ALICE, BOB, Answer
 from tests.api.s3.local_dialect import LocalDialect, crc32, running_dialect, sha256

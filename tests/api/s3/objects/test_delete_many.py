@@ -9,8 +9,8 @@ import trio.testing
 
 from api.access.principal import Principal
 from api.s3.protocol import xml
-from metaraft.protocol.commands import Command, DeleteObject
-from metaraft.protocol.queries import Query
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.commands.objects import DeleteObject
 from tests.api.s3.dialect_client import ALICE, BOB, ROOT, Answer
 from tests.api.s3.local_dialect import LocalDialect, crc32, md5, running_dialect
 

@@ -17,19 +17,12 @@ from api.steward.repair.repair import CopyJob
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings
-from metaraft.protocol.commands import (
-    Ack,
-    AddHolders,
-    ChangeDisk,
-    CountUnderReplicated,
-    DropSurplus,
-    NoteDown,
-    ReplaceDisk,
-    ReportRepair,
-    StoredChunk,
-)
+from metaraft.protocol.base import Query
+from metaraft.protocol.commands.chunks import Ack, AddHolders, DropSurplus, StoredChunk
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, ReplaceDisk
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, Replicated, UnderReplicated
-from metaraft.protocol.queries import ListChunks, ListedChunk, Query
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, assert_whole, delete, replicas, rows, steward, stored
 from tests.polling import wait_while

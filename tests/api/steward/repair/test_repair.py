@@ -11,7 +11,7 @@ from api.steward.repair.repair import SMALL_AT_ONCE, CopyJob, Repair
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
-from metaraft.protocol.queries import GetSpace, ListedChunk, SpaceFound
+from metaraft.protocol.queries.chunks import GetSpace, ListedChunk, SpaceFound
 
 ZONES = {"a1": "a", "a2": "a", "b1": "b", "b2": "b", "c1": "c", "c2": "c"}
 

@@ -9,7 +9,7 @@ import pytest
 from api.steward.repair.replica_plan import DiskSet, ReplicaPlan, plan_replicas
 from cluster.placement import place
 from metaraft.protocol.model import Disk, Replicated
-from metaraft.protocol.queries import ListedChunk
+from metaraft.protocol.queries.chunks import ListedChunk
 
 HOUR_MS = 3_600_000
 

@@ -7,7 +7,7 @@ import pytest
 from api.steward.repair import re_replication
 from api.steward.repair.re_replication import ReReplication
 from cluster.errors import Unavailable
-from metaraft.protocol.commands import AddHolders
+from metaraft.protocol.commands.chunks import AddHolders
 from tests.api.steward.local_steward import replicas, rows, steward, stored
 
 

@@ -14,7 +14,9 @@ from api.steward.repair.replicas import Replicas
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.placement import place
-from metaraft.protocol.commands import Ack, AddHolders, ChangeDisk, NoteDown, RegisterDisk, ReportRepair, StoredChunk
+from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk
+from metaraft.protocol.commands.steward import ReportRepair
 from metaraft.protocol.model import Disk, Replicated
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import Steward, assert_whole, replicas, rows, steward, stored

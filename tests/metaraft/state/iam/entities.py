@@ -1,9 +1,8 @@
 """An account with users, groups, roles and policies, for tests."""
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.base import Command, Done
 from metaraft.protocol.iam.commands import AddAccessKey, AddUser, CreateGroup, CreatePolicy, CreateRole, CreateUser
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
-from metaraft.protocol.results import Done
 from metaraft.snapshot.access_references import wrong_access_rows
 from tests.metaraft.metadata import Metadata
 

@@ -4,15 +4,9 @@ import msgspec
 import pytest
 
 from metaraft.protocol.base import Command
-from metaraft.protocol.commands import (
-    CreateBucket,
-    DeleteBucket,
-    RaiseLevel,
-    SetAcl,
-    SetBucketSetting,
-    SetTags,
-    SetVersioning,
-)
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
+from metaraft.protocol.commands.objects import SetAcl, SetTags
+from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AddUser,
@@ -36,7 +30,9 @@ from metaraft.protocol.iam.commands import (
 )
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, AccessKey, Grant, Group, KeyUse, Role, User
 from metaraft.protocol.iam.queries import GetIdentity, IdentityFound
-from metaraft.protocol.queries import BucketAccessFound, GetBucketAccess, GetSpace, QueryRequest
+from metaraft.protocol.queries import QueryRequest
+from metaraft.protocol.queries.buckets import BucketAccessFound, GetBucketAccess
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.results import Failed
 from metaraft.query.dispatch import run_query
 from metaraft.rows.schema import STATE_KEY

@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.base import Command, Query
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AttachPolicy,
@@ -29,7 +29,7 @@ from metaraft.protocol.iam.queries import (
     ListEntities,
     ListMembers,
 )
-from metaraft.protocol.queries import AccessKeyFound, GetAccessKey, Query
+from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey
 from metaraft.protocol.results import Failed
 from tests.metaraft.metadata import START_MS, Metadata
 from tests.metaraft.state.iam.entities import ACCOUNT, done, entity, with_account

@@ -10,7 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metaraft.protocol.base import Command
+from metaraft.protocol.base import Command, Done
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AttachPolicy,
@@ -27,7 +27,6 @@ from metaraft.protocol.iam.commands import (
 )
 from metaraft.protocol.iam.model import AccessKey, EntityKind, Group, User
 from metaraft.protocol.iam.queries import GetIdentity, IdentityFound
-from metaraft.protocol.results import Done
 from metaraft.snapshot.access_references import wrong_access_rows
 from tests.examples import examples
 from tests.metaraft.metadata import Metadata

@@ -6,10 +6,11 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from metaraft.protocol.commands import AddAccessKey, AddUser, Command, RemoveAccessKey, RemoveUser
-from metaraft.protocol.model import AccessKey, User
-from metaraft.protocol.queries import AccessKeyFound, GetAccessKey, GetUser, ListUsers, Query, UserFound, UsersFound
-from metaraft.protocol.results import Done, Failed
+from metaraft.protocol.base import Command, Done, Query
+from metaraft.protocol.iam.commands import AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
+from metaraft.protocol.iam.model import AccessKey, User
+from metaraft.protocol.queries.users import AccessKeyFound, GetAccessKey, GetUser, ListUsers, UserFound, UsersFound
+from metaraft.protocol.results import Failed
 from metaraft.rows.schema import Kind
 from metaraft.state.iam.access_keys import USER_KEYS_MAX
 from metaraft.state.iam.users import USERS_MAX

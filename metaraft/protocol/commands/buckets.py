@@ -1,0 +1,52 @@
+"""Commands on buckets and their settings."""
+
+from typing import Literal
+
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.model import Scheme
+from metaraft.protocol.results import BucketDone
+
+
+class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
+    """`region`: the one its owner chose; empty for none. Refused: BucketAlreadyExists, InvalidBucketName, InvalidOwner,
+    InvalidScheme, InvalidRegion, TooManyBuckets."""
+
+    name: str
+    owner: str
+    scheme: Scheme
+    region: str = ""
+
+
+class DeleteBucket(Command[Done], frozen=True, tag="delete_bucket"):
+    """Delete an empty bucket with its settings. Versions and delete markers make it non-empty, and so do uploads in
+    progress, unless `with_uploads`, which aborts them. Refused: NoSuchBucket, BucketNotEmpty. Unavailable:
+    TooManyUploads (more than one command may abort)."""
+
+    name: str
+    with_uploads: bool = False
+
+
+class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
+    """Enable or suspend versioning of a bucket; it never returns to `off`. Refused: NoSuchBucket."""
+
+    bucket: str
+    versioning: Literal["enabled", "suspended"]
+
+
+class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
+    """Change how a bucket stores chunks; `Convert` does it for those it has. Refused: NoSuchBucket, InvalidScheme."""
+
+    bucket: str
+    scheme: Scheme
+
+
+class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
+    """Write a bucket's setting (its content is defined by the API), or delete it (None). Refused: NoSuchBucket,
+    BadSetting (a name of over 64 bytes, a value of over 64 KiB, more than 64 settings)."""
+
+    bucket: str
+    name: str
+    value: bytes | None
+
+
+type BucketCommand = CreateBucket | DeleteBucket | SetVersioning | SetScheme | SetBucketSetting

@@ -1,0 +1,90 @@
+"""Commands on chunks: their holders, their references and their garbage collection."""
+
+import msgspec
+
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.model import Scheme
+from metaraft.protocol.results import Converted, Dereferenced, GarbageMarked
+
+
+class Ack(msgspec.Struct, frozen=True, array_like=True):
+    """A chunk daemon's acknowledgement that it has fsynced a chunk: the disk, and the `seen` revision sent with the
+    request."""
+
+    disk_id: bytes
+    seen: int
+
+
+class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
+    """A chunk that a command references, with the acknowledgements of the same write."""
+
+    chunk_id: bytes
+    size: int
+    acks: tuple[Ack, ...]
+
+
+class AddHolders(Command[Done], frozen=True, tag="add_holders"):
+    """Late acknowledgements: additional holders of referenced chunks. Ignored if below the horizon, or if the chunk
+    does not exist."""
+
+    scheme: Scheme
+    chunks: tuple[StoredChunk, ...]
+
+
+class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
+    """A holder that a chunk does not need, because the disks `kept` have it."""
+
+    chunk_id: bytes
+    disk_id: bytes
+    kept: tuple[bytes, ...]
+
+
+class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
+    """Remove disks from the holders of chunks, each only if all its `kept` are still registered holders. The disks
+    delete the replicas as orphans. Refused: BadCommand, InvalidScheme, StaleSteward."""
+
+    scheme: Scheme
+    replicas: tuple[SurplusReplica, ...]
+    epoch: int = 0
+
+
+class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
+    """Remove a disk from a chunk's holders. The last holder stays in the row, unless the chunk is marked as garbage:
+    then the row is deleted. `horizon`: the disk has deleted the chunk under that horizon. The chunk may have been
+    referenced again since, so the row changes only if it is marked as garbage and has had no reference since before the
+    horizon. Refused: StaleSteward, BadCommand, InvalidScheme."""
+
+    scheme: Scheme
+    chunk_id: bytes
+    disk_id: bytes
+    horizon: int | None = None
+    epoch: int = 0
+
+
+class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
+    """Remove up to `limit` (at most 1,000) references of trash rows. Refused: StaleSteward."""
+
+    limit: int
+    epoch: int = 0
+
+
+class Convert(Command[Converted], frozen=True, tag="convert"):
+    """Move up to `limit` references (at most 1,000) to the scheme that their bucket has now. Refused: StaleSteward."""
+
+    limit: int
+    epoch: int = 0
+
+
+class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
+    """Raise the horizon to `horizon`, and mark up to `limit` chunks as garbage that have had no references since before
+    it. Chunks that were marked earlier are returned again until their last holder is dropped. `after` is the cursor of
+    the previous result. From level 2 on it always raises the revision: else, while nobody writes, the horizon could not
+    pass the newest one. Refused: StaleSteward; HorizonTooNew if it is above the newest revision."""
+
+    horizon: int
+    limit: int
+    after: bytes = b""
+    epoch: int = 0
+
+
+type ChunkCommand = AddHolders | DropSurplus | DropHolder | Dereference | Convert | MarkGarbage

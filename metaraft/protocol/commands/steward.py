@@ -1,0 +1,47 @@
+"""Commands on the state of the whole cluster: the steward's lease and reports, the feature level and the clock."""
+
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.model import RepairProgress
+from metaraft.protocol.results import LeaseGranted
+
+
+class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
+    """Become the steward (`epoch` 0), if there is none or its lease has expired (`STEWARD_LEASE_MS`); or renew the
+    lease with its epoch. Refused: StewardshipHeld (to a steward that renews: another one has replaced it),
+    BadCommand."""
+
+    holder: str
+    epoch: int
+
+
+class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
+    """Store the steward's progress, for the next steward and the operator. Refused: StaleSteward."""
+
+    progress: RepairProgress
+    epoch: int = 0
+
+
+class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
+    """Store the number of referenced chunks with too few replicas, counted since `revision`; `lost` of them have none.
+    Kept until a count finds none. Refused: DisksChanged if a disk was replaced after that revision; StaleSteward."""
+
+    revision: int
+    chunks: int
+    lost: int
+    epoch: int = 0
+
+
+class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
+    """Raise the replicated feature level, by one at a time. Refused: UnknownLevel, by the leader too if a member does
+    not know the level: it would stop when it applies this command."""
+
+    level: int
+
+
+class Touch(Command[Done], frozen=True, tag="touch"):
+    """Changes nothing, through the log: advances state time and proves that a majority commits."""
+
+    padding: bytes = b""
+
+
+type StewardCommand = AcquireLease | ReportRepair | CountUnderReplicated | RaiseLevel | Touch

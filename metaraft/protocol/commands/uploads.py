@@ -1,0 +1,96 @@
+"""Commands on multipart uploads."""
+
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands.chunks import StoredChunk
+from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, Which
+from metaraft.protocol.results import ObjectDone, PartDone, UploadDone
+
+
+class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
+    """Start a multipart upload. `nonce`: 8 random bytes, the unguessable half of its id. Refused: NoSuchBucket,
+    InvalidKey, InvalidOwner, BadCommand."""
+
+    bucket: str
+    key: str
+    nonce: bytes
+    content_type: str
+    headers: dict[str, str] = {}
+    user_metadata: dict[str, str] = {}
+    tags: dict[str, str] = {}
+    checksum: tuple[ChecksumAlgorithm, ChecksumType] | None = None
+    owner: str = ""
+    acl: Acl | None = None
+
+
+class PutPart(Command[PartDone], frozen=True, tag="put_part"):
+    """Create or replace a part of an upload from newly written `chunks`, acknowledged as for PutObject. Refused:
+    NoSuchBucket, NoSuchUpload, BadPartNumber (1 to 10,000), BadBody. Unavailable: PutAgain."""
+
+    bucket: str
+    bucket_id: int
+    key: str
+    upload_id: bytes
+    number: int
+    etag: str
+    part: Part
+    chunks: tuple[StoredChunk, ...] = ()
+
+
+class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
+    """Create or replace a part that references bytes [start, stop) of a version, which the caller has read and hashed
+    (`etag`, `md5`, `checksums`).
+
+    The source must still be the version of `source_revision`, else SourceChanged (unavailable). BadBody if the source
+    is stored in its row (Inline), or the range has chunks of two schemes: upload the bytes with PutPart instead.
+    Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, VersionIsDeleteMarker, NoSuchUpload, BadPartNumber, BadBody.
+    """
+
+    bucket: str
+    key: str
+    upload_id: bytes
+    number: int
+    etag: str
+    md5: bytes
+    checksums: dict[ChecksumAlgorithm, Checksum]
+    source_bucket: str
+    source_key: str
+    source_revision: int
+    start: int
+    stop: int
+    source_which: Which | None = None
+
+
+class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
+    """Create the object of an upload from its parts, in the given order (ascending numbers), as of `generation`.
+
+    The caller has checked ETags, sizes and checksums on that generation; with a later one the command fails with
+    UploadChanged (unavailable: read the parts again). Parts not listed are discarded. A repeated completion returns the
+    first result, as long as the created version exists and `etag` is the same. Refused: NoSuchBucket, NoSuchUpload,
+    InvalidPart, BadCommand, PreconditionFailed (the upload stays).
+    """
+
+    bucket: str
+    key: str
+    upload_id: bytes
+    generation: int
+    parts: tuple[int, ...]
+    etag: str
+    checksums: dict[ChecksumAlgorithm, Checksum] = {}
+    condition: Condition = Condition()
+
+
+class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
+    """Abort an upload and discard its parts. `made_before_ms`: only if it was created before that state time, else
+    NotStale. Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward. `epoch`, here and below: that of the
+    steward's lease, which must be the present one (else StaleSteward); 0: the command is not from a steward."""
+
+    bucket: str
+    key: str
+    upload_id: bytes
+    made_before_ms: int | None = None
+    epoch: int = 0
+
+
+type UploadCommand = CreateUpload | PutPart | CopyPart | CompleteUpload | AbortUpload

@@ -1,0 +1,25 @@
+"""The closed set of queries (linearizable reads of the metadata) and their results: tagged msgspec unions.
+
+A query that finds nothing, or is invalid, results in `Failed`, with the codes listed at each query. Listings return at
+most `limit` entries, read a bounded number of rows, and say where to continue.
+"""
+
+import msgspec
+
+from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
+from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
+from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
+from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
+from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
+from metaraft.protocol.queries.users import UserQuery, UserResult
+from metaraft.protocol.results import Failed
+
+type AnyQuery = BucketQuery | ObjectQuery | UploadQuery | ChunkQuery | UserQuery | AccessQuery
+type QueryResult = BucketResult | ObjectResult | UploadResult | ChunkResult | UserResult | AccessQueryResult | Failed
+
+
+class QueryRequest(msgspec.Struct, frozen=True, array_like=True):
+    """A query as it is sent to a member."""
+
+    space: int
+    query: AnyQuery

@@ -1,0 +1,84 @@
+"""Queries on multipart uploads in progress, and the results of these queries."""
+
+import msgspec
+
+from metaraft.protocol.base import Query
+from metaraft.protocol.model import Bucket, PartHead, Upload
+
+
+class UploadFound(msgspec.Struct, frozen=True, tag="upload_found"):
+    bucket: Bucket
+    upload: Upload
+
+
+class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
+    """`more`: parts with higher numbers follow. All are of one `upload`, as of its `generation`."""
+
+    bucket: Bucket
+    upload: Upload
+    parts: tuple[PartHead, ...]
+    more: bool
+
+
+class UploadsFound(msgspec.Struct, frozen=True, tag="uploads_found"):
+    """`next_after` is the (key, upload id) to continue after (an empty id: after the key, or the common prefix), None
+    at the end."""
+
+    bucket: Bucket
+    uploads: tuple[Upload, ...]
+    prefixes: tuple[str, ...]
+    next_after: tuple[str, bytes] | None
+
+
+class StaleUploadsFound(msgspec.Struct, frozen=True, tag="stale_uploads_found"):
+    """(bucket name, key, upload id) of each; `cursor` is where to continue, None at the end."""
+
+    uploads: tuple[tuple[str, str, bytes], ...]
+    cursor: bytes | None
+
+
+class GetUpload(Query[UploadFound], frozen=True, tag="get_upload"):
+    """An upload in progress. Refused: NoSuchBucket, NoSuchUpload."""
+
+    bucket: str
+    key: str
+    upload_id: bytes
+
+
+class ListParts(Query[PartsListed], frozen=True, tag="list_parts"):
+    """Parts of an upload with numbers above `after`, in order, at most `limit` (up to 1,000), without their chunks.
+    Refused: NoSuchBucket, NoSuchUpload."""
+
+    bucket: str
+    key: str
+    upload_id: bytes
+    after: int = 0
+    limit: int = 1000
+
+
+class ListUploads(Query[UploadsFound], frozen=True, tag="list_uploads"):
+    """One page of a bucket's uploads in byte order of their keys, then of their ids (the order of their creation),
+    after (`after_key`, `after_id`). An empty `after_id`: after all uploads of `after_key`. Common prefixes as in
+    `ListObjects`. Refused: NoSuchBucket."""
+
+    bucket: str
+    prefix: str = ""
+    delimiter: str = ""
+    after_key: str = ""
+    after_id: bytes = b""
+    limit: int = 1000
+
+
+class ListStaleUploads(Query[StaleUploadsFound], frozen=True, tag="list_stale_uploads"):
+    """Uploads of all buckets that were created before `made_before_ms`, in order of their rows after `cursor`. Refused:
+    BadQuery, for an invalid cursor."""
+
+    made_before_ms: int
+    cursor: bytes = b""
+    limit: int = 1000
+
+
+type UploadQuery = GetUpload | ListParts | ListUploads | ListStaleUploads
+
+
+type UploadResult = UploadFound | PartsListed | UploadsFound | StaleUploadsFound

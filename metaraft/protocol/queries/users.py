@@ -1,0 +1,49 @@
+"""Queries on users and access keys of level 1, and their results. Later ones are in `metaraft.protocol.iam`."""
+
+import msgspec
+
+from metaraft.protocol.base import Query
+from metaraft.protocol.iam.model import AccessKey, User
+
+
+class AccessKeyFound(msgspec.Struct, frozen=True, tag="access_key_found"):
+    key: AccessKey
+    user: User
+
+
+class UserFound(msgspec.Struct, frozen=True, tag="user_found"):
+    user: User
+
+
+class UsersFound(msgspec.Struct, frozen=True, tag="users_found"):
+    """Users in order of their names, each with its access keys. `more`: others follow."""
+
+    users: tuple[tuple[User, tuple[str, ...]], ...]
+    more: bool
+
+
+class GetAccessKey(Query[AccessKeyFound], frozen=True, tag="get_access_key"):
+    """A key and its user. Refused: NoSuchAccessKey."""
+
+    access_key: str
+
+
+class ListUsers(Query[UsersFound], frozen=True, tag="list_users"):
+    """Users after `after` by name, with their access keys (no secrets). A page may have fewer than `limit` and not be
+    the last."""
+
+    after: str = ""
+    limit: int = 1000
+
+
+class GetUser(Query[UserFound], frozen=True, tag="get_user"):
+    """A user by canonical id or, if that is empty, by email address. Refused: NoSuchUser, also for a deleted user."""
+
+    canonical_id: str = ""
+    email: str = ""
+
+
+type UserQuery = GetAccessKey | ListUsers | GetUser
+
+
+type UserResult = AccessKeyFound | UserFound | UsersFound

@@ -1,0 +1,151 @@
+"""Converts stored objects after a bucket has changed its scheme. Pure: see `metaraft.state.machine`.
+
+Rules:
+* New chunks get the new scheme at once. CONVERSION rows say which versions and uploads may have another one, and
+  `convert` moves their references, a bounded number at a time. At each step every reference is counted exactly once.
+* Whatever enters a bucket with another scheme gets a CONVERSION row of its own: an object whose data was stored before
+  the change, a copy from another bucket, a completed upload. Parts are converted with their upload, or when it is
+  completed.
+* Versions in several buckets may share the parts of a completed upload. These keep the scheme with the most replicas,
+  until only one bucket has them and is converted.
+"""
+
+from collections import Counter
+from collections.abc import Iterable
+from itertools import islice
+
+import msgspec
+
+from metaraft.protocol.commands.chunks import Convert
+from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Part, Parts, Scheme, Version
+from metaraft.protocol.results import Converted, Result
+from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
+from metaraft.rows.schema import (
+    UPLOAD_ID_BYTES,
+    Conversion,
+    Kind,
+    conversion_bucket,
+    part_key,
+    part_number,
+    parts_key,
+    scheme_bytes,
+    space_key,
+    successor,
+)
+from metaraft.state.chunks import ROWS_MAX, count_references, move_references
+from metaraft.state.counters import Counters, encode, encode_with_acl
+from metaraft.state.disks import note_grown
+from metaraft.state.trash import find_assembly
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_conversion = msgspec.msgpack.Decoder(Conversion).decode
+
+
+def convert(counters: Counters, space: int, command: Convert) -> Result:
+    """Give the rows that CONVERSION rows name the scheme of their bucket. To look at a row or part counts as moving a
+    reference, and the last part may exceed the limit."""
+    start = space_key(space, Kind.CONVERSION)
+    stop = successor(start)
+    row = counters.rows.first(start, stop)
+    if row is None:
+        return Converted(0, more=False)
+    step = _ConversionStep(counters, space, min(max(command.limit, 1), ROWS_MAX))
+    while row is not None and step.left > 0:
+        key, value = row
+        stored = counters.rows.get(conversion_bucket(key))
+        rest = None if stored is None else step.convert(decode_bucket(stored), _decode_conversion(value))
+        if rest is None:
+            counters.rows.delete(key)
+        else:
+            counters.rows.put(key, encode(rest))
+        row = counters.rows.first(start, stop)
+    if step.lacking:
+        note_grown(counters, space, step.revision)
+    return Converted(step.moved, more=row is not None)
+
+
+class _ConversionStep:
+    """What one command converts. `left` is the rest of its limit."""
+
+    def __init__(self, counters: Counters, space: int, limit: int) -> None:
+        self._counters = counters
+        self._space = space
+        self.revision = counters.revise(space)
+        self.left = limit
+        self.moved = 0
+        self.lacking = False
+
+    def convert(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
+        """Convert rows up to the limit. Returns the rest."""
+        start, done = conversion.start, conversion.part
+        while (row := self._counters.rows.first(start, conversion.stop)) is not None:
+            key, value = row
+            if self.left <= 0:
+                return Conversion(key, conversion.stop, done if key == start else 0)
+            rest = self._convert_row(bucket, key, value, done if key == start else 0)
+            if rest is not None:
+                return Conversion(key, conversion.stop, rest)
+            self.left -= 1
+            start, done = key + b"\x00", 0
+        return None
+
+    def _convert_row(self, bucket: Bucket, key: bytes, value: bytes, done: int) -> int | None:
+        """Convert a version or upload, whose parts are done up to a number. Returns up to which they are now, or None
+        if all are."""
+        if key[0] == Kind.UPLOAD:
+            upload_id = key[-UPLOAD_ID_BYTES:]
+            stop = successor(parts_key(self._space, upload_id))
+            heads = self._counters.rows.scan(part_key(self._space, upload_id, done + 1), stop)
+            numbers = [part_number(part) for part, _ in islice(heads, self.left + 1)]
+            return self._convert_parts(bucket, upload_id, numbers, shared=False)
+        version = _decode_version(value)
+        match version.body:
+            case Parts(parts):
+                self._convert_stored(bucket, key, version, parts)
+            case Assembled(upload_id, parts):
+                assembly = find_assembly(self._counters, self._space, upload_id)
+                assert assembly is not None, "a version has its parts"
+                shared = assembly.count > 1 and assembly.bucket_id != bucket.bucket_id
+                numbers = [number for number, _ in parts if number > done]
+                return self._convert_parts(bucket, upload_id, numbers, shared=shared)
+            case _:
+                pass
+        return None
+
+    def _convert_stored(self, bucket: Bucket, key: bytes, version: Version, parts: tuple[Part, ...]) -> None:
+        """Convert the parts in a version's row."""
+        others = [part for part in parts if part.scheme != bucket.scheme]
+        if others:
+            self._move(count_references(others), bucket.scheme)
+            converted = tuple(msgspec.structs.replace(part, scheme=bucket.scheme) for part in parts)
+            self._counters.rows.put(key, encode_with_acl(msgspec.structs.replace(version, body=Parts(converted))))
+
+    def _convert_parts(self, bucket: Bucket, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
+        """Convert parts that are rows; `shared` ones only to more replicas. Returns as `_convert_row`."""
+        rows, last = self._counters.rows, 0
+        for number in numbers:
+            if self.left <= 0:
+                return last
+            self.left -= 1
+            last = number
+            row_key = part_key(self._space, upload_id, number)
+            row = rows.get(row_key)
+            assert row is not None, "a version or upload has its parts"
+            head = decode_part_head(row)
+            if head.scheme == bucket.scheme or (shared and head.scheme.disks > bucket.scheme.disks):
+                continue
+            refs = rows.get(part_key(self._space, upload_id, number, Kind.PART_CHUNKS))
+            assert refs is not None, "a part has a row of references, though it may be empty"
+            self._move(_count(head.scheme, decode_part_chunks(refs)), bucket.scheme)
+            rows.put(row_key, encode(msgspec.structs.replace(head, scheme=bucket.scheme)))
+        return None
+
+    def _move(self, counts: Counter[tuple[bytes, bytes]], scheme: Scheme) -> None:
+        self.lacking |= move_references(self._counters, self._space, self.revision, counts, scheme)
+        self.moved += counts.total()
+        self.left -= counts.total()
+
+
+def _count(scheme: Scheme, refs: Iterable[ChunkRef]) -> Counter[tuple[bytes, bytes]]:
+    in_key = scheme_bytes(scheme)
+    return Counter((in_key, ref.chunk_id) for ref in refs)
