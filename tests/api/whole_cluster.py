@@ -1,4 +1,7 @@
-"""A whole cluster in one trio run: members, daemons, stewards and the API's apps, over real sockets and folders."""
+"""A whole cluster in one trio run: metadata, chunk daemons, stewards and the API's apps, over real sockets.
+
+The metadata is in memory (`tests.metaraft.memory_member`), unless a test asks for real members.
+"""
 
 import base64
 import contextlib
@@ -25,6 +28,7 @@ from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.storage.member_folder import prepare
 from tests.chunkd.daemon import node_store
+from tests.metaraft.memory_member import MemoryMember
 from tests.polling import wait_while
 
 ACCESS, SECRET = "TESTACCESS", "test-secret-test-secret"
@@ -50,10 +54,11 @@ class Answer:
 class WholeCluster:
     """The cluster. A call goes straight to the object app's ASGI interface."""
 
-    def __init__(self, config: Config, apps: Apps, nursery: trio.Nursery) -> None:
+    def __init__(self, config: Config, apps: Apps, nursery: trio.Nursery, memory: MemoryMember | None = None) -> None:
         self.config = config
         self.apps = apps
         self._nursery = nursery
+        self._memory = memory
         self._running: dict[str, trio.CancelScope] = {}
         self._ended: dict[str, trio.Event] = {}
 
@@ -72,7 +77,9 @@ class WholeCluster:
         self._ended[name] = trio.Event()
         with trio.CancelScope() as scope:
             self._running[name] = scope
-            if isinstance(node, MemberConfig):
+            if isinstance(node, MemberConfig) and self._memory is not None:
+                await self._memory.run(task_status=task_status)
+            elif isinstance(node, MemberConfig):
                 member = Member(self.config, node, me)
                 with contextlib.closing(member):
                     async with trio.open_nursery() as nursery:
@@ -219,16 +226,7 @@ def make_config(
         metrics=metrics or MetricsConfig(),
         steward=tuple(StewardConfig(name=f"steward-{number}") for number in range(1, stewards + 1)),
         limits=limits or Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, map_bytes=1 << 30),
-        timings=Timings(
-            **{
-                "election_timeout_min_s": 0.1,
-                "election_timeout_max_s": 0.2,
-                "heartbeat_s": 0.03,
-                "reconnect_s": 0.1,
-                "failed_login_s": 0.0,
-                **timings,
-            }
-        ),
+        timings=Timings(**{"reconnect_s": 0.1, "failed_login_s": 0.0, **timings}),
         base=str(root),
     )
 
@@ -236,7 +234,7 @@ def make_config(
 @asynccontextmanager
 async def running_cluster(
     *,
-    members: int = 1,
+    members: int = 0,
     chunkds: int = 3,
     stewards: int = 0,
     limits: Limits | None = None,
@@ -247,12 +245,12 @@ async def running_cluster(
     apis: int = 1,
     **timings: float,
 ) -> AsyncIterator[WholeCluster]:
-    """A cluster with the default bucket; sockets and data in a short temporary folder. Stewards are not started, and of
-    the APIs only the first."""
+    """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
+    members; with 0 the metadata is in memory, under the name `meta-1`. No steward is started, and only one API."""
     root = Path(tempfile.mkdtemp(prefix="tl-"))
     config = make_config(
         root,
-        members=members,
+        members=members or 1,
         chunkds=chunkds,
         stewards=stewards,
         limits=limits,
@@ -263,13 +261,14 @@ async def running_cluster(
         **timings,
     )
     try:
-        for member in config.member:
+        memory = None if members else MemoryMember(config, config.member[0])
+        for member in config.member[:members]:
             prepare(config, member)
         apps = compose(
             config, "api-1", NodeIdentity(config.cluster_id, "api-1"), Credentials(ACCESS, SECRET), CLUSTER_KEY
         )
         async with trio.open_nursery() as nursery:
-            found = WholeCluster(config, apps, nursery)
+            found = WholeCluster(config, apps, nursery, memory)
             for name in [member.name for member in config.member] + [chunkd.name for chunkd in config.chunkd]:
                 await found.start(name)
             nursery.start_soon(apps.audit.run)
