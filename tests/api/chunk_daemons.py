@@ -37,7 +37,7 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import Result
 from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
-from tests.polling import wait_while
+from tests.polling import until
 
 BUCKET = Bucket(name="b", bucket_id=1, space=1, created_ms=0, owner="root", scheme=Replicated(3))
 
@@ -239,8 +239,7 @@ class ChunkDaemons:
 
 async def all_returned(w: ChunkDaemons) -> None:
     """Wait until all buffers are returned: cancelled tasks need a moment to end."""
-    with trio.fail_after(5):
-        await wait_while(lambda: w.budget.lent_bytes)
+    await until(lambda: not w.budget.lent_bytes)
 
 
 @asynccontextmanager

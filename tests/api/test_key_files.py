@@ -125,11 +125,13 @@ async def test_the_root_secret_is_replaced_without_refusing_either(
         ]
         assert not await node.opens(*token)
         write_credentials(node.config.path("credentials.json"), Credentials("OTHER", "third-secret"))
-        said = ""
-        with trio.fail_after(60):
-            while "only its secret can change" not in said:
-                await trio.sleep(0.05)
-                said += capsys.readouterr().err
+        pieces = []
+
+        def logged() -> str:
+            pieces.append(capsys.readouterr().err)
+            return "".join(pieces)
+
+        said = await until(logged, lambda said: "only its secret can change" in said)
     assert "secret" not in said.replace("only its secret", "")
 
 

@@ -5,7 +5,6 @@ import signal
 import socket
 import subprocess
 import sys
-import time
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -17,6 +16,7 @@ import pytest
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, dump
 from cluster.exit_codes import RoleExit
 from cluster.identity import make_cluster_key, make_credentials
+from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
 
@@ -48,13 +48,12 @@ def running(config: Path, *arguments: str) -> Iterator[tuple[subprocess.Popen[by
     with log.open("wb") as sink:
         process = subprocess.Popen(command(config, *arguments), stderr=sink)
     try:
-        deadline = time.monotonic() + 60
-        ready: dict[str, str] | None = None
-        while ready is None and time.monotonic() < deadline and process.poll() is None:
+
+        def ready_line() -> dict[str, str] | None:
             lines = [json.loads(line) for line in log.read_text().splitlines() if line.endswith("}")]
-            ready = next((line for line in lines if line["event"] == "ready"), None)
-            if ready is None:
-                time.sleep(0.05)
+            return next((line for line in lines if line["event"] == "ready"), None)
+
+        ready = block_until(ready_line, lambda line: line or process.poll() is not None)
         assert ready is not None, log.read_text()
         yield process, ready, log
     finally:

@@ -9,11 +9,9 @@ import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import trio
 
 from api.app import Apps, compose
@@ -23,32 +21,25 @@ from chunkd.server import ChunkServer
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
 from cluster.identity import Credentials, NodeIdentity
 from cluster.limits import Limits, Timings
-from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.storage.member_folder import prepare
 from tests.chunkd.daemon import node_store
+from tests.http_response import HttpResponse
 from tests.metaraft.memory_member import MemoryMember
-from tests.polling import wait_while
+from tests.polling import PATIENCE_S, until
 
 ACCESS, SECRET = "TESTACCESS", "test-secret-test-secret"
 CLUSTER_KEY = bytes(range(32))
 KEY = {"authorization": f"Bearer {ACCESS}:{SECRET}"}
 BASIC = {"authorization": "Basic " + base64.b64encode(f"{ACCESS}:{SECRET}".encode()).decode()}
 
+TIMINGS = {"reconnect_s": 0.1, "failed_login_s": 0.0, "metadata_deadline_s": 30.0}
+"""A busy machine must not cause a 503: a test that waits for the deadline sets a shorter one."""
 
-@dataclass(frozen=True)
-class Answer:
-    """A response."""
-
-    status: int
-    headers: dict[str, str]
-    body: bytes = field(repr=False)
-
-    @property
-    def json(self) -> Any:
-        """The body as JSON."""
-        return msgspec.json.decode(self.body)
+ALONE = {"election_timeout_min_s": 0.1, "election_timeout_max_s": 0.15, "heartbeat_s": 0.03}
+"""A single member waits for its only election. Several have the default timeouts."""
 
 
 class WholeCluster:
@@ -105,34 +96,32 @@ class WholeCluster:
         *,
         key: dict[str, str] | None = KEY,
         app: Any = None,
-    ) -> Answer:
+    ) -> HttpResponse:
         """Send a request. A body in several pieces is sent without a length."""
         return await call_asgi(app or self.apps.object, method, path, body, {**(key or {}), **(headers or {})})
 
-    async def put(self, path: str, body: bytes = b"", **headers: str) -> Answer:
+    async def put(self, path: str, body: bytes = b"", **headers: str) -> HttpResponse:
         """A PUT that must succeed."""
         answer = await self.call("PUT", path, body, {name.replace("_", "-"): value for name, value in headers.items()})
         assert answer.status in (200, 201), answer.body
         return answer
 
-    async def get(self, path: str, **headers: str) -> Answer:
+    async def get(self, path: str, **headers: str) -> HttpResponse:
         """A GET with some headers."""
         return await self.call("GET", path, headers={name.replace("_", "-"): value for name, value in headers.items()})
 
     async def wait_for_copies(self, key: str, copies: int) -> None:
         """Wait until each chunk of an object in the bucket `default` has `copies` replicas in the metadata."""
         query = GetObject(bucket="default", key=key)
-        with trio.fail_after(30):
-            while True:
-                found = await self.apps.meta.read(query, deadline=trio.current_time() + 5)
-                assert isinstance(found, ObjectFound)
-                if all(len(holders) >= copies for holders in found.holders.values()):
-                    return
+        await until(
+            lambda: self.apps.meta.read(query, deadline=trio.current_time() + PATIENCE_S),
+            lambda found: all(len(holders) >= copies for holders in found.holders.values()),
+        )
 
 
 async def call_asgi(
     app: Any, method: str, target: str, body: bytes | Iterable[bytes] | None, headers: dict[str, str]
-) -> Answer:
+) -> HttpResponse:
     """One request through an ASGI interface."""
     raw_path, _, query = target.encode("latin-1").partition(b"?")
     sent = [(name.encode(), value.encode(errors="surrogateescape")) for name, value in headers.items()]
@@ -179,7 +168,7 @@ async def call_asgi(
             got.extend(message.get("body", b""))
 
     await app(scope, receive, send)
-    return Answer(status, found, bytes(got))
+    return HttpResponse(status, found, bytes(got))
 
 
 def make_config(
@@ -226,7 +215,7 @@ def make_config(
         metrics=metrics or MetricsConfig(),
         steward=tuple(StewardConfig(name=f"steward-{number}") for number in range(1, stewards + 1)),
         limits=limits or Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, map_bytes=1 << 30),
-        timings=Timings(**{"reconnect_s": 0.1, "failed_login_s": 0.0, **timings}),
+        timings=Timings(**TIMINGS | (ALONE if members == 1 else {}) | timings),
         base=str(root),
     )
 
@@ -276,20 +265,18 @@ async def running_cluster(
                 await nursery.start(part.run)
             nursery.start_soon(make_default_bucket, apps, ACCESS, config)
             if ready:
-                with trio.fail_after(30):
+                with trio.fail_after(PATIENCE_S):
                     await apps.process.bucket_made.wait()
-                    await wait_while(
-                        lambda: not all(state.registered and state.connected for state in apps.nodes.status())
-                    )
+                    await until(lambda: all(state.registered and state.connected for state in apps.nodes.status()))
             yield found
             nursery.cancel_scope.cancel()
     finally:
         with trio.CancelScope(shield=True):  # threads of cancelled tasks still write there
-            await wait_while(lambda: trio.to_thread.current_default_thread_limiter().borrowed_tokens)
+            await until(lambda: not trio.to_thread.current_default_thread_limiter().borrowed_tokens)
         subprocess.run(["rm", "-rf", "--", root], check=True)  # noqa: ASYNC221 - the run ends; faster than Python
 
 
-def refused(answer: Answer, status: int, code: str) -> dict[str, object]:
+def refused(answer: HttpResponse, status: int, code: str) -> dict[str, object]:
     """Check the status, the code and what every error must have; returns its JSON."""
     assert answer.status == status, (answer.status, answer.body)
     error: dict[str, object] = answer.json

@@ -3,7 +3,6 @@
 import json
 import re
 import subprocess
-import time
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -15,6 +14,7 @@ from typing import Any
 from chaos.harness.local_cluster import LocalCluster
 from cluster.ports import free_ports
 from tests.clients.environments import program
+from tests.polling import block_until
 
 type Sample = tuple[dict[str, str], float]
 
@@ -36,13 +36,9 @@ class Prometheus:
         results = [{"metric": {}, "value": found["result"]}] if found["resultType"] == "scalar" else found["result"]
         return [(one["metric"], float(one["value"][1])) for one in results if one["value"][1] != "NaN"]
 
-    def wait_for(self, expression: str, timeout_s: float = 90) -> list[Sample]:
+    def wait_for(self, expression: str) -> list[Sample]:
         """The first value that is not empty."""
-        deadline = time.monotonic() + timeout_s
-        while not (found := self.query(expression)):
-            assert time.monotonic() < deadline, f"no data for {expression}"
-            time.sleep(0.5)
-        return found
+        return block_until(lambda: self.query(expression), logs=lambda: f" for {expression}")
 
 
 @contextmanager
@@ -71,16 +67,12 @@ def scraping(cluster: LocalCluster, folder: Path) -> Iterator[Prometheus]:
     with open(folder / "log", "wb") as log, subprocess.Popen(line, cwd=folder, stdout=log, stderr=log) as process:
         server = Prometheus(f"http://127.0.0.1:{port}")
         try:
-            deadline = time.monotonic() + 60
-            while True:
-                assert process.poll() is None, (folder / "log").read_text()
-                try:
-                    server.get("status/buildinfo")
-                except urllib.error.URLError:
-                    assert time.monotonic() < deadline, (folder / "log").read_text()
-                    time.sleep(0.2)
-                else:
-                    break
+            block_until(
+                lambda: process.poll() is not None or server.get("status/buildinfo"),
+                retried=(urllib.error.URLError,),
+                logs=(folder / "log").read_text,
+            )
+            assert process.poll() is None, (folder / "log").read_text()
             yield server
         finally:
             process.terminate()

@@ -5,7 +5,6 @@ It runs without a supervisor, so a killed process stays dead until the test star
 
 import io
 import os
-import time
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -21,9 +20,7 @@ from cluster.config import FILE_NAME, ApiConfig, dump, load
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.ports import free_ports
 from tests.clients.scenarios.steps import MIB
-
-_READY_S = 30.0
-"""Dead members and daemons are detected within two seconds; the rest is for a busy machine."""
+from tests.polling import block_until
 
 
 def roles_with_https(folder: Path) -> Roles:
@@ -109,17 +106,15 @@ class Store:
         self.wait_writable()
 
     def wait_writable(self) -> None:
-        """Wait until the write of a chunk is acknowledged. Raises Unavailable, OutcomeUnknown after a timeout."""
-        deadline, body = time.monotonic() + _READY_S, partial(io.BytesIO, os.urandom(MIB))
-        while True:
-            try:
-                with Client(self.access) as client:
-                    client.call("PUT", "/objects/writable", body=body, size=MIB, repeatable=False)
-                return
-            except (Unavailable, OutcomeUnknown):
-                if time.monotonic() > deadline:
-                    raise
-                time.sleep(0.05)
+        """Wait until the write of a chunk is acknowledged."""
+        body = partial(io.BytesIO, os.urandom(MIB))
+
+        def write() -> bool:
+            with Client(self.access) as client:
+                client.call("PUT", "/objects/writable", body=body, size=MIB, repeatable=False)
+            return True
+
+        block_until(write, retried=(Unavailable, OutcomeUnknown), logs=self.logs)
 
     def logs(self, *, bytes_max: int = 2000) -> str:
         """The ends of the APIs' logs, for the message of a failed test."""

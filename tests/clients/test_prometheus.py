@@ -25,6 +25,7 @@ from cluster.process import read_pid
 from tests.clients.environments import program
 from tests.clients.prometheus import Prometheus, scraping
 from tests.folders import short_folder
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.clients
@@ -109,12 +110,16 @@ def test_all_rules_can_be_evaluated_and_a_stopped_daemon_raises_an_alert(
 
 def wait_firing(prometheus: Prometheus, *names: str, cause: Callable[[], object] = lambda: None) -> None:
     """Repeat the cause until each of the alerts has fired."""
-    waiting, deadline = {f"Trilith{name}" for name in names}, time.monotonic() + 180
-    while waiting:
-        assert time.monotonic() < deadline, f"{waiting} did not fire"
+    waiting = {f"Trilith{name}" for name in names}
+
+    def not_fired() -> set[str]:
         cause()
-        time.sleep(1)
-        waiting -= {labels["alertname"] for labels, _ in prometheus.query('ALERTS{alertstate="firing",job="trilith"}')}
+        time.sleep(1)  # one cause a second
+        firing = prometheus.query('ALERTS{alertstate="firing",job="trilith"}')
+        waiting.difference_update(labels["alertname"] for labels, _ in firing)
+        return waiting
+
+    block_until(not_fired, lambda waiting: not waiting, timeout_s=180)
 
 
 @contextmanager
@@ -150,7 +155,7 @@ def test_a_low_limit_of_open_files_raises_an_alert(cluster: LocalCluster, promet
 
 
 def test_a_disk_at_its_capacity_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
-    cluster.wait_until(cluster.all_up)
+    block_until(cluster.all_up, logs=cluster.logs)
     assert Http(cluster.access())("PUT", "/objects/large", os.urandom(3 * CHUNK_BYTES)).status == 201
     cluster.set_limits(disk_reserve_bytes=0)  # so that the command accepts a small capacity
     change = ("node", "set", "chunk-3", "--dir", str(cluster.folder), "--capacity")
@@ -161,12 +166,12 @@ def test_a_disk_at_its_capacity_raises_alerts(cluster: LocalCluster, prometheus:
             prometheus.wait_for(f'ALERTS{{alertname="{name}", disk="chunk-3", alertstate="firing"}}')
     finally:
         cluster.command(*change, "0")
-    cluster.wait_until(lambda: cluster.status()["state"] == "ok")
+    block_until(lambda: cluster.status()["state"] == "ok", logs=cluster.logs)
 
 
 def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
     http, data = Http(cluster.access()), os.urandom(300_000)
-    cluster.wait_until(cluster.all_up)
+    block_until(cluster.all_up, logs=cluster.logs)
     assert http("PUT", "/objects/corrupt", data).status == 201
 
     def corrupt_and_read() -> None:

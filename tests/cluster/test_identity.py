@@ -35,7 +35,8 @@ from cluster.rpc.server import Channel, Service, TransferPool
 from cluster.rpc.sockets import dial, open_listener
 from cluster.rpc.streams import Connection
 from tests.cluster.rpc.connection_pair import CLUSTER, Pair, Transport, receive_some, running, short_folder, tls_folder
-from tests.cluster.rpc.service import ECHO, RecordingService, soon, wait_until
+from tests.cluster.rpc.service import ECHO, RecordingService, soon
+from tests.polling import until
 
 HELLO = Hello(CLUSTER, "test", "mux", "client", "server")
 
@@ -85,7 +86,7 @@ async def test_a_channel_to_the_wrong_cluster_never_connects_and_says_why() -> N
     async with running(RecordingService().service) as pair:
         channel = Channel(pair.address, "server", "test", NodeIdentity("other", "client"), pair.limits, pair.timings)
         pair.nursery.start_soon(channel.run)
-        await wait_until(lambda: channel.failure is not None)
+        await until(lambda: channel.failure is not None)
         assert not channel.connected
         assert "cluster-1" in str(channel.failure)
         with pytest.raises(Unavailable, match="cluster-1"):

@@ -5,7 +5,7 @@ import secrets
 import signal
 import subprocess
 import sys
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
@@ -23,12 +23,10 @@ from metaraft.server.membership_sync import SlotLost
 from metaraft.snapshot.install import RestartToInstall
 from metaraft.storage.member_folder import prepare
 from tests.folders import short_folder
+from tests.polling import PATIENCE_S
 
 SMALL = Limits(map_bytes=64 * MIB, free_bytes_min=0, free_percent_min=0.0)
 """Limits of a test cluster: a small map, and any disk will do."""
-
-PATIENCE_S = 60.0
-"""Timeout for what must happen, on a busy machine."""
 
 
 @contextmanager
@@ -79,14 +77,6 @@ async def client_of(config: Config, name: str = "api-1") -> AsyncIterator[MetaCl
 def soon(seconds: float = PATIENCE_S) -> float:
     """A deadline."""
     return trio.current_time() + seconds
-
-
-async def until[T](ask: Callable[[], Awaitable[T]], good: Callable[[T], bool]) -> T:
-    """Call until the result is good; fails after `PATIENCE_S`."""
-    with trio.fail_after(PATIENCE_S):
-        while not good(found := await ask()):  # noqa: ASYNC110 - members give no event that would say so
-            await trio.sleep(0.02)
-    return found
 
 
 def equal_rows(found: list[MemberStatus]) -> bool:

@@ -1,13 +1,10 @@
 """Fixtures of the probe tests: clusters of real processes, each in its own folder, and HTTP clients for them."""
 
 import http.client
-import time
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import msgspec
 import pytest
 
 from api.client.endpoint import Access
@@ -15,20 +12,8 @@ from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from chaos.harness.signing import Signer
 from tests import folders
-
-
-@dataclass
-class Reply:
-    """A response with its whole body; names of headers are in lower case."""
-
-    status: int
-    headers: dict[str, str]
-    body: bytes
-
-    def json(self) -> dict[str, object]:
-        """The body as JSON."""
-        decoded: dict[str, object] = msgspec.json.decode(self.body)
-        return decoded
+from tests.http_response import HttpResponse
+from tests.polling import block_until
 
 
 class Http:
@@ -48,25 +33,27 @@ class Http:
         key: bool = True,
         timeout_s: float = 30,
         **headers: str,
-    ) -> Reply:
+    ) -> HttpResponse:
         """Send a native request; names of headers are written with underscores."""
         sent = {name.replace("_", "-"): value for name, value in headers.items()}
         if key:
             sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
         return self._send(method, path, body, sent, timeout_s)
 
-    def s3(self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None) -> Reply:
+    def s3(self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None) -> HttpResponse:
         """Send a signed S3 request."""
         signed = dict(line.split(": ", 1) for line in self._signer.headers(method, target, body).splitlines())
         return self._send(method, target, body, {**signed, **(headers or {})}, 30)
 
-    def _send(self, method: str, path: str, body: bytes | None, headers: dict[str, str], timeout_s: float) -> Reply:
+    def _send(
+        self, method: str, path: str, body: bytes | None, headers: dict[str, str], timeout_s: float
+    ) -> HttpResponse:
         connection = http.client.HTTPConnection(self._address, timeout=timeout_s)
         try:
             connection.request(method, path, body=body, headers=headers)
             response = connection.getresponse()
             names = {name.lower(): value for name, value in response.getheaders()}
-            return Reply(response.status, names, response.read())
+            return HttpResponse(response.status, names, response.read())
         finally:
             connection.close()
 
@@ -74,13 +61,8 @@ class Http:
 def leader_of(roles: Roles) -> str:
     """The name of the current leader. Raises TimeoutError."""
     http_to = Http(roles.access(operator=True))
-    deadline = time.monotonic() + 20
-    while time.monotonic() < deadline:
-        reply = http_to("GET", "/status")
-        if reply.status == 200 and (leader := reply.json()["leader"]):
-            return str(leader)
-        time.sleep(0.05)
-    raise TimeoutError("no leader")
+    reply = block_until(lambda: http_to("GET", "/status"), lambda reply: reply.status == 200 and reply.json["leader"])
+    return str(reply.json["leader"])
 
 
 @pytest.fixture

@@ -16,7 +16,9 @@ import msgspec
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import CHUNK_BYTES, MIB
-from tests.probe.conftest import Http, Reply
+from tests.http_response import HttpResponse
+from tests.polling import block_until
+from tests.probe.conftest import Http
 
 NOT_MOUNTED = 3
 DISK_BYTES = 128 * MIB
@@ -69,7 +71,7 @@ def content(word: str) -> bytes:
     return word.encode() * (CHUNK_BYTES // len(word))
 
 
-def put_chunk(http: Http, key: str, **headers: str) -> Reply:
+def put_chunk(http: Http, key: str, **headers: str) -> HttpResponse:
     return http("PUT", f"/objects/{key}", content(key), **headers)
 
 
@@ -89,20 +91,20 @@ def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
     ballast = disks.folders[0] / "ballast"
     with ballast.open("wb") as file:
         os.posix_fallocate(file.fileno(), 0, DISK_BYTES - 20 * MIB)
-    cluster.wait_until(lambda: states() == ["full", "ok", "ok", "ok"])
+    block_until(lambda: states() == ["full", "ok", "ok", "ok"], logs=cluster.logs)
     report.with_one_full = put("one").status
-    cluster.wait_until(lambda: disks.chunks() == 3)
+    block_until(lambda: disks.chunks() == 3, logs=cluster.logs)
     report.replicas_with_one_full = len(list(disks.folders[0].glob("space-1/??/*")))
     ballast.unlink()
-    cluster.wait_until(lambda: states() == ["ok"] * NODES)
+    block_until(lambda: states() == ["ok"] * NODES, logs=cluster.logs)
 
     while put(f"key-{report.stored:04}").status == 201:
         report.stored += 1
-    cluster.wait_until(lambda: states().count("ok") < 2)
+    block_until(lambda: states().count("ok") < 2, logs=cluster.logs)
     began = time.monotonic()
     report.refused_put = put("more").status
     report.refused_put_s = time.monotonic() - began
-    upload = http("POST", "/buckets/default/uploads?key=parts").json()["upload_id"]
+    upload = http("POST", "/buckets/default/uploads?key=parts").json["upload_id"]
     report.refused_part = http("PUT", f"/buckets/default/uploads/{upload}/parts/1?key=parts", bytes(6 * MIB)).status
     report.read = http("GET", "/objects/one").status
     report.listed = http("GET", "/objects?limit=10").status
@@ -112,7 +114,7 @@ def fill_with_objects(cluster: LocalCluster, disks: Disks) -> Report:
     deleted = range(report.stored // 2)
     report.deleted = [http("DELETE", f"/objects/key-{number:04}").status for number in deleted]
     began = time.monotonic()
-    cluster.wait_until(lambda: put("again").status == 201, timeout_s=480)
+    block_until(lambda: put("again").status == 201, timeout_s=480, logs=cluster.logs)
     report.freed_s = time.monotonic() - began
 
     kept = ("one", "again", *(f"key-{number:04}" for number in range(len(deleted), report.stored)))
@@ -124,12 +126,12 @@ def fill_with_orphans(cluster: LocalCluster, _disks: Disks) -> Report:
     """Uploads that fail take all space. The cluster has no other garbage, which could make room instead."""
     http, report = Http(cluster.access()), Report()
     put = partial(put_chunk, http)
-    cluster.wait_until(lambda: put("one").status == 201)
+    block_until(lambda: put("one").status == 201, logs=cluster.logs)
     while (status := put(f"bad-{report.failed_uploads:04}", Content_MD5=WRONG_MD5).status) == 400:
         report.failed_uploads += 1
     report.refused_put = status
     began = time.monotonic()
-    cluster.wait_until(lambda: put("last").status == 201, timeout_s=480)
+    block_until(lambda: put("last").status == 201, timeout_s=480, logs=cluster.logs)
     report.freed_s = time.monotonic() - began
     report.damaged = damaged(http, {"one": "one", "last": "last"})
     return report

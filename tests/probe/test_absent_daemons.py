@@ -3,9 +3,7 @@ was written during a short outage gets its replicas when that ends."""
 
 import os
 import signal
-import time
 from collections import Counter
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -14,6 +12,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -37,7 +36,7 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
         for key, body in bodies.items():
             assert http("PUT", f"/objects/{key}", body).status == 201
         chunks = sum(-(-size // 2**23) for size in SIZES)
-        cluster.wait_until(lambda: sum(map(len, replicas(cluster).values())) == 3 * chunks)
+        block_until(lambda: sum(map(len, replicas(cluster).values())) == 3 * chunks, logs=cluster.logs)
         before = replicas(cluster)
         gone = max(DAEMONS, key=lambda name: len(before[name]))
         cluster.signal(gone, signal.SIGSTOP)
@@ -47,7 +46,7 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
             counts = [sum(chunk in there[name] for name in DAEMONS if name != gone) for chunk in before[gone]]
             return min(counts) >= 3
 
-        cluster.wait_until(restored, timeout_s=120)
+        block_until(restored, logs=cluster.logs)
         for key, body in bodies.items():
             assert http("GET", f"/objects/{key}").body == body
         cluster.signal(gone, signal.SIGCONT)
@@ -55,8 +54,8 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
         def status() -> dict[str, Any]:
             return cluster.status()
 
-        cluster.wait_until(lambda: status()["state"] == "ok", timeout_s=120)
-        cluster.wait_until(lambda: replicas(cluster) == before, timeout_s=120)
+        block_until(lambda: status()["state"] == "ok", logs=cluster.logs)
+        block_until(lambda: replicas(cluster) == before, logs=cluster.logs)
         for key, body in bodies.items():
             assert http("GET", f"/objects/{key}").body == body
 
@@ -64,19 +63,13 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
 def test_chunks_written_during_a_short_outage_get_their_replicas_when_it_ends(folder: Path) -> None:
     """With the default timings, by which no disk becomes absent and no periodic count is due."""
 
-    def wait_until(condition: Callable[[], object]) -> None:
-        deadline = time.monotonic() + 90
-        while not condition():
-            assert time.monotonic() < deadline, replicas(roles)
-            time.sleep(0.05)
-
     with Roles(folder, Shape(chunkds=4)) as roles:
         http, operator = Http(roles.access()), Http(roles.access(operator=True))
 
         def status() -> dict[str, Any]:
-            return operator("GET", "/status").json()
+            return operator("GET", "/status").json
 
-        wait_until(lambda: (status()["repair"] or {}).get("step") == "done")
+        block_until(lambda: (status()["repair"] or {}).get("step") == "done")
         for name in DAEMONS[:2]:
             roles.stop(name)
         for number in range(10):
@@ -87,5 +80,5 @@ def test_chunks_written_during_a_short_outage_get_their_replicas_when_it_ends(fo
         def counts() -> list[int]:
             return [*Counter(chunk for chunks in replicas(roles).values() for chunk in chunks).values()]
 
-        wait_until(lambda: len(counts()) == 10 and min(counts()) >= 3)
-        wait_until(lambda: status()["state"] == "ok")
+        block_until(lambda: len(counts()) == 10 and min(counts()) >= 3)
+        block_until(lambda: status()["state"] == "ok")

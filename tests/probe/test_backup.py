@@ -8,17 +8,20 @@ import hashlib
 import json
 import os
 import shutil
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
-from tests.probe.conftest import Http, Reply
+from tests.http_response import HttpResponse
+from tests.load import load_in_threads
+from tests.polling import block_until
+from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 
@@ -49,7 +52,7 @@ class Content:
     chunk_of: dict[str, str] = field(default_factory=dict)
     user: tuple[str, str] = ("", "")
 
-    def put(self, site: Site, path: str, data: bytes) -> Reply:
+    def put(self, site: Site, path: str, data: bytes) -> HttpResponse:
         """Store an object."""
         reply = site.http("PUT", path, data)
         assert reply.status in (200, 201), reply
@@ -86,7 +89,7 @@ def fill(site: Site) -> Content:
     content.put(site, "/objects/large", os.urandom(20 * MIB))
     content.put_chunk(site, "one-chunk", 3 * MIB)
     content.put_chunk(site, "deleted-later", 2 * MIB)
-    upload = http("POST", "/buckets/default/uploads?key=parts").json()["upload_id"]
+    upload = http("POST", "/buckets/default/uploads?key=parts").json["upload_id"]
     parts = [os.urandom(6 * MIB), os.urandom(MIB)]
     for number, part in enumerate(parts, 1):
         reply = http("PUT", f"/buckets/default/uploads/{upload}/parts/{number}?key=parts", part)
@@ -105,35 +108,19 @@ def fill(site: Site) -> Content:
     return content
 
 
-class Load:
-    """Threads that store objects continuously, and the objects that were acknowledged."""
+@contextmanager
+def writing(site: Site) -> Iterator[dict[str, str]]:
+    """Store objects while the context is open; yields the digests of those that were acknowledged."""
+    http, acknowledged = site.http, {}
 
-    def __init__(self, site: Site) -> None:
-        self._http = site.http
-        self._stop = threading.Event()
-        self.acknowledged: dict[str, str] = {}
+    def write(writer: int, number: int) -> None:
+        data = os.urandom((100, 50_000, 300_000)[number % 3])
+        path = f"/objects/load/{writer}/{number}"
+        if http("PUT", path, data).status == 201:
+            acknowledged[path] = digest(data)
 
-    @contextmanager
-    def running(self) -> Iterator[None]:
-        """Write while the context is open."""
-        threads = [threading.Thread(target=self._write, args=(number,)) for number in range(3)]
-        for thread in threads:
-            thread.start()
-        try:
-            yield
-        finally:
-            self._stop.set()
-            for thread in threads:
-                thread.join()
-
-    def _write(self, writer: int) -> None:
-        number = 0
-        while not self._stop.is_set():
-            number += 1
-            data = os.urandom((100, 50_000, 300_000)[number % 3])
-            path = f"/objects/load/{writer}/{number}"
-            if self._http("PUT", path, data).status == 201:
-                self.acknowledged[path] = digest(data)
+    with load_in_threads(*(partial(write, writer) for writer in range(3))):
+        yield acknowledged
 
 
 @dataclass
@@ -155,18 +142,17 @@ def restored(short_folder: Path) -> Iterator[Restored]:
     old.set_timings(horizon_s=2)  # deleted chunks soon move to the trash
     with old:
         content = fill(old)
-        load = Load(old)
-        with load.running():
-            old.wait_until(lambda: len(load.acknowledged) > 30)
-            before = dict(load.acknowledged)
+        with writing(old) as acknowledged:
+            block_until(lambda: len(acknowledged) > 30, logs=old.logs)
+            before = dict(acknowledged)
             saved = json.loads(old.trilith("snapshot", "save", file, "--dir", old.folder, "--json"))
-            at_end = len(load.acknowledged)
-            old.wait_until(lambda: len(load.acknowledged) > at_end + 30)
+            at_end = len(acknowledged)
+            block_until(lambda: len(acknowledged) > at_end + 30, logs=old.logs)
         content.objects |= before
-        later = set(load.acknowledged) - set(before)
+        later = set(acknowledged) - set(before)
         assert old.http("DELETE", "/objects/deleted-later").status == 204
         deleted = content.chunk_of["deleted-later"]
-        old.wait_until(lambda: not any(path.name == deleted for path in chunk_files(old.folder)))
+        block_until(lambda: not any(path.name == deleted for path in chunk_files(old.folder)), logs=old.logs)
         assert json.loads(old.trilith("snapshot", "check", old.folder, "--json"))["chunks"] > 10
     assert json.loads(old.trilith("snapshot", "verify", file, "--json"))["snapshot"] == saved
     for member in old.config.member:
@@ -219,7 +205,7 @@ def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Resto
         assert site.http("PUT", "/objects/inline", b"x").status in (200, 201)
         return len({path.name for path in chunk_files(disks)}) == referenced
 
-    site.wait_until(orphans_deleted)
+    block_until(orphans_deleted, logs=site.logs)
     restored.content.check(site)
 
 

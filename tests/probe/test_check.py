@@ -1,13 +1,11 @@
 """`trilith check` names exactly what differs between objects, replicas and disks, and is silent under load."""
 
-import itertools
 import os
 import subprocess
 import sys
-import threading
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -20,6 +18,8 @@ from chaos.harness.processes import Roles
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import CommandExit
+from tests.load import load_in_threads
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -58,14 +58,6 @@ def chunkds(roles: Roles) -> list[dict[str, Any]]:
         return list(decode(client.call("GET", "/status"), dict[str, Any])["chunkds"])
 
 
-def wait_until(condition: Any, timeout_s: float = 60) -> None:
-    """Poll until the condition holds."""
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
-
-
 def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path) -> None:
     with running(folder) as roles:
         roles.stop("steward-1")  # it would restore replicas before they are named
@@ -74,10 +66,10 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         for key in ("whole", "missing", "corrupt", "lost"):
             before = chunk_files(folder)
             assert http("PUT", f"/objects/{key}", os.urandom(20_000)).status == 201
-            wait_until(lambda before=before: len(new := chunk_files(folder).keys() - before.keys()) == 1 and new)
+            block_until(lambda before=before: len(new := chunk_files(folder).keys() - before.keys()) == 1 and new)
             (chunk[key],) = chunk_files(folder).keys() - before.keys()
         assert http("PUT", "/objects/whole-too", http("GET", "/objects/whole").body).status == 201
-        wait_until(lambda: all(len(files) == 3 for files in chunk_files(folder).values()))
+        block_until(lambda: all(len(files) == 3 for files in chunk_files(folder).values()))
         healthy = check(folder)
         assert (healthy.returncode, healthy.stdout, healthy.stderr) == (0, "4 chunks: no differences\n", "")
 
@@ -93,8 +85,8 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         added = folder / "chunk-3/space-1/ab" / ORPHAN
         added.write_bytes(bytes(5000))
         os.utime(added, (0, 0))
-        wait_until(lambda: http("GET", "/objects/corrupt").status == 200 and chunkds(roles)[1]["bad"])
-        wait_until(lambda: ORPHAN in check(folder).stdout)  # its age counts from the daemon's start
+        block_until(lambda: http("GET", "/objects/corrupt").status == 200 and chunkds(roles)[1]["bad"])
+        block_until(lambda: ORPHAN in check(folder).stdout)  # its age counts from the daemon's start
 
         found = check(folder)
         assert found.returncode == CommandExit.INCOMPLETE, found
@@ -131,36 +123,23 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
 
 def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
     with running(folder) as roles:
-        stop = threading.Event()
-        done: list[int] = []
+        http, randoms = Http(roles.access()), [Random(seed) for seed in range(4)]
+        contents = [Random(number).randbytes(5000 + number) for number in range(40)]
 
-        def load(seed: int) -> None:
-            """Write, overwrite, copy and delete a few objects, whose contents repeat."""
-            random, http = Random(seed), Http(roles.access())
-            contents = [Random(number).randbytes(5000 + number) for number in range(40)]
-            for number in itertools.count():
-                if stop.is_set():
-                    return
-                key = f"/objects/k{random.randrange(30)}"
-                if random.random() < 0.3:
-                    assert http("DELETE", key).status in (204, 404)
-                else:
-                    data = random.choice(contents) if random.random() < 0.5 else random.randbytes(9000)
-                    assert http("PUT", key, data).status in (200, 201)
-                done.append(number)
+        def change(random: Random, _number: int) -> None:
+            """Write, overwrite or delete one of a few objects, whose contents repeat."""
+            key = f"/objects/k{random.randrange(30)}"
+            if random.random() < 0.3:
+                assert http("DELETE", key).status in (204, 404)
+            else:
+                data = random.choice(contents) if random.random() < 0.5 else random.randbytes(9000)
+                assert http("PUT", key, data).status in (200, 201)
 
-        threads = [threading.Thread(target=load, args=(seed,)) for seed in range(4)]
-        for thread in threads:
-            thread.start()
-        try:
+        with load_in_threads(*(partial(change, random) for random in randoms)) as rounds:
             for _ in range(3):
-                before = len(done)
+                before = sum(rounds)
                 found = check(folder)
                 assert (found.returncode, found.stderr) == (0, ""), found
                 assert found.stdout.endswith(" chunks: no differences\n")
                 assert len(found.stdout.splitlines()) == 1
-                assert len(done) > before + 20, "there is load"
-        finally:
-            stop.set()
-            for thread in threads:
-                thread.join()
+                assert sum(rounds) > before + 20, "there is load"

@@ -25,7 +25,7 @@ async def test_all_workloads_run_on_both_stores(folder: Path, monkeypatch: pytes
     async with cluster.running():
         stores = [Store.of(name, cluster.access()) for name in ("ours", "other")]
         figures = await compare(stores[0], stores[1], seconds=0.2, say=lines.append)
-        left = Http(cluster.access())("GET", "/buckets").json()["buckets"]
+        left = Http(cluster.access())("GET", "/buckets").json["buckets"]
     assert len(figures) == len(small) == len(lines) - 1
     assert all(figure.operations for pair in figures for figure in pair), lines
     assert [bucket["name"] for bucket in left] == ["default"]

@@ -19,7 +19,9 @@ import pytest
 
 from api.s3.protocol import xml
 from chaos.harness.processes import Roles
-from tests.probe.conftest import Http, Reply, leader_of
+from tests.http_response import HttpResponse
+from tests.polling import block_until
+from tests.probe.conftest import Http, leader_of
 
 pytestmark = pytest.mark.probe
 
@@ -59,17 +61,16 @@ class Racers:
 
     def put(self, target: str, body: bytes, headers: dict[str, str] | None = None) -> Outcome:
         """Send a PUT, and retry it while there is no response or 503."""
-        deadline = time.monotonic() + OUTCOME_S
         named = {"amz-sdk-invocation-id": os.urandom(16).hex(), **(headers or {})}
-        while True:
+
+        def send() -> HttpResponse:
             try:
-                reply = self._http.s3("PUT", target, body, named)
+                return self._http.s3("PUT", target, body, named)
             except (OSError, http.client.HTTPException):
-                reply = Reply(503, {}, b"no response")
-            if reply.status != 503:
-                return Outcome(reply.status, reply.headers.get("etag", ""))
-            assert time.monotonic() < deadline, reply
-            time.sleep(0.05)
+                return HttpResponse(503, {}, b"no response")
+
+        reply = block_until(send, lambda reply: reply.status != 503, timeout_s=OUTCOME_S)
+        return Outcome(reply.status, reply.headers.get("etag", ""))
 
     def race(self, key: str, headers: dict[str, str], *, kill: bool) -> tuple[int, str]:
         """Let all clients write at once; returns the winner's number and its object's ETag.

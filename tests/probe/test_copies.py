@@ -2,15 +2,17 @@
 
 import json
 import os
-import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from tests.load import load_in_threads
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -26,30 +28,18 @@ def replicas(cluster: LocalCluster) -> Counter[str]:
 @contextmanager
 def clients(http: Http, bodies: dict[str, bytes], failures: list[str]) -> Iterator[None]:
     """Two clients that write new objects and read old ones."""
-    stopped = threading.Event()
 
-    def work(client: int) -> None:
-        number = 0
-        while not stopped.is_set():
-            number += 1
-            key, body = f"new-{client}-{number}", os.urandom(SIZES[number % len(SIZES)])
-            if (stored := http("PUT", f"/objects/{key}", body)).status != 201:
-                failures.append(f"PUT {key}: {stored.status} {stored.body!r}")
-            bodies[key] = body
-            old = list(bodies)[number * 7 % len(bodies)]
-            if (found := http("GET", f"/objects/{old}")).body != bodies[old]:
-                failures.append(f"GET {old}: {found.status} {found.body[:200]!r}")
-            stopped.wait(1.0)
+    def work(client: int, number: int) -> None:
+        key, body = f"new-{client}-{number}", os.urandom(SIZES[number % len(SIZES)])
+        if (stored := http("PUT", f"/objects/{key}", body)).status != 201:
+            failures.append(f"PUT {key}: {stored.status} {stored.body!r}")
+        bodies[key] = body
+        old = list(bodies)[number * 7 % len(bodies)]
+        if (found := http("GET", f"/objects/{old}")).body != bodies[old]:
+            failures.append(f"GET {old}: {found.status} {found.body[:200]!r}")
 
-    threads = [threading.Thread(target=work, args=(client,)) for client in (1, 2)]
-    for thread in threads:
-        thread.start()
-    try:
+    with load_in_threads(partial(work, 1), partial(work, 2), pause_s=1.0):
         yield
-    finally:
-        stopped.set()
-        for thread in threads:
-            thread.join()
 
 
 def test_the_number_of_copies_changes_under_load(folder: Path) -> None:
@@ -61,7 +51,7 @@ def test_the_number_of_copies_changes_under_load(folder: Path) -> None:
         bodies = {f"old-{size}-{number}": os.urandom(size) for size in SIZES for number in range(3)}
         for key, body in bodies.items():
             assert http("PUT", f"/objects/{key}", body).status == 201
-        cluster.wait_until(lambda: {*replicas(cluster).values()} == {3})
+        block_until(lambda: {*replicas(cluster).values()} == {3}, logs=cluster.logs)
         old = {*replicas(cluster)}
         failures: list[str] = []
         with clients(http, bodies, failures):
@@ -72,9 +62,9 @@ def test_the_number_of_copies_changes_under_load(folder: Path) -> None:
                     there = replicas(cluster)
                     return all(there[name] == copies for name in old)
 
-                cluster.wait_until(settled, timeout_s=150)
+                block_until(settled, timeout_s=150, logs=cluster.logs)
                 assert failures == []
-        cluster.wait_until(lambda: cluster.status()["state"] == "ok", timeout_s=120)
+        block_until(lambda: cluster.status()["state"] == "ok", logs=cluster.logs)
         shown = json.loads(cluster.command("bucket", "show", "default", "--json", "--dir", str(folder)).stdout)
         assert (shown["copies"], shown["converting"]) == (3, False)
         assert failures == []

@@ -14,6 +14,7 @@ from chaos.faults.schedule import Extent
 from chaos.harness.local_cluster import LocalCluster
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.corruption import miscount_users
+from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
 
@@ -72,7 +73,7 @@ def test_status_names_a_member_with_wrong_rows_and_the_command_that_replaces_it(
             text = cluster.command("status", str(folder)).stdout
             return text if "not running" in text and text.splitlines()[0].split()[2] == "degraded" else ""
 
-        text = cluster.wait_until(degraded_status)
+        text = block_until(degraded_status, logs=cluster.logs)
         lines = [line for line in text.splitlines() if wrong.name in line]
         assert "rows of slot 2 differ: at index" in lines[0], text
         assert f"trilith member replace {wrong.name}" in lines[-1], text

@@ -26,7 +26,8 @@ from cluster.identity import load_identity
 from cluster.local.create import Shape
 from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.queries.objects import GetObject
+from tests.polling import block_until, until
 from tests.probe.conftest import Http, leader_of
 
 pytestmark = pytest.mark.probe
@@ -71,12 +72,9 @@ def test_reads_and_writes_work_without_one_member_and_one_chunk_daemon(roles: Ro
 def until_2xx(http_to: Http, method: str, path: str, body: bytes) -> float:
     """Repeat a request while the response is 503; returns the seconds until it succeeded."""
     began = time.monotonic()
-    while True:
-        reply = http_to(method, path, body)
-        if reply.status < 300:
-            return time.monotonic() - began
-        assert reply.status == 503, reply
-        assert time.monotonic() - began < 20, reply
+    reply = block_until(lambda: http_to(method, path, body), lambda reply: reply.status != 503, timeout_s=20)
+    assert reply.status < 300, reply
+    return time.monotonic() - began
 
 
 def test_requests_are_refused_within_five_seconds_without_two_members(roles: Roles, http_to: Http) -> None:
@@ -171,12 +169,10 @@ async def wait_for_replicas(config: Config, key: str, count: int) -> set[str]:
     client = MetaClient(config, load_identity(config, config.api[0].name))
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
-        with trio.fail_after(30):
-            while True:
-                found = await client.read(GetObject(bucket="default", key=key), deadline=trio.current_time() + 10)
-                assert isinstance(found, ObjectFound)
-                if all(len(holders) >= count for holders in found.holders.values()):
-                    break
+        found = await until(
+            lambda: client.read(GetObject(bucket="default", key=key), deadline=trio.current_time() + 10),
+            lambda found: all(len(holders) >= count for holders in found.holders.values()),
+        )
         nursery.cancel_scope.cancel()
     return {chunk_id.hex() for chunk_id in found.holders}
 

@@ -16,6 +16,7 @@ from api.client.s3 import S3Client
 from chaos.harness.local_cluster import LocalCluster
 from tests import folders
 from tests.api.cli.importing.buckets import content, put, put_parts
+from tests.polling import block_until
 
 pytestmark = pytest.mark.probe
 
@@ -70,7 +71,7 @@ def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
 
             for part in (OBJECTS // 5, OBJECTS // 2):
                 running = subprocess.Popen(line, env=environment, stdout=subprocess.DEVNULL)
-                two.wait_until(lambda part=part: copied() >= part)
+                block_until(lambda part=part: copied() >= part, logs=two.logs)
                 running.kill()
                 assert running.wait() == -9, "it was done before it was killed"
             done = subprocess.run(line, env=environment, capture_output=True, text=True, check=False)

@@ -6,7 +6,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from cluster.process import read_pid
+from tests.polling import block_until
 from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, name_of, trilith
 
 pytestmark = [pytest.mark.probe, NEEDED]
@@ -72,9 +72,8 @@ class Hosts:
         """Kill `join` and its commands while it replaces a member."""
         line = command_line(host, "join", token, str(self.folders[host]))
         with subprocess.Popen(line, stderr=subprocess.DEVNULL, start_new_session=True) as process:
-            while not any(self.folders[host].glob("*.replacing")):
-                assert process.poll() is None
-                time.sleep(0.01)
+            block_until(lambda: any(self.folders[host].glob("*.replacing")) or process.poll() is not None)
+            assert process.poll() is None
             os.killpg(process.pid, signal.SIGKILL)
 
     def lose(self, host: int) -> None:
@@ -92,11 +91,7 @@ class Hosts:
 
     def wait_ok(self, host: int) -> None:
         """Wait until all is up and all replicas are made. Raises TimeoutError."""
-        deadline = time.monotonic() + OK_S
-        while (found := self.status(host))["state"] != "ok":
-            if time.monotonic() > deadline:
-                raise TimeoutError(f"{found['reasons']}")
-            time.sleep(0.5)
+        block_until(lambda: self.status(host), lambda found: found["state"] == "ok", timeout_s=OK_S)
 
     def members(self, host: int) -> dict[str, str]:
         """The hosts of the voters."""

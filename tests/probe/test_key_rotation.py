@@ -1,10 +1,7 @@
 """The root key and the cluster key are replaced while clients read and write: no request is refused."""
 
 import json
-import threading
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +12,8 @@ from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
+from tests.load import load_in_threads
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -55,27 +54,6 @@ def use_key(access: Access) -> None:
     assert http_to.s3("GET", "/anns/key").body == b"by a key"
 
 
-@contextmanager
-def repeated(**actions: Callable[[], object]) -> Iterator[dict[str, int]]:
-    """Run all actions again and again meanwhile; how often each was done. An error of one is raised at the end."""
-    done, counts = threading.Event(), dict.fromkeys(actions, 0)
-
-    def repeat(name: str) -> None:
-        while not done.is_set():
-            actions[name]()
-            counts[name] += 1
-            done.wait(0.05)
-
-    with ThreadPoolExecutor(len(actions)) as threads:
-        running = [threads.submit(repeat, name) for name in actions]
-        try:
-            yield counts
-        finally:
-            done.set()
-        for one in running:
-            one.result()
-
-
 def test_both_keys_are_replaced_without_a_refused_request(cluster: LocalCluster) -> None:
     directory = ("--dir", str(cluster.folder))
     old_root = cluster.access()
@@ -90,17 +68,18 @@ def test_both_keys_are_replaced_without_a_refused_request(cluster: LocalCluster)
         return client(access, token=found["SessionToken"])
 
     before, root_before = session(token_service), session(client(old_root, "sts"))
-    with repeated(
-        user=lambda: use_key(ann),
-        old_root=lambda: use_key(old_root),
-        present_root=lambda: use_key(cluster.access()),
-        old_session=lambda: use_session(before),
-        new_session=lambda: use_session(session(token_service)),
-    ) as counts:
+    with load_in_threads(
+        lambda _: use_key(ann),
+        lambda _: use_key(old_root),
+        lambda _: use_key(cluster.access()),
+        lambda _: use_session(before),
+        lambda _: use_session(session(token_service)),
+        pause_s=0.05,
+    ) as rounds:
         cluster.command("key", "rotate-root", *directory)
         cluster.command("cluster-key", "rotate", *directory)
-        rotated = dict(counts)
-        cluster.wait_until(lambda: all(counts[name] > rotated[name] + 1 for name in counts))
+        rotated = list(rounds)
+        block_until(lambda: all(now > then + 1 for now, then in zip(rounds, rotated, strict=True)), logs=cluster.logs)
     new_root = cluster.access()
     assert new_root.secret_key != old_root.secret_key
     use_session(root_before)
@@ -108,7 +87,7 @@ def test_both_keys_are_replaced_without_a_refused_request(cluster: LocalCluster)
     current = session(token_service)
     refused = cluster.command("cluster-key", "remove", *directory, check=False)
     assert (refused.returncode, "KeyInUse" in refused.stderr) == (1, True)
-    with repeated(user=lambda: use_key(ann), session=lambda: use_session(current)):
+    with load_in_threads(lambda _: use_key(ann), lambda _: use_session(current), pause_s=0.05):
         cluster.command("cluster-key", "remove", "--end-sessions", *directory)
         given = "a-secret-for-all-hosts\n"
         cluster.command("key", "rotate-root", "--revoke", "--secret-key-file", "-", *directory, input=given)

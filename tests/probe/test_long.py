@@ -2,12 +2,12 @@
 
 import os
 import socket
-import threading
 import time
 
 import pytest
 
 from chaos.harness.processes import Roles
+from tests.load import load_in_threads
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
@@ -20,30 +20,21 @@ def test_a_body_of_5_gib_uses_less_than_100_mib_of_memory(roles: Roles) -> None:
     size = 5 * GIB
     piece = bytearray(os.urandom(1024 * 1024))
     baseline = roles.resident_bytes("api-1")
-    worst = 0
-    done = threading.Event()
-
-    def watch() -> None:
-        nonlocal worst
-        while not done.wait(0.2):
-            worst = max(worst, roles.resident_bytes("api-1"))
-
-    watcher = threading.Thread(target=watch)
-    watcher.start()
-    try:
-        with socket.create_connection((host, int(port)), timeout=300) as raw:
-            head = (
-                f"PUT /objects/huge HTTP/1.1\r\nHost: x\r\nContent-Length: {size}\r\n"
-                f"Authorization: Bearer {access.access_key}:{access.secret_key}\r\n\r\n"
-            )
-            raw.sendall(head.encode())
-            for number in range(size // len(piece)):
-                piece[:8] = number.to_bytes(8)
-                raw.sendall(piece)
-            answer = raw.recv(65536)
-    finally:
-        done.set()
-        watcher.join()
+    sizes = []
+    with (
+        load_in_threads(lambda _: sizes.append(roles.resident_bytes("api-1")), pause_s=0.2),
+        socket.create_connection((host, int(port)), timeout=300) as raw,
+    ):
+        head = (
+            f"PUT /objects/huge HTTP/1.1\r\nHost: x\r\nContent-Length: {size}\r\n"
+            f"Authorization: Bearer {access.access_key}:{access.secret_key}\r\n\r\n"
+        )
+        raw.sendall(head.encode())
+        for number in range(size // len(piece)):
+            piece[:8] = number.to_bytes(8)
+            raw.sendall(piece)
+        answer = raw.recv(65536)
+    worst = max(sizes)
     assert answer.startswith(b"HTTP/1.1 20"), answer
     assert worst - baseline < 100 * 1024 * 1024, f"grew by {(worst - baseline) / 1e6:.0f} MB"
 

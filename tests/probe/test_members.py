@@ -3,7 +3,6 @@ transferred to it."""
 
 import json
 import shutil
-import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,6 +12,7 @@ import pytest
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from cluster.ports import free_ports
+from tests.load import load_in_threads
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -22,22 +22,14 @@ pytestmark = pytest.mark.probe
 def storing(access: Access) -> Iterator[list[str]]:
     """Store objects while the context is open; yields the keys of those that were acknowledged."""
     stored: list[str] = []
-    stopped = threading.Event()
+    http = Http(access)
 
-    def run() -> None:
-        http, number = Http(access), 0
-        while not stopped.is_set():
-            number += 1
-            if http("PUT", f"/objects/{number}", b"%d" % number).status in (200, 201):
-                stored.append(str(number))
+    def store(number: int) -> None:
+        if http("PUT", f"/objects/{number}", b"%d" % number).status in (200, 201):
+            stored.append(str(number))
 
-    thread = threading.Thread(target=run)
-    thread.start()
-    try:
+    with load_in_threads(store):
         yield stored
-    finally:
-        stopped.set()
-        thread.join()
 
 
 def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 import os
 import shutil
 import subprocess
-import threading
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -20,6 +19,8 @@ from cluster.identity import NodeIdentity, load_identity, operator_identity
 from cluster.local.supervisor import role_command
 from cluster.rpc.server import Channel
 from metaraft.protocol.messages import SERVICE, Method
+from tests.load import load_in_threads
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -38,7 +39,7 @@ class Nodes(LocalCluster):
 
     def wait_for_nodes(self, count: int) -> None:
         """Wait until so many chunk daemons are known to the API, and all are up."""
-        self.wait_until(lambda: [node["up"] for node in self.status()["chunkds"]] == [True] * count)
+        block_until(lambda: [node["up"] for node in self.status()["chunkds"]] == [True] * count, logs=self.logs)
 
 
 @contextmanager
@@ -46,23 +47,17 @@ def writing(cluster: LocalCluster, prefix: str) -> Iterator[dict[str, bytes]]:
     """Store objects while the context is open; all must succeed. Returns them by name."""
     stored: dict[str, bytes] = {}
     refused: list[int] = []
-    http, ended = Http(cluster.access()), threading.Event()
+    http = Http(cluster.access())
 
-    def write() -> None:
-        while not ended.wait(0.05):
-            name, data = f"{prefix}{len(stored)}", os.urandom(SIZE)
-            status = http("PUT", f"/objects/{name}", data, timeout_s=60).status
-            if status != 201:
-                refused.append(status)
-            stored[name] = data
+    def write(number: int) -> None:
+        name, data = f"{prefix}{number}", os.urandom(SIZE)
+        status = http("PUT", f"/objects/{name}", data, timeout_s=60).status
+        if status != 201:
+            refused.append(status)
+        stored[name] = data
 
-    writer = threading.Thread(target=write)
-    writer.start()
-    try:
+    with load_in_threads(write, pause_s=0.05):
         yield stored
-    finally:
-        ended.set()
-        writer.join()
     assert stored
     assert refused == []
 
@@ -130,7 +125,7 @@ def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> No
             assert "chunk-5 is part of the cluster" in cluster.node("add", "chunk-5", "--zone", "far")
             cluster.wait_for_nodes(5)
             for name in ("chunk-4", "chunk-5"):
-                cluster.wait_until(lambda name=name: list((folder / name / "space-1").glob("??/*")))  # type: ignore[misc]
+                block_until(lambda name=name: list((folder / name / "space-1").glob("??/*")), logs=cluster.logs)  # type: ignore[misc]
         check(cluster, stored)
         config = cluster.config
         trio.run(copy_from_new, config)
@@ -140,7 +135,7 @@ def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> No
 def test_nodes_leave_drained_or_lost_and_return(folder: Path) -> None:
     with Nodes(folder) as cluster:
         with writing(cluster, "a") as stored:
-            cluster.wait_until(lambda: len(stored) > 10)
+            block_until(lambda: len(stored) > 10, logs=cluster.logs)
         cluster.down()
         assert "--chunkds 2 removes none" in cluster.command("up", str(folder), "--chunkds", "2", check=False).stderr
         cluster.command("up", str(folder), "--detach", "--port", "0", "--admin-port", "0", "--chunkds", "5")
@@ -148,12 +143,12 @@ def test_nodes_leave_drained_or_lost_and_return(folder: Path) -> None:
 
         assert "NotDrained" in cluster.node("remove", "chunk-2", check=False)
         assert "chunk-2 is being drained" in cluster.node("drain", "chunk-2")
-        cluster.wait_until(lambda: "drained: it can be removed" in cluster.node("list"), timeout_s=300)
+        block_until(lambda: "drained: it can be removed" in cluster.node("list"), timeout_s=300, logs=cluster.logs)
         with writing(cluster, "b") as more:
             assert "chunk-2 was removed" in cluster.node("remove", "chunk-2")
             cluster.wait_for_nodes(4)
             shutil.rmtree(folder / "chunk-3")
-            cluster.wait_until(lambda: cluster.pid("chunk-3") is None)
+            block_until(lambda: cluster.pid("chunk-3") is None, logs=cluster.logs)
             assert "chunk-3 was removed" in cluster.node("remove", "chunk-3")
             cluster.wait_for_nodes(3)
             assert "chunk-2 is part of the cluster" in cluster.node("add", "chunk-2")
@@ -184,7 +179,7 @@ def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path
         http = Http(cluster.access())
         assert "CapacityTooSmall" in cluster.node("set", "chunk-1", "--capacity", "1M", check=False)
         assert "capacity of 300.0 MiB" in cluster.node("set", "chunk-1", "--capacity", "300M")
-        cluster.wait_until(lambda: cluster.status()["chunkds"][0]["bytes_total"] == 300 << 20)
+        block_until(lambda: cluster.status()["chunkds"][0]["bytes_total"] == 300 << 20, logs=cluster.logs)
 
         assert "at risk: 2 other disks" in cluster.node("set", "chunk-1", "--weight", "0", "--plan")
         assert "CannotDrain" in cluster.node("set", "chunk-1", "--weight", "0", check=False)
@@ -192,5 +187,5 @@ def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path
         assert cluster.status()["state"] == "degraded"
         cluster.node("drain", "chunk-2", "--force")
         assert cluster.status()["state"] == "unavailable"
-        cluster.wait_until(lambda: http("PUT", "/objects/a", os.urandom(SIZE)).status == 503)
-        cluster.wait_until(lambda: http("GET", "/minio/health/cluster", key=False).status == 503)
+        block_until(lambda: http("PUT", "/objects/a", os.urandom(SIZE)).status == 503, logs=cluster.logs)
+        block_until(lambda: http("GET", "/minio/health/cluster", key=False).status == 503, logs=cluster.logs)

@@ -10,6 +10,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from cluster.placement import cached_at
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -39,7 +40,7 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
     for key, body in bodies.items():
         assert http("PUT", f"/objects/{key}", body).status == 201
     chunks = sum(-(-size // 2**23) for size in SIZES)
-    cluster.wait_until(lambda: len(replicas(cluster)) == 3 * chunks)
+    block_until(lambda: len(replicas(cluster)) == 3 * chunks, logs=cluster.logs)
     whole = replicas(cluster)
     damaged = [path for path in sorted(whole) if read_first(cluster, path)]
     assert len(damaged) == chunks
@@ -56,4 +57,4 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
         assert time.monotonic() < deadline, cluster.status()
         for key, body in bodies.items():
             assert http("GET", f"/objects/{key}").body == body
-    cluster.wait_until(lambda: not any(chunkd["bad"] for chunkd in cluster.status()["chunkds"]))
+    block_until(lambda: not any(chunkd["bad"] for chunkd in cluster.status()["chunkds"]), logs=cluster.logs)

@@ -7,9 +7,8 @@ import shlex
 import shutil
 import signal
 import subprocess
-import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +17,8 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
+from tests.load import load_in_threads
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -53,8 +54,8 @@ class Site(LocalCluster):
         shutil.rmtree(self.disk(name))
         self.disk(name).mkdir()
         ends = f"{name} ended with code 78"
-        return self.wait_until(
-            lambda: next((line for line in log.read_text()[before:].splitlines() if ends in line), "")
+        return block_until(
+            lambda: next((line for line in log.read_text()[before:].splitlines() if ends in line), ""), logs=self.logs
         )
 
     def print_status(self) -> tuple[int, str]:
@@ -64,7 +65,7 @@ class Site(LocalCluster):
 
     def wait_for(self, state: str) -> dict[str, Any]:
         """Wait until the cluster is in a state; returns its status."""
-        return self.wait_until(lambda: facts if (facts := self.status())["state"] == state else {})
+        return block_until(lambda: facts if (facts := self.status())["state"] == state else {}, logs=self.logs)
 
 
 @pytest.fixture
@@ -95,22 +96,13 @@ def stopped(cluster: LocalCluster, name: str) -> Iterator[None]:
 def never_ok(cluster: LocalCluster) -> Iterator[None]:
     """Check that the cluster never reports the state `ok` while the context is open."""
     seen: list[dict[str, Any]] = []
-    ended = threading.Event()
 
-    def watch() -> None:
-        while not ended.wait(0.05):
-            try:
-                seen.append(cluster.status())
-            except TrilithError:
-                continue
+    def watch(_number: int) -> None:
+        with suppress(TrilithError):
+            seen.append(cluster.status())
 
-    watcher = threading.Thread(target=watch)
-    watcher.start()
-    try:
+    with load_in_threads(watch, pause_s=0.05):
         yield
-    finally:
-        ended.set()
-        watcher.join()
     assert seen
     assert [status for status in seen if status["state"] == "ok"] == []
 
@@ -157,7 +149,9 @@ def test_a_returned_old_disk_is_used_only_after_the_operator_accepts_it(site: Si
     site.disk("chunk-1").rename(site.folder / "newer")
     kept.rename(site.disk("chunk-1"))
     site.signal("chunk-1")
-    [daemon] = site.wait_until(lambda: [one for one in site.status()["chunkds"] if one["state"] == "new_disk"])
+    [daemon] = block_until(
+        lambda: [one for one in site.status()["chunkds"] if one["state"] == "new_disk"], logs=site.logs
+    )
     assert site.status()["state"] == "degraded"
     done = run_proposed(daemon["reason"])
     assert done.returncode == 0, done

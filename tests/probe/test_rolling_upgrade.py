@@ -12,10 +12,10 @@ import re
 import subprocess
 import sys
 import tarfile
-import threading
 import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from random import Random
 
@@ -25,6 +25,8 @@ from chaos.harness.processes import Roles
 from cluster.config import FILE_NAME
 from cluster.ports import free_ports
 from metaraft.rows.schema import LEVEL
+from tests.load import load_in_threads
+from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
 
@@ -55,53 +57,39 @@ def start(roles: Roles, host: int, source: Path) -> None:
         roles.start(name, wait=False, wrap=[*inside, "env", f"PYTHONPATH={source}"])
 
 
-class Load:
+class Clients:
     """Clients that store, read, overwrite and delete objects of their own."""
 
     def __init__(self, roles: Roles) -> None:
         self._apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
-        self._stopping = threading.Event()
-        self._requests = 0
-        self._ended = threading.Condition()
+        self._answered: list[int] = []
         self.failed: list[str] = []
         self.stored: dict[str, bytes] = {}
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        threads = [threading.Thread(target=self._run, args=(number,)) for number in range(CLIENTS)]
-        for thread in threads:
-            thread.start()
-        try:
+        with load_in_threads(*(partial(self._step, number, Random(number)) for number in range(CLIENTS))):
             yield
-        finally:
-            self._stopping.set()
-            for thread in threads:
-                thread.join()
 
     def wait(self, requests: int) -> None:
         """Wait until so many more requests have ended."""
-        with self._ended:
-            until = self._requests + requests
-            assert self._ended.wait_for(lambda: self._requests >= until, timeout=120)
+        goal = len(self._answered) + requests
+        block_until(lambda: len(self._answered), lambda count: count >= goal)
 
-    def _run(self, number: int) -> None:
-        rng = Random(number)
-        mine: dict[str, bytes] = {}
-        while not self._stopping.is_set():
-            key = f"client-{number}/{rng.randrange(20)}"
-            match rng.randrange(4):
-                case 0 | 1:
-                    data = rng.randbytes(rng.choice((100, 5_000, 300_000)))
-                    if self._send(rng, "PUT", key, data)[0] in (200, 201):
-                        mine[key] = data
-                case 2:
-                    status, body = self._send(rng, "GET", key)
-                    if (status, body if status == 200 else None) != ((200, mine[key]) if key in mine else (404, None)):
-                        self.failed.append(f"GET {key}: {status}, another content")
-                case _:
-                    self._send(rng, "DELETE", key)
-                    mine.pop(key, None)
-        self.stored |= mine
+    def _step(self, number: int, rng: Random, _round: int) -> None:
+        key, stored = f"client-{number}/{rng.randrange(20)}", self.stored
+        match rng.randrange(4):
+            case 0 | 1:
+                data = rng.randbytes(rng.choice((100, 5_000, 300_000)))
+                if self._send(rng, "PUT", key, data)[0] in (200, 201):
+                    stored[key] = data
+            case 2:
+                status, body = self._send(rng, "GET", key)
+                if (status, body if status == 200 else None) != ((200, stored[key]) if key in stored else (404, None)):
+                    self.failed.append(f"GET {key}: {status}, another content")
+            case _:
+                self._send(rng, "DELETE", key)
+                stored.pop(key, None)
 
     def _send(self, rng: Random, method: str, key: str, body: bytes | None = None) -> tuple[int, bytes]:
         """A request with the retries of an ordinary client."""
@@ -111,15 +99,13 @@ class Load:
             try:
                 reply = self._apis[api](method, f"/objects/{key}", body, timeout_s=60)
                 if reply.status < 500:
-                    with self._ended:
-                        self._requests += 1
-                        self._ended.notify_all()
+                    self._answered.append(reply.status)
                     return reply.status, reply.body
                 seen.append((reply.status, reply.body[:200]))
             except (OSError, http.client.HTTPException) as error:
                 seen.append(repr(error))
             api = (api + 1) % len(HOSTS)
-            self._stopping.wait(rng.random() * min(20, 2**attempt))
+            time.sleep(rng.random() * min(20, 2**attempt))
         self.failed.append(f"{method} {key}: {seen}")
         return 0, b""
 
@@ -175,10 +161,7 @@ def levels(roles: Roles) -> tuple[int, int]:
 
 def raise_level(roles: Roles) -> None:
     """The last step of an upgrade: `trilith level --raise`, once the status says that it is possible."""
-    deadline = time.monotonic() + 60
-    while (found := levels(roles)) != (1, LEVEL):  # the leader needs a report of each member
-        assert time.monotonic() < deadline, found
-        time.sleep(0.1)
+    block_until(lambda: levels(roles), lambda found: found == (1, LEVEL))  # the leader needs a report of each member
     line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--raise", "--dir", str(roles.folder)]
     for level in range(2, LEVEL + 1):
         done = subprocess.run(line, capture_output=True, text=True, check=False)
@@ -186,7 +169,7 @@ def raise_level(roles: Roles) -> None:
 
 
 def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles) -> None:
-    load = Load(roles)
+    load = Clients(roles)
     with load.running():
         for host in HOSTS:
             load.wait(BETWEEN)

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -48,11 +49,11 @@ class Site(LocalCluster):
 
     def wait_for_nodes(self, count: int) -> None:
         """Wait until the API knows so many chunk daemons, and all are up."""
-        self.wait_until(lambda: [node["up"] for node in self.status()["chunkds"]] == [True] * count)
+        block_until(lambda: [node["up"] for node in self.status()["chunkds"]] == [True] * count, logs=self.logs)
 
     def wait_ok(self) -> None:
         """Wait until the cluster is ok, and check all objects."""
-        self.wait_until(lambda: self.status()["state"] == "ok", timeout_s=240)
+        block_until(lambda: self.status()["state"] == "ok", timeout_s=240, logs=self.logs)
         for key, body in self.bodies.items():
             assert Http(self.access())("GET", f"/objects/{key}").body == body
 
@@ -69,7 +70,10 @@ def lose_disk(cluster: Site, name: str) -> None:
     shutil.rmtree(cluster.folder / name)
     (cluster.folder / name).mkdir()
     cluster.signal(name)  # a member notices at its next start
-    cluster.wait_until(lambda: f"{name} ended with code 78" in (cluster.folder / "run" / "supervisor.log").read_text())
+    block_until(
+        lambda: f"{name} ended with code 78" in (cluster.folder / "run" / "supervisor.log").read_text(),
+        logs=cluster.logs,
+    )
 
 
 def test_a_lost_disk_is_replaced(folder: Path) -> None:
@@ -127,7 +131,9 @@ def test_a_slow_node_is_drained_and_removed(folder: Path) -> None:
     with site(folder, "--chunkds", "4") as cluster:
         drain, remove = commands("A node is slow")
         cluster.run(drain)
-        cluster.wait_until(lambda: 0 in [node["draining"] for node in cluster.status()["chunkds"]], timeout_s=240)
+        block_until(
+            lambda: 0 in [node["draining"] for node in cluster.status()["chunkds"]], timeout_s=240, logs=cluster.logs
+        )
         cluster.run(remove)
         cluster.wait_ok()
         cluster.wait_for_nodes(3)

@@ -13,6 +13,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import RoleExit
 from cluster.local.supervisor import role_command
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -54,10 +55,10 @@ def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalClus
     kept = os.urandom(100_000)
     assert http("PUT", "/objects/kept", kept).status == 201
     put_and_delete(cluster, "deleted")
-    cluster.wait_until(lambda: len(files(cluster)) == 3)
+    block_until(lambda: len(files(cluster)) == 3, logs=cluster.logs)
     assert http("GET", "/objects/kept").body == kept
     assert http("DELETE", "/objects/kept").status == 204
-    cluster.wait_until(lambda: files(cluster) == [])
+    block_until(lambda: files(cluster) == [], logs=cluster.logs)
     assert sum(int(str(entry["references"])) for entry in rounds(cluster)) == 3 + 1
     assert "steward-1  running" in cluster.command("status", str(cluster.folder)).stdout
 
@@ -65,8 +66,8 @@ def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalClus
 def test_a_killed_steward_is_restarted_and_continues(cluster: LocalCluster) -> None:
     before = cluster.signal("steward-1")
     put_and_delete(cluster, "again")
-    cluster.wait_until(lambda: cluster.pid("steward-1") not in (None, before))
-    cluster.wait_until(lambda: files(cluster) == [])
+    block_until(lambda: cluster.pid("steward-1") not in (None, before), logs=cluster.logs)
+    block_until(lambda: files(cluster) == [], logs=cluster.logs)
     assert "steward-1 was killed by SIGKILL; restarting it" in (cluster.folder / "run" / "supervisor.out").read_text()
 
 
@@ -83,7 +84,7 @@ def test_a_start_without_a_steward_warns_that_nothing_frees_disk_space(cluster: 
     cluster.down()
     file.write_text(text)
     cluster.up()
-    cluster.wait_until(lambda: cluster.pid("steward-1") is not None)
+    block_until(lambda: cluster.pid("steward-1") is not None, logs=cluster.logs)
 
 
 @pytest.mark.parametrize(("node", "message"), [("api-1", "is no steward"), ("steward-9", "no node is called")])

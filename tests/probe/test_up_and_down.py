@@ -22,6 +22,7 @@ from cluster.config import FILE_NAME, dump
 from cluster.identity import make_ca, make_node_certificate
 from cluster.ports import free_ports
 from cluster.process import start_time
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -76,9 +77,9 @@ def test_all_nodes_end_with_a_killed_supervisor_and_the_next_one_waits_for_them(
     before = pids_of(small)
     old = small.access().endpoint
     os.kill(before["supervisor"], signal.SIGKILL)
-    small.wait_until(lambda: "supervisor" not in alive(before))
+    block_until(lambda: "supervisor" not in alive(before), logs=small.logs)
     small.up()  # without a pause: it waits for the old processes, and ignores stale endpoints
-    small.wait_until(lambda: not alive(before))
+    block_until(lambda: not alive(before), logs=small.logs)
     assert len(pids_of(small)) == 5
     assert small.access().endpoint != old
     assert get(small, "killed") == b"kept"
@@ -86,7 +87,7 @@ def test_all_nodes_end_with_a_killed_supervisor_and_the_next_one_waits_for_them(
 
 def test_a_killed_node_is_restarted(small: LocalCluster) -> None:
     before = small.signal("chunk-1")
-    small.wait_until(lambda: small.pid("chunk-1") not in (None, before))
+    block_until(lambda: small.pid("chunk-1") not in (None, before), logs=small.logs)
     assert "chunk-1 was killed by SIGKILL; restarting it" in (small.folder / "run" / "supervisor.out").read_text()
 
 

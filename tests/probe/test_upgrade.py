@@ -37,7 +37,7 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert "<Value>blue</Value>" in root.s3("GET", "/default/small?tagging=")
     assert "<Value>blue</Value>" in root.s3("GET", "/versions?tagging=")
     alice = Http(Access(upgraded.access().endpoint, make.ACCESS_KEY, make.SECRET_KEY))
-    assert alice("GET", "/buckets").json()["buckets"] == []
+    assert alice("GET", "/buckets").json["buckets"] == []
     (upload,) = json.loads(http("GET", "/buckets/default/uploads").body)["uploads"]
     assert http("POST", f"/buckets/default/uploads/{upload['upload_id']}?key={make.UNFINISHED}").status == 201
     assert http("GET", f"/objects/{make.UNFINISHED}").body == make.LONG

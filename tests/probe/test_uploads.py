@@ -7,7 +7,6 @@ import random
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,6 +15,7 @@ from urllib.parse import quote
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -50,11 +50,8 @@ def partly_stored(
 ) -> Iterator[subprocess.Popen[str]]:
     """Start the command; yields it as soon as the server has `parts` parts, not counting those of upload `besides`."""
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as running:
-        deadline = time.monotonic() + 20
-        while len(part_times(http, key, besides=besides)) < parts:
-            assert running.poll() is None, running.communicate()
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        block_until(lambda: len(part_times(http, key, besides=besides)) >= parts or running.poll() is not None)
+        assert running.poll() is None, running.communicate()
         yield running
 
 

@@ -18,7 +18,8 @@ import pytest
 
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import CHUNKS, CHUNKS_TRAILER, UNSIGNED, UNSIGNED_TRAILER, Client, session
-from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, WholeCluster, running_cluster
+from tests.http_response import HttpResponse
 
 PATH, DATA = "/default/key", "some data"
 CHECKSUM = "x-amz-checksum-sha256:" + base64.b64encode(hashlib.sha256(DATA.encode()).digest()).decode()
@@ -37,7 +38,7 @@ class Sent:
     fields: dict[str, str] = field(default_factory=dict)
     signed: bool = True
 
-    async def to(self, cluster: WholeCluster) -> Answer:
+    async def to(self, cluster: WholeCluster) -> HttpResponse:
         body, headers = (self.body + self.unsigned_body).encode(), self.headers
         if self.fields:
             body, headers = browser_forms.body(self.fields, body), {"content-type": browser_forms.CONTENT_TYPE}

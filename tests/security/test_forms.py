@@ -2,13 +2,13 @@
 
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import TwoUsers, code, two_users
-from tests.api.whole_cluster import Answer
+from tests.http_response import HttpResponse
 from tests.security.anns_bucket import BOB, FORM, anns_form, bobs_form, keys, set_policy, statement, use_acls
 
 
 async def send(
     on: TwoUsers, fields: dict[str, str], file: bytes = b"x", bucket: str = "anns", **headers: str
-) -> Answer:
+) -> HttpResponse:
     """Send a form. Names of headers have underscores for hyphens."""
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return await on.anonymous("POST", f"/{bucket}", browser_forms.body(fields, file), {**FORM, **named})

@@ -18,6 +18,8 @@ from cluster.config import Config
 from metaraft.storage.member_folder import prepare
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, make_config, running_cluster
+from tests.metaraft.cluster import client_of, one_leader
+from tests.polling import until
 
 SEED = 1
 
@@ -51,6 +53,8 @@ async def running_nodes() -> AsyncIterator[Config]:
             nodes = WholeCluster(config, cast(Any, None), nursery)
             for node in (*config.member, *config.chunkd):
                 await nodes.start(node.name)
+            async with client_of(config) as client:
+                await until(client.status, one_leader)
             yield config
             nursery.cancel_scope.cancel()
     finally:
@@ -68,7 +72,7 @@ async def test_s04_fuzzed_frames_leave_the_nodes_running() -> None:
 async def fuzz_requests(cases: int, *, documents: bool = False) -> Report:
     with capture_logs() as logs:
         async with (
-            running_cluster(metadata_deadline_s=DEADLINE_S) as cluster,
+            running_cluster(members=1, metadata_deadline_s=DEADLINE_S) as cluster,
             served(cluster) as port,
             served(cluster, operator=True) as other,
         ):

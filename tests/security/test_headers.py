@@ -8,7 +8,8 @@ from tests.api.operations.test_users import ANN
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import completion, md5
 from tests.api.s3.signed_client import ANN_DATA, TwoUsers, code, two_users
-from tests.api.whole_cluster import BASIC, Answer
+from tests.api.whole_cluster import BASIC
+from tests.http_response import HttpResponse
 from tests.security.anns_bucket import ENABLED, FORM, allow, anns_form, keys
 from tests.security.test_secrets import content
 
@@ -116,7 +117,7 @@ ENCRYPTION = {
 PLAINTEXT = b"what the client wants to be encrypted"
 
 
-async def writes_with(on: TwoUsers, upload: str, data: bytes, header: dict[str, str]) -> AsyncIterator[Answer]:
+async def writes_with(on: TwoUsers, upload: str, data: bytes, header: dict[str, str]) -> AsyncIterator[HttpResponse]:
     """Each way to write an object, with one more header, signed, in the query, or as a field."""
     yield await on.ann("PUT", "/anns/new", data, header)
     yield await on.anonymous("PUT", on.ann.presign("PUT", "/anns/new", header), data)

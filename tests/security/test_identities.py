@@ -20,7 +20,7 @@ from tests.api.iam.local_iam import LocalIam, Signer
 from tests.api.iam.sdk import document, running_sdk, trust
 from tests.api.operations.test_users import ANN, ANN_SECRET, BOB_SECRET, add_ann_and_bob, operator, users
 from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, refused, running_cluster
-from tests.polling import wait_while
+from tests.polling import until
 from tests.security.routes import HEALTH_ROUTES, MISSING_ROUTES, OPERATOR_ROUTES, keyed_routes
 
 # ---- rights
@@ -121,8 +121,7 @@ async def test_s16_each_route_of_the_operator_port_needs_the_root_key() -> None:
         assert (await operator(cluster, "GET", "/status")).status == 200
         for method, path in HEALTH_ROUTES:
             assert (await operator(cluster, method, path, key=None)).body == b""
-        with trio.fail_after(30):
-            await wait_while(lambda: len(refusals(cluster)) < len(keys) * len(routes))
+        await until(lambda: len(refusals(cluster)) >= len(keys) * len(routes))
         assert refusals(cluster) == [name for name in keys for _ in routes]
 
 

@@ -124,7 +124,7 @@ def test_s25_no_source_decompresses_what_clients_send() -> None:
     sources = [path for package in TOPS if package != "tests" for path in (ROOT / package).rglob("*.py")]
     assert len(sources) > 400
     found = [str(path.relative_to(ROOT)) for path in sources if UNPACKING.search(path.read_text(encoding="utf-8"))]
-    assert sorted(found) == UNPACKING_NOTHING_OF_CLIENTS
+    assert sorted(found) == sorted(UNPACKING_NOTHING_OF_CLIENTS)
 
 
 async def test_s25_compressed_bodies_stay_compressed() -> None:

@@ -8,7 +8,7 @@ from api.s3.protocol import xml
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.signed_client import ANN_DATA, BOB_DATA, TwoUsers, code, two_users
-from tests.api.whole_cluster import Answer
+from tests.http_response import HttpResponse
 from tests.security.anns_bucket import BOB, ENABLED, FORM, allow, anns_form, bobs_form, keys, use_acls
 
 NAMES = (
@@ -175,7 +175,7 @@ CONDITIONS: tuple[dict[str, str], ...] = (
 )
 
 
-def shown(answer: Answer) -> tuple[object, ...]:
+def shown(answer: HttpResponse) -> tuple[object, ...]:
     """All of a response but its ids and the path of the request, which it repeats."""
     body = re.sub(rb"<(Resource|RequestId)>[^<]*</\1>", b"", answer.body)
     headers = {name: value for name, value in answer.headers.items() if not name.endswith("request-id")}

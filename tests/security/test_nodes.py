@@ -25,8 +25,9 @@ from metaraft.raft.membership import ReplaceVoter
 from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, put
 from tests.cluster.rpc.connection_pair import running
-from tests.cluster.rpc.service import NOTE, RecordingService, wait_until
+from tests.cluster.rpc.service import NOTE, RecordingService
 from tests.disk import FaultyDisk
+from tests.polling import until
 from tests.security.nodes import METHODS, Node, Nodes, request, response, strangers, tls_nodes
 from tests.security.recorder import recording
 
@@ -125,7 +126,7 @@ async def test_s02_a_frame_that_is_repeated_or_changed_on_its_connection_ends_it
             await world.note_came.wait()
             record = recorder.last_record()
             await recorder.send_again(record[:-1] + bytes([record[-1] ^ flipped]))
-            await wait_until(lambda: ("client", False) in world.peers)
+            await until(lambda: ("client", False) in world.peers)
             assert world.notes == [b"pay"]
 
 

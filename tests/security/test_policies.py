@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 import pytest
 
 from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, code, two_users
-from tests.api.whole_cluster import Answer
+from tests.http_response import HttpResponse
 from tests.security.anns_bucket import BOB, allow, set_policy, statement
 
 TABLE = {
@@ -116,7 +116,7 @@ async def test_s21_unknown_elements_and_duplicate_names_are_refused(kind: str) -
         assert b"<member>" not in (await iam(on, "ListUserPolicies", UserName="amy")).body
 
 
-async def iam(on: TwoUsers, action: str, **parameters: str) -> Answer:
+async def iam(on: TwoUsers, action: str, **parameters: str) -> HttpResponse:
     """A call of Ann's to IAM."""
     client = Client(on.cluster, on.ann.access, on.ann.secret, service="iam")
     body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()

@@ -36,7 +36,7 @@ from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import Client
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, KEY, SECRET, WholeCluster, running_cluster
 from tests.chunkd.daemon import make_config
-from tests.polling import wait_while
+from tests.polling import until
 from tests.security.routes import HEALTH_ROUTES, keyed_routes
 
 # ---- keys of an installation
@@ -139,7 +139,7 @@ def content(folder: Path) -> bytes:
 
 async def test_s15_neither_listings_nor_the_database_of_users_have_a_secret() -> None:
     """There is no export of users: these are the ways to read them all."""
-    async with running_sdk() as sdk:
+    async with running_sdk(members=1) as sdk:
         cluster = sdk.cluster
         await add_ann_and_bob(cluster)
         eve = await sdk.user("eve", document("s3:*"))
@@ -213,15 +213,14 @@ async def test_s27_no_secret_token_or_signature_reaches_a_log_at_any_level(
     """Without a configuration all levels are logged."""
     caplog.set_level("DEBUG", "api")
     caplog.set_level("DEBUG", "hypercorn")
-    async with running_sdk() as sdk:
+    async with running_sdk(members=1) as sdk:
         cluster = sdk.cluster
         await add_ann_and_bob(cluster)
         hidden = [SECRET, ANN_SECRET, BOB_SECRET, CLUSTER_KEY.hex()]
         hidden += [*await use_rest(cluster), *await use_s3(cluster, ROOT), *await use_sts(sdk)]
         await operator(cluster, "DELETE", "/users/ann")
         folder = cluster.config.path("audit")
-        with trio.fail_after(30):
-            await wait_while(lambda: b'"method":"DELETE"' not in content(folder))
+        await until(lambda: b'"method":"DELETE"' in content(folder))
         audit = content(folder).decode()
     said = capfd.readouterr()
     text = said.out + said.err + caplog.text

@@ -25,7 +25,8 @@ from tests.api.iam.sdk import document, trust
 from tests.api.operations.test_users import ANN_SECRET, operator
 from tests.api.s3 import browser_forms
 from tests.api.s3.signed_client import ANN_DATA, Client, TwoUsers, session, two_users
-from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, Answer
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
+from tests.http_response import HttpResponse
 from tests.security.anns_bucket import FORM
 
 FORGED, OWN_SECRET = "ASIAFORGEDFORGED0000", "a-secret-that-the-forger-knows"
@@ -47,7 +48,7 @@ def sealed(key: bytes, access: str = FORGED, expires_s: int | None = None, secre
     return seal_session(sealer, access, Session(OWN_SECRET, now, expires_s, "ANNKEY", sealer.mark(secret)))
 
 
-async def in_every_way(on: TwoUsers, client: Client) -> list[Answer]:
+async def in_every_way(on: TwoUsers, client: Client) -> list[HttpResponse]:
     """A request to S3 with the signature in the header, in the query and in a form, and one to STS."""
     fields = {"key": "form", "x-amz-security-token": client.token}
     form = browser_forms.signed("anns", fields, access_key=client.access, secret_key=client.secret)

@@ -18,7 +18,8 @@ from tests.api.s3.signed_client import (
     session,
     two_users,
 )
-from tests.api.whole_cluster import ACCESS, Answer
+from tests.api.whole_cluster import ACCESS
+from tests.http_response import HttpResponse
 from tests.security.anns_bucket import FORM, allow
 
 CHECKSUM = ("x-amz-checksum-crc32", crc32(b"x"))
@@ -42,7 +43,7 @@ def framed(trailer: tuple[str, str]) -> bytes:
 # ---- S7
 
 
-async def in_every_way(client: Client, operation: Operation) -> AsyncIterator[tuple[str, Answer]]:
+async def in_every_way(client: Client, operation: Operation) -> AsyncIterator[tuple[str, HttpResponse]]:
     """Requests for an operation on Ann's bucket, signed in each way that there is for its method."""
     path = target(operation).replace("/bucket", "/anns")
     path = path.replace("/anns/key", "/anns/k")

@@ -14,7 +14,7 @@ from cluster.limits import Limits
 from cluster.process import allow_open_files
 from tests.api.server.local_server import GET, Edge, edge, read_answer
 from tests.api.test_process import configuration, running, status
-from tests.polling import wait_while
+from tests.polling import until
 
 BEGUN = (
     b"",
@@ -41,23 +41,21 @@ async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: trio.test
     limits = Limits()
     async with edge() as server:
         await serves(server)
-        await wait_while(lambda: server.connections.open)
+        await until(lambda: not server.connections.open)
         tasks, files = await in_use()
         sockets = [await server.connect() for _ in range(500)]
         for number, stream in enumerate(sockets):
             await stream.send_all(BEGUN[number % len(BEGUN)])
-        await wait_while(lambda: len(server.connections.open) < len(sockets))
+        await until(lambda: len(server.connections.open) >= len(sockets))
         await serves(server)
         for step_s in (HEAD_S, limits.body_idle_s, limits.keep_alive_s, LINGER_S, LINGER_S):
             await trio.testing.wait_all_tasks_blocked(0.01)
             clock.jump(step_s)
-        with trio.fail_after(20):
-            await wait_while(lambda: server.connections.open)
+        await until(lambda: not server.connections.open, timeout_s=20)
         await serves(server)
         for stream in sockets:
             await stream.aclose()
-        with trio.fail_after(20):
-            await wait_while(lambda: server.connections.open)
+        await until(lambda: not server.connections.open)
         tasks_after, files_after = await in_use()
         assert tasks_after == tasks
         assert not files_after - files
@@ -122,7 +120,7 @@ async def test_s26_5000_idle_sockets_for_10_minutes_leave_no_descriptor_and_no_t
                     most = max(most, descriptors(process.pid))
         assert most > 4000, "they were connected"
         with trio.move_on_after(30):
-            await wait_while(lambda: descriptors(process.pid) > files or threads(process.pid) > workers)
+            await until(lambda: descriptors(process.pid) <= files and threads(process.pid) <= workers)
         more = descriptors(process.pid) - files, threads(process.pid) - workers
         assert max(more) <= 0, more
         assert await trio.to_thread.run_sync(status, url) == 200

@@ -34,7 +34,8 @@ from cluster.config import Config
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit, RoleExit
 from cluster.limits import RENAMED
-from tests.api.whole_cluster import ACCESS, SECRET, Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
+from tests.http_response import HttpResponse
 from tests.stored.error_codes import produced_codes
 from tests.stored.routes import STEPS
 
@@ -154,14 +155,14 @@ async def iam_response(cluster: WholeCluster, action: str, parameters: Iterable[
     return _outcome(response) + (" (unsupported parameter)" if b"is not supported" in response.body else "")
 
 
-async def _signed(cluster: WholeCluster, service: str, request: AWSRequest) -> Answer:
+async def _signed(cluster: WholeCluster, service: str, request: AWSRequest) -> HttpResponse:
     signer = S3SigV4Auth if service == "s3" else SigV4Auth
     signer(Credentials(ACCESS, SECRET), service, "us-east-1").add_auth(request)
     headers = {name.lower(): value for name, value in request.headers.items()}
     return await cluster.call(request.method, request.url.removeprefix("http://test"), request.data, headers, key=None)
 
 
-def _outcome(response: Answer) -> str:
+def _outcome(response: HttpResponse) -> str:
     """The status with the error code, or with the root element of the XML."""
     root = re.match(rb"<\?xml[^>]*>\s*<(\w+)", response.body)
     return f"{response.status} {response.headers.get('x-error-code', root[1].decode() if root else '')}".strip()

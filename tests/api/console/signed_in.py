@@ -4,7 +4,8 @@ from typing import Any
 
 import msgspec
 
-from tests.api.whole_cluster import ACCESS, SECRET, Answer, WholeCluster
+from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster
+from tests.http_response import HttpResponse
 
 
 class Browser:
@@ -15,14 +16,14 @@ class Browser:
         self._host = host
         self.cookie = ""
 
-    async def call(self, method: str, path: str, body: Any = None, **headers: str) -> Answer:
+    async def call(self, method: str, path: str, body: Any = None, **headers: str) -> HttpResponse:
         """A request below `/console/api`. A body other than bytes is sent as JSON."""
         raw = body if body is None or isinstance(body, bytes) else msgspec.json.encode(body)
         named = {name.replace("_", "-"): value for name, value in headers.items()}
         given = {"host": self._host, "x-console": "1", "cookie": f"other=1; {self.cookie}", **named}
         return await self.visit(method, f"/console/api{path}", raw, **given)
 
-    async def visit(self, method: str, path: str, body: bytes | None = None, **headers: str) -> Answer:
+    async def visit(self, method: str, path: str, body: bytes | None = None, **headers: str) -> HttpResponse:
         """Any request to the operator port. Each response protects the console's origin."""
         sent = {"host": self._host, **headers}
         answer = await self._cluster.call(method, path, body, sent, key=None, app=self._cluster.apps.operator)
@@ -35,7 +36,7 @@ class Browser:
         assert "access-control-allow-origin" not in answer.headers
         return answer
 
-    async def sign_in(self, access_key: str = ACCESS, secret_key: str = SECRET) -> Answer:
+    async def sign_in(self, access_key: str = ACCESS, secret_key: str = SECRET) -> HttpResponse:
         """Sign in, and keep the cookie."""
         answer = await self.call("POST", "/session", {"access_key": access_key, "secret_key": secret_key})
         if answer.status == 200:

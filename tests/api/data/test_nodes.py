@@ -16,13 +16,12 @@ from cluster.errors import Unavailable
 from metaraft.protocol.model import Disk
 from tests.api.chunk_daemons import ChunkDaemons, all_returned, random_bytes, running_daemons
 from tests.api.whole_cluster import running_cluster
-from tests.polling import wait_while
+from tests.polling import until
 
 
 async def all_polled(w: ChunkDaemons) -> None:
     """Wait for the status of every node that is up."""
-    with trio.fail_after(60):
-        await wait_while(lambda: any(state.connected and state.status is None for state in w.nodes.status()))
+    await until(lambda: not any(state.connected and state.status is None for state in w.nodes.status()))
 
 
 async def test_disks_of_the_configuration_are_registered_up_or_not(tmp_path: Path) -> None:
@@ -167,8 +166,7 @@ async def test_a_replacement_disk_is_used_once_it_is_registered(tmp_path: Path) 
         await w.stop(0)
         w.replace_disk(0, new)
         await w.start(0)
-        with trio.fail_after(60):
-            await wait_while(lambda: (status := w.nodes.status()[0].status) is None or status.disk_id != new)
+        await until(lambda: (status := w.nodes.status()[0].status) is not None and status.disk_id == new)
         info = await w.nodes.space.read(since=trio.current_time())
         assert {node.name for node in w.nodes.for_put(bytes(32), info)} == {"n2", "n3"}
         assert w.nodes.status()[0].disk_id == old
@@ -176,11 +174,9 @@ async def test_a_replacement_disk_is_used_once_it_is_registered(tmp_path: Path) 
 
         w.meta.disks[old] = msgspec.structs.replace(w.meta.disks[old], state="removed")
         w.meta.disks[new] = Disk(new, "n1", "z", 1)
-        with trio.fail_after(60):
-            await wait_while(lambda: w.nodes.status()[0].disk_id != new or not w.nodes.status()[0].connected)
+        await until(lambda: w.nodes.status()[0].disk_id == new and w.nodes.status()[0].connected)
         found = await w.store(random_bytes(100_000))
-        with trio.fail_after(60):
-            await wait_while(lambda: new not in next(iter(w.meta.chunks.values())).holders)
+        await until(lambda: new in next(iter(w.meta.chunks.values())).holders)
         assert all(old not in holders for holders in found.holders.values())
 
 
@@ -193,16 +189,14 @@ async def test_daemons_that_are_not_configured_are_found_by_their_disks_and_drop
         disk = Disk(w.clients[3].disk_id, added.name, "far", 100, address=added.listen)
         w.meta.disks[b"unreachable"] = Disk(b"unreachable", "n9", "far", 1, address="nowhere")
         w.meta.disks[disk.disk_id] = disk
-        with trio.fail_after(60):
-            await wait_while(lambda: len(w.nodes.up()) < 4)
+        await until(lambda: len(w.nodes.up()) >= 4)
         state = w.nodes.status()[3]
         assert (state.name, state.zone, state.registered) == ("n4", "far", True)
         info = await w.nodes.space.read(since=trio.current_time())
         assert "n4" in {node.name for node in w.nodes.for_put(bytes(32), info)}
 
         w.meta.disks[disk.disk_id] = msgspec.structs.replace(disk, state="removed")
-        with trio.fail_after(60):
-            await wait_while(lambda: len(w.nodes.status()) > 3)
+        await until(lambda: len(w.nodes.status()) <= 3)
         assert w.nodes.node(disk.disk_id) is None
 
 
@@ -211,9 +205,7 @@ async def test_a_configured_daemon_is_dropped_when_its_disk_is_removed_and_retur
         disk = w.meta.disks[w.clients[2].disk_id]
         for _ in range(2):
             w.meta.disks[disk.disk_id] = msgspec.structs.replace(disk, state="removed")
-            with trio.fail_after(60):
-                await wait_while(lambda: len(w.nodes.status()) > 2)
+            await until(lambda: len(w.nodes.status()) <= 2)
             w.meta.disks[disk.disk_id] = disk
-            with trio.fail_after(60):
-                await wait_while(lambda: len(w.nodes.up()) < 3)
+            await until(lambda: len(w.nodes.up()) >= 3)
             assert w.nodes.status()[2].name == "n3"

@@ -27,7 +27,7 @@ from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
 from metaraft.protocol.queries.objects import ObjectFound
 from tests.api.chunk_daemons import ChunkDaemons, all_returned, random_bytes, running_daemons
-from tests.polling import wait_while
+from tests.polling import until
 
 SIZE = 2 * CHUNK_BYTES + 3 * MIB
 
@@ -120,8 +120,7 @@ async def test_corrupt_and_truncated_replicas_are_skipped_and_reported(tmp_path:
             for _ in range(12):
                 w.nodes.back_off(w.clients[2])  # else the intact one may be the one that readers prefer
                 assert await w.fetch(found) == data
-            with trio.fail_after(10):
-                await wait_while(lambda: len({e["node"] for e in logs if e["event"] == "report_checked"}) < 2)
+            await until(lambda: len({e["node"] for e in logs if e["event"] == "report_checked"}) >= 2)
         assert {entry["disk"] for entry in logs if entry["event"] == "bad_copy"} == {
             w.clients[0].disk_id.hex(),
             w.clients[1].disk_id.hex(),
@@ -249,7 +248,7 @@ async def test_a_download_that_has_begun_survives_a_restart_of_all_daemons(tmp_p
 
 async def restart_after(w: ChunkDaemons, logs: Sequence[Mapping[str, Any]], event: str) -> None:
     """Start all daemons once this event was logged."""
-    await wait_while(lambda: not any(entry["event"] == event for entry in logs))
+    await until(lambda: any(entry["event"] == event for entry in logs))
     for number in range(3):
         await w.start(number)
 
@@ -298,8 +297,7 @@ async def test_the_only_replica_may_be_slow(tmp_path: Path) -> None:
 
             with capture_logs() as logs:
                 nursery.start_soon(fetch)
-                with trio.fail_after(10):
-                    await wait_while(lambda: not any(e.get("fault") == "slow" for e in logs))
+                await until(lambda: any(e.get("fault") == "slow" for e in logs))
                 w.files[0].gate.set()
         assert read == data
 
@@ -340,7 +338,7 @@ async def test_a_slow_client_keeps_no_connection_and_gets_every_byte(
             async for piece in pieces:
                 read += piece
                 if len(read) <= PIECE_BYTES * 4:
-                    await wait_while(lambda: sum(client._pool._free_slots.value for client in w.clients) < 3 * 32)
+                    await until(lambda: sum(client._pool._free_slots.value for client in w.clients) >= 3 * 32)
                 assert bytes(piece) == data[len(read) - len(piece) : len(read)]
         assert read == data
         await all_returned(w)

@@ -15,7 +15,7 @@ from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
 from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, packets, random_bytes, running_daemons
-from tests.polling import wait_while
+from tests.polling import until
 
 NOTHING = ExpectedDigests()
 SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)
@@ -355,8 +355,7 @@ async def test_uncommitted_chunks_are_renewed(tmp_path: Path) -> None:
         ) as stored,
     ):
         w.meta.revision = 50
-        with trio.fail_after(5):
-            await wait_while(lambda: {ack.seen for chunk in stored.chunks() for ack in chunk.acks} != {50})
+        await until(lambda: {ack.seen for chunk in stored.chunks() for ack in chunk.acks} == {50})
 
 
 @pytest.mark.parametrize("reason", ["full", "down"])
@@ -371,14 +370,13 @@ async def test_uncommitted_chunks_are_renewed_more_often_while_a_disk_is_nearly_
         ) as stored,
     ):
         await reported(w, dict.fromkeys(range(3), "ok"))
-        await wait_while(lambda: len(stored.chunks()[0].acks) < 3)
+        await until(lambda: len(stored.chunks()[0].acks) >= 3)
         w.meta.revision = 50
         if reason == "full":
             w.files[2].full = True
         else:
             await w.stop(2)
-        with trio.fail_after(30):
-            await wait_while(lambda: sum(ack.seen == 50 for chunk in stored.chunks() for ack in chunk.acks) < 2)
+        await until(lambda: sum(ack.seen == 50 for chunk in stored.chunks() for ack in chunk.acks) >= 2)
 
 
 async def test_without_the_metadata_a_large_write_is_refused_at_once(tmp_path: Path) -> None:

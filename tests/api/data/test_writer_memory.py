@@ -12,7 +12,7 @@ from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.chunk_daemons import BUCKET, all_returned, packets, random_bytes, running_daemons
-from tests.polling import wait_while
+from tests.polling import until
 
 NOTHING = ExpectedDigests()
 SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)
@@ -39,8 +39,7 @@ async def test_memory_that_a_dropped_straggler_still_reads_is_not_used_again(
         async with w.writer.store(packets(second), bucket=BUCKET, size=CHUNK_BYTES, expected=NOTHING, trace_id=""):
             proceed.set()
             chunk_id = name_chunk(first)[0]
-            with trio.fail_after(10):
-                await wait_while(lambda: not w.chunk_file(2, chunk_id).exists())
+            await until(lambda: w.chunk_file(2, chunk_id).exists())
         assert w.chunk_file(2, chunk_id).read_bytes()[DATA_OFFSET:] == first
 
 

@@ -2,7 +2,7 @@
 
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from urllib.parse import urlencode
 
 import trio
@@ -22,35 +22,9 @@ from cluster.identity import Credentials
 from cluster.sealing import Sealer
 from tests.api.local_metadata import FakeMetadata
 from tests.api.s3.messages import message
+from tests.http_response import HttpResponse
 
 ROOT = Signer("ROOTKEY", "root-secret")
-
-
-@dataclass(frozen=True)
-class Answer:
-    """A response; `code` is empty for success."""
-
-    status: int
-    code: str
-    tree: xml.Node
-
-    def value(self, *path: str) -> str:
-        """The text of an element, by the names that lead to it."""
-        node = self.tree
-        for name in path:
-            found = node.find(name)
-            assert found is not None, (name, node)
-            node = found
-        return node.text
-
-    @property
-    def signer(self) -> Signer:
-        """The credentials in the response."""
-        result = self.tree.children[0]
-        found = result.find("AccessKey") or result.find("Credentials")
-        assert found is not None, result
-        parts = [found.value(name) for name in ("AccessKeyId", "SecretAccessKey", "SessionToken")]
-        return Signer(parts[0], parts[1], parts[2])
 
 
 class LocalIam:
@@ -77,16 +51,18 @@ class LocalIam:
         service: str = "",
         headers: Mapping[str, str] | None = None,
         **given: str,
-    ) -> Answer:
+    ) -> HttpResponse:
         """Call an action. In names of parameters `__` stands for a dot."""
         of: Service = "sts" if "Session" in action or action.startswith(("Assume", "GetCaller", "GetFed")) else "iam"
         fields = {name.replace("__", "."): value for name, value in given.items()}
         request = signed(service or of, {"Action": action, "Version": VERSIONS[of], **fields}, by, headers or {})
         response = await self.dialect.handle(replace(request, deadline=trio.current_time() + 5))
-        tree = xml.parse(response.body, "ErrorResponse" if response.error_code else f"{action}Response")
-        return Answer(response.status, response.error_code, tree)
+        xml.parse(response.body, "ErrorResponse" if response.error_code else f"{action}Response")  # checks the root
+        answer = HttpResponse(response.status, dict(response.headers), response.body)
+        assert answer.code == response.error_code
+        return answer
 
-    async def done(self, action: str, by: Signer = ROOT, **given: str) -> Answer:
+    async def done(self, action: str, by: Signer = ROOT, **given: str) -> HttpResponse:
         """A call that must succeed."""
         answer = await self(action, by, **given)
         assert answer.status == 200, answer.tree

@@ -86,7 +86,7 @@ class Client:
 
 
 @asynccontextmanager
-async def running_sdk() -> AsyncIterator[Sdk]:
+async def running_sdk(*, members: int = 0) -> AsyncIterator[Sdk]:
     """A cluster with an account of the operator."""
-    async with running_cluster() as cluster, served(cluster) as access:
+    async with running_cluster(members=members) as cluster, served(cluster) as access:
         yield Sdk(cluster, access.endpoint)

@@ -17,9 +17,10 @@ from joserfc.jwk import ECKey, KeySet, RSAKey
 from api.iam.sts.web_identity import KEYS_S, NEW_KEYS_S, Issuers, fetch
 from cluster.config import OidcConfig
 from cluster.errors import Refused
-from tests.api.iam.local_iam import Answer, LocalIam
+from tests.api.iam.local_iam import LocalIam
 from tests.api.iam.sdk import document, trust
-from tests.polling import wait_while
+from tests.http_response import HttpResponse
+from tests.polling import until
 
 ISSUER = "https://login.example.com/realm"
 CONFIG = OidcConfig(issuer=ISSUER, jwks_url="https://login.example.com/keys", audiences=("photos", "other"))
@@ -75,7 +76,7 @@ async def account(get: Provider) -> tuple[LocalIam, str]:
     return iam, f"arn:aws:iam::{number}:role/web"
 
 
-async def assume(iam: LocalIam, role: str, text: str) -> Answer:
+async def assume(iam: LocalIam, role: str, text: str) -> HttpResponse:
     given = {"RoleArn": role, "RoleSessionName": "work", "WebIdentityToken": text}
     return await iam("AssumeRoleWithWebIdentity", None, **given)
 
@@ -164,7 +165,7 @@ async def test_a_hanging_issuer_does_not_delay_other_tokens_with_known_keys(mock
         nursery.start_soon(issuers.verify, token(), time.time())
         try:
             with trio.fail_after(30):
-                await wait_while(lambda: len(get.reads) < 2)
+                await until(lambda: len(get.reads) >= 2)
                 assert (await issuers.verify(token(), time.time())).subject == "ann"
         finally:
             responding.set()

@@ -13,7 +13,8 @@ from cluster.limits import Limits
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import digest, etag_of
 from tests.api.operations.test_users import ANN, BOB, add_ann_and_bob
-from tests.api.whole_cluster import Answer, WholeCluster, refused, running_cluster
+from tests.api.whole_cluster import WholeCluster, refused, running_cluster
+from tests.http_response import HttpResponse
 
 PART_BYTES_MIN = 1000
 FIRST, SECOND, LAST = random_bytes(100_000), random_bytes(1000), b"the end"
@@ -38,7 +39,7 @@ async def cluster_of_small_parts(**limits: int) -> AsyncIterator[WholeCluster]:
 class Upload:
     """A multipart upload in progress, with one method per request."""
 
-    def __init__(self, cluster: WholeCluster, created: Answer) -> None:
+    def __init__(self, cluster: WholeCluster, created: HttpResponse) -> None:
         assert created.status == 201, created.body
         facts = created.json
         self.id: str = facts["upload_id"]
@@ -46,19 +47,19 @@ class Upload:
         self._cluster = cluster
         self._path = f"/buckets/{facts['bucket']}/uploads/{self.id}"
 
-    async def put(self, number: int | str, body: bytes = b"", headers: dict[str, str] | None = None) -> Answer:
+    async def put(self, number: int | str, body: bytes = b"", headers: dict[str, str] | None = None) -> HttpResponse:
         """Write a part."""
         return await self._cluster.call("PUT", f"{self._path}/parts/{number}?key={self.key}", body, headers)
 
-    async def get(self, more: str = "") -> Answer:
+    async def get(self, more: str = "") -> HttpResponse:
         """The upload with its parts."""
         return await self._cluster.call("GET", f"{self._path}?key={self.key}{more}")
 
-    async def complete(self, body: bytes | None = None, headers: dict[str, str] | None = None) -> Answer:
+    async def complete(self, body: bytes | None = None, headers: dict[str, str] | None = None) -> HttpResponse:
         """Complete it."""
         return await self._cluster.call("POST", f"{self._path}?key={self.key}", body, headers)
 
-    async def abort(self) -> Answer:
+    async def abort(self) -> HttpResponse:
         """Abort it."""
         return await self._cluster.call("DELETE", f"{self._path}?key={self.key}")
 

@@ -21,7 +21,7 @@ from metaraft.protocol.model import Checksum, ChecksumAlgorithm, Replicated, Upl
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import PLAIN, LocalOperations, running_operations
 from tests.api.refusals import refusal
-from tests.polling import wait_while
+from tests.polling import until
 
 
 async def copy(o: LocalOperations, source: Source, key: str, algorithm: ChecksumAlgorithm | None = None) -> Written:
@@ -349,6 +349,5 @@ async def test_a_cancelled_copy_leaves_nothing_behind(tmp_path: Path) -> None:
 
                 o.disks.nursery.start_soon(cancel_later)
                 await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)
-        with trio.fail_after(5):
-            await wait_while(lambda: o.disks.budget.lent_bytes)
+        await until(lambda: not o.disks.budget.lent_bytes)
         await copy_part(o, Source("bucket", "a"), Span(0, CHUNK_BYTES), upload)

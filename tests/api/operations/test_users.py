@@ -15,7 +15,8 @@ from api.operations.values import Description
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.commands.objects import Condition
-from tests.api.whole_cluster import ACCESS, KEY, SECRET, Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, running_cluster
+from tests.http_response import HttpResponse
 
 SMALL = b"hello"
 ANN_SECRET, BOB_SECRET = "anns-secret-key-0001", "bobs-secret-key-0002"
@@ -25,7 +26,7 @@ BOB = {"authorization": f"Bearer BOBKEY:{BOB_SECRET}"}
 
 async def operator(
     cluster: WholeCluster, method: str, path: str, body: Any = None, *, key: dict[str, str] | None = KEY, **headers: str
-) -> Answer:
+) -> HttpResponse:
     """A request on the operator port. A body other than bytes is sent as JSON."""
     raw = body if body is None or isinstance(body, bytes) else msgspec.json.encode(body)
     named = {name.replace("_", "-"): value for name, value in headers.items()}

@@ -19,12 +19,13 @@ from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_ke
 from cluster.sealing import ClusterKeys
 from tests.api.native.test_native import LARGE, SMALL
 from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
-from tests.api.whole_cluster import Answer, WholeCluster, refused, running_cluster
+from tests.api.whole_cluster import WholeCluster, refused, running_cluster
+from tests.http_response import HttpResponse
 
 type Samples = dict[tuple[str, frozenset[tuple[str, str]]], float]
 
 
-def samples(answer: Answer) -> Samples:
+def samples(answer: HttpResponse) -> Samples:
     """The value of each series."""
     assert answer.status == 200, answer.body
     families = parse_text(answer.body.decode())

@@ -8,14 +8,13 @@ from cluster.limits import Limits
 from tests.api.native.test_native import LARGE, SMALL
 from tests.api.operations.test_users import operator
 from tests.api.whole_cluster import refused, running_cluster
-from tests.polling import wait_while
+from tests.polling import until
 
 
 async def test_with_full_disks_health_is_503_and_a_write_507() -> None:
     limits = Limits(disk_reserve_bytes=1 << 60, free_bytes_min=0, free_percent_min=0, map_bytes=1 << 30)
     async with running_cluster(limits=limits) as cluster:
-        with trio.fail_after(30):
-            await wait_while(lambda: any(state.status is None for state in cluster.apps.nodes.status()))
+        await until(lambda: not any(state.status is None for state in cluster.apps.nodes.status()))
         answer = await cluster.call("GET", "/minio/health/cluster", key=None)
         assert answer.status == 503
         assert answer.headers["x-unhealthy"] == "3 disks are up, of them 3 full; a write needs 2 (NoSpace)"

@@ -3,7 +3,6 @@
 from pathlib import Path
 
 import pytest
-import trio
 
 from api.data.nodes import NodeState
 from api.operator.status import _chunkd, _too_few_disks
@@ -12,7 +11,7 @@ from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Unavailable
 from tests.api.chunk_daemons import random_bytes, running_daemons
 from tests.chunkd.daemon import make_config
-from tests.polling import wait_while
+from tests.polling import until
 
 OLD, NEW = b"o" * 16, b"n" * 16
 
@@ -38,13 +37,14 @@ async def test_a_daemon_with_a_failed_disk_is_up_and_keeps_its_reason(
         w.files[0].fail = w.files[1].fail = True
         with pytest.raises(Unavailable):
             await w.store(random_bytes(100_000))
-        with trio.fail_after(30):
-            await wait_while(
-                lambda: any(
+        await until(
+            lambda: (
+                not any(
                     not (node.status and node.status.errors and node.liveness == "down")
                     for node in w.nodes.status()[:2]
                 )
             )
+        )
         found = [_chunkd(node, None, w.config, 0) for node in w.nodes.status()]
         assert (found[0].up, found[0].state, found[0].errors) == (True, "failed", 1)
         assert "the disk is broken" in found[0].reason

@@ -26,10 +26,10 @@ from cluster.identity import Credentials
 from cluster.limits import Limits
 from cluster.sealing import Sealer
 from tests.api.local_operations import LocalOperations, running_operations
-from tests.api.s3.dialect_client import Answer
 from tests.api.s3.example_requests import LIMITS, Example, configure, prepare
 from tests.api.s3.local_dialect import LocalDialect
 from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
+from tests.http_response import HttpResponse
 
 
 class Composed(LocalDialect):
@@ -57,7 +57,7 @@ class Composed(LocalDialect):
         self.words = await prepare(self)
         await configure(self)
 
-    async def ask(self, ask: Example) -> Answer:
+    async def ask(self, ask: Example) -> HttpResponse:
         """Send a request with its placeholders replaced."""
         ask = ask.filled(self.words)
         return await self.call(ask.method, ask.target, ask.body, ask.headers, length=ask.length)

@@ -1,7 +1,6 @@
 """The S3 dialect over metadata in memory. The test sets the principal of each request; there are no signatures."""
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 
 import trio
 
@@ -19,7 +18,6 @@ from api.s3.formats.regions import Regions
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
-from api.s3.protocol import xml
 from api.s3.protocol.request import Authenticated, Handler
 from api.s3.settings.configurations import ConfigurationHandlers
 from api.s3.settings.cors import CorsHandlers
@@ -29,35 +27,11 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.results import Result
 from tests.api.local_metadata import FakeMetadata, access_over
+from tests.http_response import HttpResponse
 
 ROOT = Principal("ROOTKEY", "root", "root")
 ALICE = Principal("a" * 64, "user", "Alice")
 BOB = Principal("b" * 64, "user", "Bob")
-
-
-@dataclass(frozen=True)
-class Answer:
-    """A response."""
-
-    status: int
-    headers: dict[str, str]
-    body: bytes = field(repr=False)
-
-    @property
-    def tree(self) -> xml.Node:
-        """The body as XML, with any root element."""
-        return xml.parse(self.body, self.body.partition(b"\n<")[2].partition(b">")[0].split(b" ")[0].decode())
-
-    @property
-    def code(self) -> str:
-        """The error code; for HEAD, from the header."""
-        if self.status < 400:
-            return ""
-        return self.tree.value("Code") or "" if self.body else self.headers["x-error-code"]
-
-    def texts(self, element: str, inner: str = "Key") -> list[str]:
-        """The text of `inner` in each `element`."""
-        return [node.value(inner) or "" for node in self.tree.all(element)]
 
 
 class _Body:
@@ -134,7 +108,7 @@ class Dialect:
 
     async def call(
         self, method: str, target: str, body: bytes | str = b"", *, by: Principal = ROOT, **headers: str
-    ) -> Answer:
+    ) -> HttpResponse:
         """One request; headers are named with underscores for hyphens."""
         sent = body.encode() if isinstance(body, str) else body
         fields = [(name.replace("_", "-").encode(), value.encode()) for name, value in headers.items()]
@@ -142,7 +116,7 @@ class Dialect:
 
     async def send(
         self, method: str, target: bytes, body: bytes, fields: Iterable[tuple[bytes, bytes]], *, by: Principal = ROOT
-    ) -> Answer:
+    ) -> HttpResponse:
         """One request in bytes. Raises Refused (InvalidHeader), as the port does before any dialect."""
         path, _, query = target.partition(b"?")
         request = Request(
@@ -161,7 +135,7 @@ class Dialect:
         assert response.stream is None
         if response.length is not None and method != "HEAD":
             assert response.length == len(response.body)
-        return Answer(response.status, dict(response.headers), response.body)
+        return HttpResponse(response.status, dict(response.headers), response.body)
 
 
 class MemoryDialect(Dialect):

@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.objects import DeleteObject
 from tests.api.local_metadata import FakeMetadata
-from tests.api.s3.dialect_client import ROOT, Answer, MemoryDialect
+from tests.api.s3.dialect_client import ROOT, MemoryDialect
+from tests.http_response import HttpResponse
 from tests.metaraft.metadata import put
 
 KEY = st.text("ab/é\U0001f600", min_size=1, max_size=5)
@@ -32,16 +33,16 @@ def filled(*keys: str, versioned: bool = False, hurried: bool = False) -> Memory
     return s3
 
 
-def keys(answer: Answer) -> list[str]:
+def keys(answer: HttpResponse) -> list[str]:
     assert answer.status == 200, answer.body
     return answer.texts("Contents")
 
 
-def prefixes(answer: Answer) -> list[str]:
+def prefixes(answer: HttpResponse) -> list[str]:
     return answer.texts("CommonPrefixes", "Prefix")
 
 
-def truncated(answer: Answer) -> bool:
+def truncated(answer: HttpResponse) -> bool:
     return answer.tree.value("IsTruncated") == "true"
 
 

@@ -27,7 +27,8 @@ from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
 from tests.api.local_metadata import access_over
 from tests.api.local_operations import LIMITS, LocalOperations, running_operations
-from tests.api.s3.dialect_client import ROOT, Answer, FixedPrincipal, NoPosts
+from tests.api.s3.dialect_client import ROOT, FixedPrincipal, NoPosts
+from tests.http_response import HttpResponse
 
 BUCKET = "/bucket"
 DOMAINS = ("s3.test",)
@@ -62,7 +63,7 @@ class Caller:
         *,
         by: Principal = ROOT,
         length: int | None = -1,
-    ) -> Answer:
+    ) -> HttpResponse:
         """One request. `length`: the Content-Length, None for a chunked body; by default that of the body."""
         raw = target.encode() if isinstance(target, str) else target
         path, _, query = raw.partition(b"?")
@@ -91,23 +92,23 @@ class Caller:
         assert len(fields) == len(response.headers), "no header comes twice"
         if response.length is not None:
             fields["content-length"] = str(response.length)
-        return Answer(response.status, fields, got)
+        return HttpResponse(response.status, fields, got)
 
-    async def put(self, target: str, data: bytes | str = b"", headers: Mapping[str, str] | None = None) -> Answer:
+    async def put(self, target: str, data: bytes | str = b"", headers: Mapping[str, str] | None = None) -> HttpResponse:
         """A PUT that must succeed, on a path below the bucket."""
         answer = await self.call("PUT", f"{BUCKET}/{target}", data, headers)
         assert answer.status == 200, answer.body
         return answer
 
-    async def get(self, target: str, headers: Mapping[str, str] | None = None) -> Answer:
+    async def get(self, target: str, headers: Mapping[str, str] | None = None) -> HttpResponse:
         """A GET on a path below the bucket."""
         return await self.call("GET", f"{BUCKET}/{target}", headers=headers)
 
-    async def head(self, target: str, headers: Mapping[str, str] | None = None) -> Answer:
+    async def head(self, target: str, headers: Mapping[str, str] | None = None) -> HttpResponse:
         """A HEAD on a path below the bucket."""
         return await self.call("HEAD", f"{BUCKET}/{target}", headers=headers)
 
-    async def delete(self, target: str, headers: Mapping[str, str] | None = None) -> Answer:
+    async def delete(self, target: str, headers: Mapping[str, str] | None = None) -> HttpResponse:
         """A DELETE on a path below the bucket."""
         return await self.call("DELETE", f"{BUCKET}/{target}", headers=headers)
 
@@ -122,7 +123,7 @@ class Caller:
         assert answer.status == 200, answer.body
         return answer.tree.value("UploadId") or ""
 
-    async def upload(self, key: str, *datas: bytes, headers: Mapping[str, str] | None = None) -> Answer:
+    async def upload(self, key: str, *datas: bytes, headers: Mapping[str, str] | None = None) -> HttpResponse:
         """Upload an object in parts 1, 2, ..., without checksums of parts."""
         upload = await self.begin(key, headers)
         etags = [
@@ -133,7 +134,7 @@ class Caller:
 
     async def complete(
         self, key: str, upload: str, parts: Iterable[tuple[int, str]], headers: Mapping[str, str] | None = None
-    ) -> Answer:
+    ) -> HttpResponse:
         """Complete an upload of parts by number and ETag."""
         return await self.call("POST", f"{BUCKET}/{key}?uploadId={upload}", completion(*parts), headers)
 

@@ -11,7 +11,8 @@ from urllib.parse import quote, urlencode
 
 from api.s3.protocol import xml
 from tests.api.operations.test_users import ANN_SECRET, BOB_SECRET, add_ann_and_bob
-from tests.api.whole_cluster import Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import WholeCluster, running_cluster
+from tests.http_response import HttpResponse
 
 HOST = "test"
 UNSIGNED = "UNSIGNED-PAYLOAD"
@@ -25,7 +26,7 @@ type Change = Callable[[list[bytes]], list[bytes]]
 """Replaces the pieces of a framed body before they are sent."""
 
 
-def code(answer: Answer) -> str:
+def code(answer: HttpResponse) -> str:
     """The error code, '' for success."""
     if answer.status < 400:
         return ""
@@ -77,7 +78,7 @@ class Client:
         *,
         host: str = HOST,
         added: Mapping[str, str] | None = None,
-    ) -> Answer:
+    ) -> HttpResponse:
         """Send a request. All headers are signed, except those in `added`."""
         signed = self.sign(method, target, hashlib.sha256(body).hexdigest(), headers or {}, host)
         return await self.cluster.call(method, target, body, {**signed.headers, **(added or {})}, key=None)
@@ -91,7 +92,7 @@ class Client:
         change: Change | None = None,
         trailer: tuple[str, str] | None = None,
         method: str = "PUT",
-    ) -> Answer:
+    ) -> HttpResponse:
         """Send a request in signed chunks, which `change` may damage. `trailer` is a name and a value."""
         headers = {"x-amz-decoded-content-length": str(size), "content-encoding": "aws-chunked"}
         if trailer is not None:
@@ -175,7 +176,7 @@ class TwoUsers:
 
     async def anonymous(
         self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None
-    ) -> Answer:
+    ) -> HttpResponse:
         """Send an unsigned request."""
         return await self.cluster.call(method, target, body, dict(headers or {}), key=None)
 

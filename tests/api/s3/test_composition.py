@@ -8,7 +8,8 @@ from api.s3.protocol import xml
 from api.s3.protocol.operations import OPERATIONS
 from chaos.harness.signing import Signer
 from tests.api.operations.test_users import ANN_SECRET, add_ann_and_bob
-from tests.api.whole_cluster import ACCESS, KEY, SECRET, Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import ACCESS, KEY, SECRET, WholeCluster, running_cluster
+from tests.http_response import HttpResponse
 
 BODY = b"some bytes"
 WRONG = hashlib.sha256(b"other bytes").hexdigest()
@@ -31,13 +32,13 @@ async def signed(
     access: str = ACCESS,
     secret: str = SECRET,
     host: str = "test",
-) -> Answer:
+) -> HttpResponse:
     """Send a signed request."""
     headers = {"host": host, **signature(method, target, body, access, secret, host)}
     return await cluster.call(method, target, body, headers, key=None)
 
 
-def code(answer: Answer) -> str:
+def code(answer: HttpResponse) -> str:
     """The code in an XML error."""
     return xml.parse(answer.body, "Error").value("Code") or ""
 

@@ -245,7 +245,7 @@ async def test_s24_a_form_may_have_any_fields(tmp_path: Path) -> None:
 
 
 async def test_s24_headers_that_are_not_utf_8_are_refused_before_the_dialect() -> None:
-    async with running_cluster() as cluster:
+    async with running_cluster(members=1) as cluster:  # LMDB has limits that rows in memory do not have
         for name in (*UNDERSTOOD, *COMMON_HEADERS, *REFUSED):
             answer = await cluster.call("GET", "/default/key", None, {name: "\udcff\udcfe"}, key=None)
             assert (answer.status, answer.headers["content-type"]) == (400, "application/xml"), name

@@ -15,9 +15,9 @@ from api.s3.protocol.operations import OPERATIONS, Operation
 from tests.api.local_operations import digest
 from tests.api.s3.browser_forms import body, signed
 from tests.api.s3.composed_dialect import Composed, composed
-from tests.api.s3.dialect_client import Answer
 from tests.api.s3.example_requests import EXAMPLES, Example
 from tests.api.s3.local_dialect import b64, md5
+from tests.http_response import HttpResponse
 
 FULL = [operation for operation in OPERATIONS if operation.support == "full"]
 
@@ -34,7 +34,7 @@ def operations_with(**what: str) -> list[str]:
     ]
 
 
-async def send(s3: Composed, name: str, **headers: str) -> Answer:
+async def send(s3: Composed, name: str, **headers: str) -> HttpResponse:
     """Send the example request with additional headers, whose names have underscores for hyphens."""
     said = {header.replace("_", "-"): value for header, value in headers.items()}
     ask = EXAMPLES[name]

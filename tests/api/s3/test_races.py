@@ -9,17 +9,17 @@ import trio
 from api.s3.protocol import xml
 from tests.api.s3.local_dialect import completion
 from tests.api.s3.signed_client import Client, TwoUsers, code, two_users
-from tests.api.whole_cluster import Answer
+from tests.http_response import HttpResponse
 
 ROUNDS = 8
 CLIENTS = 16
 
-type Call = Callable[[], Awaitable[Answer]]
+type Call = Callable[[], Awaitable[HttpResponse]]
 
 
-async def run_concurrently(calls: Iterable[Call]) -> list[Answer]:
+async def run_concurrently(calls: Iterable[Call]) -> list[HttpResponse]:
     """The responses to concurrent calls, in the order of the calls."""
-    answers: dict[int, Answer] = {}
+    answers: dict[int, HttpResponse] = {}
 
     async def run(number: int, call: Call) -> None:
         answers[number] = await call()

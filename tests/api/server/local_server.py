@@ -20,6 +20,7 @@ from api.server.server import Server, serve
 from api.server.sockets import bind
 from cluster.errors import TrilithError
 from cluster.limits import Limits
+from tests.http_response import HttpResponse
 
 type Handler = Callable[[Request], Awaitable[Response]]
 
@@ -85,8 +86,8 @@ async def read_to_end(stream: trio.SocketStream) -> bytes:
     return answer
 
 
-async def read_answer(stream: trio.SocketStream) -> tuple[int, dict[str, str], bytes]:
-    """Read one response with a Content-Length: status, headers, body."""
+async def read_answer(stream: trio.SocketStream) -> HttpResponse:
+    """Read one response with a Content-Length."""
     data = b""
     with trio.fail_after(20):
         while b"\r\n\r\n" not in data:
@@ -100,7 +101,7 @@ async def read_answer(stream: trio.SocketStream) -> tuple[int, dict[str, str], b
             piece = await stream.receive_some(65536)
             assert piece, body
             body += piece
-    return int(lines[0].split()[1]), headers, body
+    return HttpResponse(int(lines[0].split()[1]), headers, body)
 
 
 def with_lifespan(app: ObjectPort) -> Any:

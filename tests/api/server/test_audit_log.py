@@ -22,8 +22,9 @@ from tests.api.operations.test_users import ANN_SECRET, operator
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.signed_client import Client, two_users
-from tests.api.whole_cluster import Answer, WholeCluster, running_cluster
-from tests.polling import wait_while
+from tests.api.whole_cluster import WholeCluster, running_cluster
+from tests.http_response import HttpResponse
+from tests.polling import until
 
 
 class NoBody:
@@ -192,11 +193,11 @@ async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue
             nursery.start_soon(log.run)
             for count in range(1, 6):
                 log.note(request(), 200, "")
-                await wait_while(lambda count=count: not hook.bodies or file.read_bytes().count(b"\n") < count)
+                await until(lambda count=count: hook.bodies and file.read_bytes().count(b"\n") >= count)
             hook.responding.set()
-            await wait_while(lambda: len(hook.bodies) < 2)
+            await until(lambda: len(hook.bodies) >= 2)
             log.note(request(), 200, "")
-            await wait_while(lambda: len(hook.bodies) < 3)
+            await until(lambda: len(hook.bodies) >= 3)
             nursery.cancel_scope.cancel()
     assert [json.loads(line).get("dropped") for line in b"".join(hook.bodies).splitlines()] == [None, None, None, 2]
 
@@ -206,8 +207,7 @@ async def test_requests_to_a_cluster_are_logged_with_what_decided() -> None:
         await cluster.put("/objects/key", b"data")
         assert (await cluster.call("GET", "/objects/key", None, {}, key=None)).status == 401
         file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
-        with trio.fail_after(20):
-            await wait_while(lambda: not file.exists() or len(lines(file)) < 2)
+        await until(lambda: file.exists() and len(lines(file)) >= 2)
         stored, refused = lines(file)
         assert (stored["user"], stored["action"], stored["status"]) == ("root", "s3:PutObject", 201)
         assert stored["decided_by"].startswith("allowed")
@@ -220,12 +220,11 @@ async def test_both_ports_log_the_client_behind_a_trusted_proxy() -> None:
         for path, app in (("/objects/key", cluster.apps.object), ("/users", cluster.apps.operator)):
             assert (await cluster.call("GET", path, None, client, key=None, app=app)).status == 401
         file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
-        with trio.fail_after(20):
-            await wait_while(lambda: not file.exists() or len(lines(file)) < 2)
+        await until(lambda: file.exists() and len(lines(file)) >= 2)
         assert [line["client"] for line in lines(file)] == ["203.0.113.7"] * 2
 
 
-async def logged(cluster: WholeCluster, answers: list[Answer], *fields: str) -> list[tuple[Any, ...]]:
+async def logged(cluster: WholeCluster, answers: list[HttpResponse], *fields: str) -> list[tuple[Any, ...]]:
     """Some fields of the line of each request."""
     file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
     ids = [answer.headers.get("x-amz-request-id") or answer.headers["x-request-id"] for answer in answers]
@@ -234,8 +233,7 @@ async def logged(cluster: WholeCluster, answers: list[Answer], *fields: str) -> 
         text = file.read_text() if file.exists() else ""
         return ids[-1] in text and text.endswith("\n")
 
-    with trio.fail_after(60):
-        await wait_while(lambda: not is_written())
+    await until(is_written)
     by_id = {line["request_id"]: line for line in lines(file)}
     return [tuple(by_id[each].get(field) for field in fields) for each in ids]
 

@@ -20,7 +20,7 @@ from api.server.server import Server
 from cluster.errors import Corrupt, Refused
 from cluster.limits import Limits
 from tests.api.server.local_server import BOTH, GET, chunked, echo, edge, in_json, read_answer, read_to_end
-from tests.polling import wait_while
+from tests.polling import until
 
 
 @BOTH
@@ -170,11 +170,9 @@ async def test_a_client_that_goes_away_in_its_body_is_told_apart_from_one_that_e
         async with await server.connect() as stream:
             await stream.send_all(b"PUT /objects/a HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\n\r\nhel")
             if reset:
-                with trio.fail_after(5):
-                    await wait_while(lambda: not server.seen)
+                await until(lambda: server.seen)
                 stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
-        with trio.fail_after(5):
-            await wait_while(lambda: not ended)
+        await until(lambda: ended, timeout_s=20)  # before the timeout of an idle body
     assert ended == ["IncompleteBody"]
 
 

@@ -19,7 +19,7 @@ from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.server.local_server import Edge, Handler, edge, read_answer
-from tests.polling import wait_while
+from tests.polling import until
 
 HOURS_S = 5 * 3600.0
 YEAR_S = 365 * 86400.0
@@ -94,10 +94,9 @@ async def stalled(server: Edge, clock: trio.testing.MockClock, count: int) -> No
 
 async def nothing_held(o: LocalOperations) -> None:
     """Wait until no memory and no daemon's connection is in use."""
-    with trio.fail_after(30):
-        await wait_while(
-            lambda: o.disks.budget.lent_bytes or any(node._pool._free_slots.value < 32 for node in o.disks.clients)
-        )
+    await until(
+        lambda: not o.disks.budget.lent_bytes and not any(node._pool._free_slots.value < 32 for node in o.disks.clients)
+    )
 
 
 @pytest.fixture(params=["plain", "tls"])
@@ -225,7 +224,7 @@ async def test_who_has_stalled_longest_is_ended_first_in_favour_of_others(
     ):
         for number, reader in enumerate((one, two, three), 1):
             await reader.send(ASKING)
-            await wait_while(lambda number=number: len(server.seen) < number)
+            await until(lambda number=number: len(server.seen) >= number)
             await stalled(server, clock, min(number, most))
         clock.jump(STALL_S)
         await trio.testing.wait_all_tasks_blocked(0.01)

@@ -19,7 +19,7 @@ from metaraft.protocol.results import LeaseGranted
 from metaraft.rows.schema import Kind
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
-from tests.polling import wait_while
+from tests.polling import until
 
 HOUR_MS = 3_600_000
 DATA_BYTES = 20_000
@@ -114,17 +114,18 @@ async def stored(o: LocalOperations, key: str, data: bytes | None = None) -> byt
 
 async def settled(o: LocalOperations, disks: int = 3) -> None:
     """Wait until all replicas have arrived, and are in the rows of referenced chunks."""
-    with trio.fail_after(60):
-        await wait_while(
-            lambda: o.disks.budget.lent_bytes or any(row.count and len(row.holders) < disks for row in rows(o).values())
+    await until(
+        lambda: (
+            not o.disks.budget.lent_bytes
+            and not any(row.count and len(row.holders) < disks for row in rows(o).values())
         )
+    )
 
 
 async def stop_daemon(o: LocalOperations, number: int) -> None:
     """Stop a daemon, and wait until its client has noticed."""
     await o.disks.stop(number)
-    with trio.fail_after(60):
-        await wait_while(lambda: o.disks.clients[number].connected)
+    await until(lambda: not o.disks.clients[number].connected)
 
 
 async def delete(o: LocalOperations, *keys: str) -> None:

@@ -20,7 +20,7 @@ from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, Steward, once, replicas, steward
 from tests.metaraft.versions import chunk_rows
-from tests.polling import wait_while
+from tests.polling import until
 
 
 class Converter:
@@ -104,7 +104,7 @@ async def test_a_long_read_continues_after_its_chunks_were_converted(tmp_path: P
     async with converting(tmp_path) as (o, s, converter):
         data = random_bytes(DATA_BYTES)
         await o.put("k", data)
-        await wait_while(lambda: holders(o) != {3})
+        await until(lambda: holders(o) == {3})
         found = await o.find("k")
         await set_copies(o, 2)
         await converter.settle()
@@ -141,6 +141,5 @@ async def test_the_steward_works_only_when_there_is_something_to_convert(tmp_pat
         await trio.testing.wait_all_tasks_blocked()
         assert not any(isinstance(command, Convert) for command in o.meta.commits)
         await set_copies(o, 2)
-        with trio.fail_after(30):
-            await wait_while(lambda: schemes(o) != {scheme_bytes(Replicated(2))})
+        await until(lambda: schemes(o) == {scheme_bytes(Replicated(2))})
         nursery.cancel_scope.cancel()

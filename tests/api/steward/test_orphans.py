@@ -34,7 +34,7 @@ from tests.api.steward.local_steward import (
     stop_daemon,
     stored,
 )
-from tests.polling import wait_while
+from tests.polling import until
 
 
 def orphan_sweep(o: LocalOperations) -> OrphanSweep:
@@ -52,8 +52,7 @@ async def interrupted_write(o: LocalOperations, key: str) -> bytes:
 
     async def fail(command: Command | Query) -> None:
         if isinstance(command, PutObject):
-            with trio.fail_after(60):
-                await wait_while(lambda: sorted((replicas(o) - before).values()) != [3])
+            await until(lambda: sorted((replicas(o) - before).values()) == [3])
             raise Unavailable("NoQuorum", "no leader answered")
 
     data = random_bytes(DATA_BYTES)
@@ -203,9 +202,8 @@ async def test_a_failing_daemon_is_left_for_the_next_sweep(tmp_path: Path, monke
                 nursery.start_soon(OrphanSweep(o.meta, o.disks.nodes, short).run)
                 with trio.fail_after(60):
                     await failed.wait()
-                    await wait_while(lambda: sorted(replicas(o).values()) != [1])
-            with trio.fail_after(60):
-                await wait_while(lambda: replicas(o) != Counter())
+                    await until(lambda: sorted(replicas(o).values()) == [1])
+            await until(lambda: replicas(o) == Counter())
             nursery.cancel_scope.cancel()
 
 
@@ -217,7 +215,6 @@ async def test_a_nearly_full_disk_is_swept_without_waiting_for_the_others(tmp_pa
         soon = msgspec.structs.replace(o.disks.config.timings, horizon_full_s=0.1)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(OrphanSweep(o.meta, o.disks.nodes, soon).run)
-            with trio.fail_after(60):
-                await wait_while(lambda: sorted(replicas(o).values()) != [2])
+            await until(lambda: sorted(replicas(o).values()) == [2])
             nursery.cancel_scope.cancel()
         assert not list(o.disks.config.path(o.disks.config.chunkd[1].directory).glob("space-1/??/*"))

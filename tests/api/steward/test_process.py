@@ -1,7 +1,7 @@
 """Stewards in a whole cluster, with short times: what they delete, and how they replace each other."""
 
 import os
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
@@ -21,6 +21,7 @@ from metaraft.state import lease as lease_rows
 from tests.api.local_operations import PLAIN, Body
 from tests.api.refusals import refusal
 from tests.api.whole_cluster import WholeCluster, running_cluster
+from tests.polling import until
 
 
 @pytest.fixture(autouse=True)
@@ -53,12 +54,6 @@ def files(w: WholeCluster) -> list[str]:
     """All files on the disks of the chunk daemons but their format files."""
     walks = [os.walk(w.config.path(node.directory)) for node in w.config.chunkd]
     return [name for walk in walks for _, _, names in walk for name in names if name not in ("format", "scrub")]
-
-
-async def until(condition: Callable[[], bool], seconds: float = 30) -> None:
-    with trio.fail_after(seconds):
-        while not condition():  # noqa: ASYNC110 - a disk has no event for it
-            await trio.sleep(0.1)
 
 
 async def stored(w: WholeCluster, key: str) -> bytes:
@@ -149,7 +144,7 @@ async def test_another_steward_takes_over_from_a_stopped_one() -> None:
         await w.stop("steward-1")
         await stored(w, "b")
         await w.call("DELETE", "/objects/b")
-        await until(lambda: files(w) == [], 60)
+        await until(lambda: files(w) == [])
         assert await holder(w) == "steward-2"
 
 

@@ -6,7 +6,6 @@ TRILITH_CONSOLE_OBJECTS sets the size of the large bucket; TRILITH_OVERVIEW name
 import os
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
@@ -15,6 +14,7 @@ import trio
 from chaos.bench.listings import load
 from chaos.harness.processes import Roles
 from tests.clients.environments import environment
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 HERE = Path(__file__).parent
@@ -24,11 +24,9 @@ OBJECTS = int(os.environ.get("TRILITH_CONSOLE_OBJECTS", "100000"))
 
 def cause_events(roles: Roles) -> None:
     """Stop a chunk daemon until the API has recorded an event."""
-    http, deadline = Http(roles.access(operator=True)), time.monotonic() + 120
+    http = Http(roles.access(operator=True))
     roles.stop("chunk-2")
-    while b'kind="node_down",process="api-1"} 0.0' in http("GET", "/metrics").body:
-        assert time.monotonic() < deadline, "no event was recorded"
-        time.sleep(1)
+    block_until(lambda: b'kind="node_down",process="api-1"} 0.0' not in http("GET", "/metrics").body)
     roles.restore()
 
 

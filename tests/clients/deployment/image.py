@@ -12,11 +12,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
+
+from tests.polling import block_until
 
 ROOT = Path(__file__).parents[3]
 WAIT_S = 600
@@ -68,12 +70,12 @@ class Container:
     def _first(self) -> int:
         """The id of its first process, once that has its root."""
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children")
-        while True:
+
+        def inside() -> list[str]:
             assert self.process.poll() is None, "the container has ended"
-            for pid in children.read_text().split():
-                if self.image.root.samefile(f"/proc/{pid}/root"):
-                    return int(pid)
-            time.sleep(0.1)
+            return [pid for pid in children.read_text().split() if self.image.root.samefile(f"/proc/{pid}/root")]
+
+        return int(block_until(inside)[0])
 
     def run(self, *command: str, given: str = "") -> str:
         """Run another command inside, and return its output. Raises CalledProcessError."""
@@ -82,14 +84,8 @@ class Container:
 
     def retry(self, *command: str, given: str = "") -> str:
         """Repeat a command until it succeeds."""
-        deadline = time.monotonic() + WAIT_S
-        while True:
-            try:
-                return self.run(*command, given=given)
-            except subprocess.CalledProcessError:
-                if time.monotonic() > deadline:
-                    raise
-                time.sleep(2)
+        run = partial(self.run, *command, given=given)
+        return block_until(run, lambda _: True, retried=(subprocess.CalledProcessError,), timeout_s=WAIT_S)
 
     def stop(self) -> int:
         """Send the signal of the image; returns the exit code."""

@@ -28,7 +28,7 @@ from cluster.local.supervisor import (
     role_command,
 )
 from cluster.process import read_pid, write_pid
-from tests.polling import wait_while
+from tests.polling import until
 
 PORTS = {"api-1": ("127.0.0.1:9000", "0.0.0.0:9001")}
 TIMINGS = Timings(restart_backoff_min_s=0.01, restart_backoff_max_s=0.02, shutdown_s=30.0)
@@ -215,8 +215,7 @@ async def test_a_process_that_stays_down_is_started_on_request(tmp_path: Path, f
         async with made.running():
             assert "is not restarted" in await messages.next()
             assert ask_to_start(run, "chunk-1")
-            with trio.fail_after(60):
-                await wait_while(lambda: not (tmp_path / "second").exists() or made.given_up)
+            await until(lambda: (tmp_path / "second").exists() and not made.given_up)
             assert not list(run.glob("*.start"))
 
 
@@ -231,12 +230,11 @@ async def test_a_start_request_is_fulfilled_once_the_process_is_ready(tmp_path: 
     with locked(run):
         async with made.running():
             with trio.fail_after(60):
-                await wait_while(lambda: child.process is None)
+                await until(lambda: child.process is not None)
                 ask_to_start(run, "chunk-1")
                 await child.wanted.wait()
             await trio.to_thread.run_sync((tmp_path / "serve").write_text, "x\n")
-            with trio.fail_after(60):
-                await wait_while(lambda: not child.was_ready)
+            await until(lambda: child.was_ready)
             await trio.to_thread.run_sync((tmp_path / "end").write_text, "x\n")
             assert "ended with code 78 (CONFIG) and is not restarted" in await messages.next()
             assert not child.wanted.is_set()
@@ -362,7 +360,7 @@ async def test_a_node_is_added_and_ended_on_request(tmp_path: Path, monkeypatch:
             ask_to_start(run, "chunk-9")
             assert "chunk-9 is not started: no node is called" in await messages.next()
             ask_to_start(run, "chunk-2")
-            await wait_while(lambda: read_pid(run / "chunk-2.pid") is None)
+            await until(lambda: read_pid(run / "chunk-2.pid") is not None)
             for name in ("meta-1", "chunk-9", "chunk-2"):
                 ask_to_end(run, name)
             assert await messages.next() == "chunk-2 has ended, as requested"
@@ -381,7 +379,7 @@ async def test_a_node_stays_stopped_on_request_until_it_is_started(tmp_path: Pat
     with locked(run), trio.fail_after(60):
         async with made.running():
             for _ in range(2):
-                await wait_while(lambda: not (run / "meta-1.ready").exists())
+                await until((run / "meta-1.ready").exists)
                 assert not (run / "meta-1.stopped").exists()
                 assert ask_to_stop(run, "meta-1")
                 assert await messages.next() == "meta-1 is stopped, as requested"
@@ -390,7 +388,7 @@ async def test_a_node_stays_stopped_on_request_until_it_is_started(tmp_path: Pat
                 assert read_pid(run / "meta-1.pid") is None
                 assert made.given_up == {"meta-1"}
                 ask_to_start(run, "meta-1")
-            await wait_while(lambda: not (run / "meta-1.ready").exists())
+            await until((run / "meta-1.ready").exists)
             ask_to_stop(run, "meta-1")  # ends with the others, although it waits
     assert [child.restarts for child in made.children] == [0, 0, 0, 0]
 
@@ -412,11 +410,11 @@ async def test_a_node_that_is_ending_can_be_ended_and_started_again(
             await trio.to_thread.run_sync(read_lines, tmp_path / "started", 1)
             for ask in (ask_to_end, ask_to_end, ask_to_start, ask_to_end, ask_to_start):
                 ask(run, "chunk-1")
-                await wait_while(lambda: [*run.glob("*.start"), *run.glob("*.end")])
+                await until(lambda: not [*run.glob("*.start"), *run.glob("*.end")])
             assert child in made.children
             await trio.to_thread.run_sync((tmp_path / "end").write_text, "x\n")
             assert await messages.next() == "chunk-1 has ended, as requested"
-            await wait_while(lambda: read_pid(run / "chunk-1.pid") is None)
+            await until(lambda: read_pid(run / "chunk-1.pid") is not None)
             assert [other.name for other in made.children] == ["meta-1", "api-1", "steward-1", "chunk-1"]
     assert messages.rest() == []
 

@@ -1,7 +1,5 @@
 """An RPC service with handlers for all cases, which records its calls."""
 
-from collections.abc import Callable
-
 import trio
 
 from cluster.errors import Corrupt
@@ -81,13 +79,6 @@ class RecordingService:
 
 def soon(seconds: float = 10.0) -> float:
     return trio.current_time() + seconds
-
-
-async def wait_until(check: Callable[[], bool]) -> None:
-    """Wait until `check` is true, for at most a minute."""
-    with trio.fail_after(60):
-        while not check():  # noqa: ASYNC110 - internal state without an event
-            await trio.sleep(0.001)
 
 
 def calls_waiting(channel: Channel) -> int:

@@ -14,18 +14,8 @@ from cluster.rpc.server import Channel, Reply, Request, Service
 from cluster.rpc.sockets import dial, open_listener
 from cluster.rpc.streams import Connection
 from tests.cluster.rpc.connection_pair import identity, running, short_folder, where
-from tests.cluster.rpc.service import (
-    BIG,
-    ECHO,
-    HANG,
-    INLINE,
-    LATER,
-    NOTE,
-    RecordingService,
-    calls_waiting,
-    soon,
-    wait_until,
-)
+from tests.cluster.rpc.service import BIG, ECHO, HANG, INLINE, LATER, NOTE, RecordingService, calls_waiting, soon
+from tests.polling import until
 
 
 async def test_the_client_refuses_a_request_longer_than_a_frame() -> None:
@@ -54,7 +44,7 @@ async def fill(channel: Channel, count: int, nursery: trio.Nursery) -> None:
 
     for _ in range(count):
         nursery.start_soon(call_once)
-    await wait_until(lambda: calls_waiting(channel) == count)
+    await until(lambda: calls_waiting(channel) == count)
 
 
 async def test_over_the_bound_of_calls_in_flight_the_client_refuses_at_once() -> None:
@@ -75,7 +65,7 @@ async def test_over_the_bound_of_calls_in_flight_the_server_refuses_at_once() ->
         channel = await pair.channel(limits=Limits())
         async with trio.open_nursery() as nursery:
             await fill(channel, 4, nursery)
-            await wait_until(lambda: world.started == 4)
+            await until(lambda: world.started == 4)
             for method in (ECHO, INLINE):
                 with pytest.raises(Unavailable) as caught:
                     await channel.call(method, b"", deadline=soon())
@@ -103,7 +93,7 @@ async def test_a_connection_over_the_listeners_bound_is_closed() -> None:
         channel = await pair.channel()
         second = Channel(pair.address, "server", "test", pair.me, pair.limits, pair.timings)
         pair.nursery.start_soon(second.run)
-        await wait_until(lambda: second.failure is not None)
+        await until(lambda: second.failure is not None)
         assert not second.connected
         assert await channel.call(ECHO, b"on", deadline=soon()) == b"on"
 
@@ -138,7 +128,7 @@ async def test_late_responses_over_the_bound_are_dropped_with_an_error() -> None
         async with trio.open_nursery() as nursery:
             for _ in range(10):
                 nursery.start_soon(call_once)
-            await wait_until(lambda: len(world.replies) == 10)
+            await until(lambda: len(world.replies) == 10)
             for reply in world.replies:
                 reply.ok(bytes(900 * KIB))
         assert codes == ["AnswerDropped"] * 8
@@ -194,7 +184,7 @@ async def test_a_call_that_still_waits_in_the_queue_was_not_sent() -> None:
             async with trio.open_nursery() as asking:
                 for _ in range(20):
                     asking.start_soon(call_once)
-                await wait_until(lambda: calls_waiting(channel) == 20)
+                await until(lambda: calls_waiting(channel) == 20)
                 while channel.post_nowait(NOTE, bytes(MIB)):
                     pass
                 with pytest.raises(Unavailable) as over:

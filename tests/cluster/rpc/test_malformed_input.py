@@ -14,8 +14,9 @@ from cluster.rpc.server import Service
 from cluster.rpc.sockets import dial
 from cluster.rpc.streams import Connection
 from tests.cluster.rpc.connection_pair import Pair, open_files, receive_some, running
-from tests.cluster.rpc.service import ECHO, FAIL, HANG, INLINE, LATER, NOTE, RecordingService, soon, wait_until
+from tests.cluster.rpc.service import ECHO, FAIL, HANG, INLINE, LATER, NOTE, RecordingService, soon
 from tests.cluster.rpc.test_transfer import Disk
+from tests.polling import until
 
 
 def service() -> Service:
@@ -73,7 +74,7 @@ async def test_malformed_input_ends_its_connection_and_nothing_else(seed: int, m
             await abuse(pair, rng, mode)
         assert await channel.call(ECHO, b"on", deadline=soon()) == b"on"
         assert channel.connected
-        await wait_until(lambda: open_files() == before)
+        await until(lambda: open_files() == before)
 
 
 async def test_a_large_length_allocates_no_memory() -> None:
@@ -120,5 +121,5 @@ async def test_many_idle_connections_leave_no_files_or_tasks() -> None:
             await client_handshake(connection, "test", "mux", "server", pair.me)
         for connection in connections:
             connection.close()
-        await wait_until(lambda: open_files() == before)
+        await until(lambda: open_files() == before)
         assert trio.lowlevel.current_statistics().tasks_living < 30

@@ -23,8 +23,8 @@ from tests.cluster.rpc.service import (
     RecordingService,
     calls_waiting,
     soon,
-    wait_until,
 )
+from tests.polling import until
 
 TRANSPORTS: list[Transport] = ["unix", "tls"]
 
@@ -66,7 +66,7 @@ async def test_responses_may_come_in_another_order_and_from_outside_the_read_loo
         async with trio.open_nursery() as nursery:
             for body in (b"1", b"2", b"3"):
                 nursery.start_soon(call_once, body)
-            await wait_until(lambda: len(world.replies) == 3)
+            await until(lambda: len(world.replies) == 3)
             for number, reply in reversed(list(enumerate(world.replies))):
                 assert reply.wanted
                 reply.ok(str(number).encode())
@@ -81,9 +81,9 @@ async def test_a_channel_reconnects_to_a_new_address() -> None:
         await trio.testing.wait_all_tasks_blocked()
         assert channel.connected
         channel.redial(second.address)
-        await wait_until(lambda: not channel.connected)
+        await until(lambda: not channel.connected)
         first.server_scope.cancel()
-        await wait_until(lambda: channel.connected)
+        await until(lambda: channel.connected)
         assert await channel.call(ECHO, b"x", deadline=soon()) == b"x"
 
 
@@ -153,7 +153,7 @@ async def test_a_call_without_a_response_is_unknown_at_its_deadline(method: int,
             await channel.call(method, b"", deadline=began + 3)
         assert caught.value.code == "DeadlineExceeded"
         assert trio.current_time() - began == pytest.approx(3, abs=0.01)
-        await wait_until(lambda: world.hanging == 0 and not any(reply.wanted for reply in world.replies))
+        await until(lambda: world.hanging == 0 and not any(reply.wanted for reply in world.replies))
         assert await channel.call(ECHO, b"on", deadline=soon()) == b"on"
 
 
@@ -202,7 +202,7 @@ async def test_calls_sent_on_a_lost_connection_have_an_unknown_outcome() -> None
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call_once)
-            await wait_until(lambda: world.started == 1)
+            await until(lambda: world.started == 1)
             pair.server_scope.cancel()
         assert changes == [True, False]
         assert not channel.connected
@@ -217,7 +217,7 @@ async def test_a_channel_connects_again_when_the_server_is_back() -> None:
         for _ in range(3):
             assert channel._session is not None
             channel._session._connection.close()
-            await wait_until(lambda: not channel.connected)
+            await until(lambda: not channel.connected)
             with trio.fail_after(5):
                 await channel.wait_connected()
             assert await channel.call(ECHO, b"back", deadline=soon()) == b"back"
@@ -229,9 +229,9 @@ async def test_a_cancelled_call_cancels_its_handler_and_leaves_the_channel_usabl
         channel = await pair.channel()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(channel.call, HANG, b"", deadline=soon()))
-            await wait_until(lambda: world.started == 1)
+            await until(lambda: world.started == 1)
             nursery.cancel_scope.cancel()
-        await wait_until(lambda: world.cancelled == 1)
+        await until(lambda: world.cancelled == 1)
         assert calls_waiting(channel) == 0
         assert await channel.call(ECHO, b"on", deadline=soon()) == b"on"
 
@@ -257,7 +257,7 @@ async def test_a_cancel_at_any_point_leaves_channel_and_server_usable(transport:
                 nursery.cancel_scope.cancel()
             assert calls_waiting(channel) == 0
             assert await channel.call(ECHO, str(point).encode(), deadline=soon()) == str(point).encode()
-            await wait_until(lambda: world.hanging == 0 and not any(reply.wanted for reply in world.replies))
+            await until(lambda: world.hanging == 0 and not any(reply.wanted for reply in world.replies))
         assert channel.connected
         assert world.peers == [("client", True)]
 
@@ -268,7 +268,7 @@ async def test_a_late_response_to_a_cancelled_call_is_dropped() -> None:
         channel = await pair.channel()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(partial(channel.call, LATER, b"", deadline=soon()))
-            await wait_until(lambda: len(world.replies) == 1)
+            await until(lambda: len(world.replies) == 1)
             nursery.cancel_scope.cancel()
         world.replies[0].ok(b"late")
         assert await channel.call(ECHO, b"on", deadline=soon()) == b"on"
@@ -285,7 +285,7 @@ async def test_a_response_after_the_connection_was_lost_is_dropped() -> None:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call_once)
-            await wait_until(lambda: len(world.replies) == 1)
+            await until(lambda: len(world.replies) == 1)
             pair.server_scope.cancel()
         world.replies[0].ok(b"to nobody")
         assert not world.replies[0].wanted
@@ -298,7 +298,7 @@ async def test_a_one_way_message_arrives(transport: Transport) -> None:
         channel = await pair.channel()
         assert channel.post_nowait(NOTE, b"one")
         assert channel.post_nowait(NOTE, b"two")
-        await wait_until(lambda: len(world.notes) == 2)
+        await until(lambda: len(world.notes) == 2)
         assert world.notes == [b"one", b"two"]
 
 
@@ -312,7 +312,7 @@ async def test_closed_channels_leave_no_files_open() -> None:
                 await channel.wait_connected()
                 assert await channel.call(ECHO, b"1", deadline=soon()) == b"1"
                 nursery.cancel_scope.cancel()
-        await wait_until(lambda: open_files() == before)
+        await until(lambda: open_files() == before)
 
 
 async def test_on_peer_is_called_for_each_connection() -> None:
@@ -322,6 +322,6 @@ async def test_on_peer_is_called_for_each_connection() -> None:
     async with running(service) as pair:
         await pair.channel()
         await pair.channel()
-        await wait_until(lambda: len(seen) == 2)
+        await until(lambda: len(seen) == 2)
         assert seen[0][0] is not seen[1][0]
         assert [(peer.name, up) for peer, up in seen] == [("client", True)] * 2

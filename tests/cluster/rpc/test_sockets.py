@@ -17,7 +17,7 @@ from cluster.limits import Limits, Timings
 from cluster.rpc.server import Channel
 from cluster.rpc.sockets import dial, open_listener
 from tests.cluster.rpc.connection_pair import CLUSTER, identity, short_folder
-from tests.cluster.rpc.service import wait_until
+from tests.polling import until
 
 
 async def listens(address: Address) -> None:
@@ -103,5 +103,5 @@ async def test_dialling_an_address_without_a_listener_is_unavailable() -> None:
         )
         async with trio.open_nursery() as nursery:
             await nursery.start(channel.run)
-            await wait_until(lambda: channel.failure is not None)
+            await until(lambda: channel.failure is not None)
             nursery.cancel_scope.cancel()

@@ -14,7 +14,7 @@ from cluster.rpc.handshake import client_handshake, receive_exactly, receive_fra
 from cluster.rpc.server import Request, Service, TransferPool, TransferStream
 from cluster.rpc.sockets import dial
 from tests.cluster.rpc.connection_pair import Transport, open_files, receive_some, running
-from tests.cluster.rpc.service import wait_until
+from tests.polling import until
 
 PUT, GET, PUT_AFTER_RESPONSE, REFUSE, ROT, HANG, SILENT, CRASH, ECHO = range(1, 10)
 
@@ -194,7 +194,7 @@ async def test_after_a_cancel_at_any_point_the_pool_is_usable(transport: Transpo
                 assert idle(pool) <= 1
                 assert await put(pool, data) == b"stored"  # equal bytes: a cancelled put may take effect
                 assert await get(pool) == data
-        await wait_until(lambda: disk.running == 0 and open_files() <= before)
+        await until(lambda: disk.running == 0 and open_files() <= before)
 
 
 async def test_a_cancelled_transfer_closes_its_connection_and_ends_the_handler() -> None:
@@ -209,10 +209,10 @@ async def test_a_cancelled_transfer_closes_its_connection_and_ends_the_handler()
                     await trio.sleep_forever()
 
             nursery.start_soon(half)
-            await wait_until(lambda: disk.running == 1)
+            await until(lambda: disk.running == 1)
             nursery.cancel_scope.cancel()
         assert idle(pool) == 0
-        await wait_until(lambda: disk.running == 0)
+        await until(lambda: disk.running == 0)
         assert disk.stored == b""
 
 
@@ -274,7 +274,7 @@ async def test_a_client_that_stops_sending_does_not_hold_its_handler(autojump_cl
     async with running(disk.service) as pair, pair.pool() as pool, pool.open() as stream:
         await stream.send_request(PUT, b"1000", remaining_s=60)
         await stream.send_raw(bytes(999))
-        await wait_until(lambda: disk.running == 1)
+        await until(lambda: disk.running == 1)
         await trio.sleep(pair.timings.transfer_idle_s + 1)
         assert disk.running == 0
 
@@ -291,7 +291,7 @@ async def test_the_deadline_bounds_a_transfer_on_both_sides(autojump_clock: obje
         with pytest.raises(OutcomeUnknown) as caught:
             await call_once(2)
         assert caught.value.code == "DeadlineExceeded"
-        await wait_until(lambda: disk.running == 0)
+        await until(lambda: disk.running == 0)
         with pytest.raises(Unavailable) as before:
             await call_once(0)
         assert before.value.code == "DeadlineExceeded"
@@ -309,7 +309,7 @@ async def test_a_lost_server_is_unavailable_and_one_lost_during_a_transfer_leave
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(call_once)
-            await wait_until(lambda: disk.running == 1)
+            await until(lambda: disk.running == 1)
             pair.server_scope.cancel()
         with pytest.raises(Unavailable) as caught:
             await put(pool)
@@ -352,7 +352,7 @@ async def test_a_closed_pool_keeps_nothing() -> None:
                 await stream.receive_response()
                 pool.close()
             assert idle(pool) == 0
-        await wait_until(lambda: open_files() == before)
+        await until(lambda: open_files() == before)
 
 
 @pytest.mark.parametrize(

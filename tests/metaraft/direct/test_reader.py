@@ -25,19 +25,9 @@ from metaraft.protocol.model import DEFAULT_SPACE, Inline, Replicated
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
 from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader
 from metaraft.storage.member_folder import store_directory
-from tests.metaraft.cluster import (
-    PATIENCE_S,
-    SMALL,
-    Processes,
-    client_of,
-    cluster_folder,
-    equal_rows,
-    identity,
-    processes_of,
-    soon,
-    until,
-)
+from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
+from tests.polling import PATIENCE_S, until
 
 pytestmark = pytest.mark.probe
 
@@ -66,9 +56,7 @@ class World:
 
     async def wait_direct(self, *, direct: bool = True) -> None:
         """Wait until the reader uses all members, and answers, or does not."""
-        with trio.fail_after(PATIENCE_S):
-            while len(self.reader._members) < 3 or self.is_direct() != direct:  # noqa: ASYNC110 - it has no event
-                await trio.sleep(0.01)
+        await until(lambda: len(self.reader._members) >= 3 and self.is_direct() == direct)
 
 
 @asynccontextmanager

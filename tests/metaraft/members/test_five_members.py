@@ -8,8 +8,9 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import ListBuckets
-from tests.metaraft.cluster import soon, until
+from tests.metaraft.cluster import soon
 from tests.metaraft.members.test_replace import all_answer, leader, site
+from tests.polling import until
 
 pytestmark = pytest.mark.probe
 

@@ -10,7 +10,8 @@ import pytest
 
 from cluster.exit_codes import CommandExit
 from metaraft.members.replacement_state import noted
-from tests.metaraft.cluster import PATIENCE_S, cluster_folder
+from tests.metaraft.cluster import cluster_folder
+from tests.polling import PATIENCE_S
 
 
 @pytest.mark.probe

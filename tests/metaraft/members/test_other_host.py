@@ -19,8 +19,10 @@ from cluster.exit_codes import RoleExit
 from cluster.local.create import Shape, create
 from cluster.ports import free_ports
 from tests.folders import short_folder
-from tests.metaraft.cluster import PATIENCE_S, Processes, client_of, equal_rows, processes_of, until
-from tests.metaraft.members.test_replace import Load
+from tests.load import load_in_tasks
+from tests.metaraft.cluster import Processes, client_of, equal_rows, processes_of
+from tests.metaraft.members.test_replace import PAUSE_S, NewBuckets
+from tests.polling import PATIENCE_S, until
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
@@ -83,9 +85,8 @@ async def test_a_member_moves_to_another_host_by_the_documented_steps_and_printe
     with processes_of(config) as processes:
         processes.start(1, 2, 3)
         async with client_of(config) as client:
-            load = Load()
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(load.run, client, "load")
+            load = NewBuckets()
+            async with load_in_tasks(partial(load.create, client, "load"), pause_s=PAUSE_S):
                 await load.more(5)
                 with trio.fail_after(PATIENCE_S):
                     messages = await _move(config, processes, there, address)
@@ -103,5 +104,4 @@ async def test_a_member_moves_to_another_host_by_the_documented_steps_and_printe
                 await processes.kill(1)  # the successor leads, and counts
                 await load.more(5)
                 processes.start(1)
-                nursery.cancel_scope.cancel()
             await until(client.status, equal_rows)

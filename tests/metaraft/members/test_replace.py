@@ -11,6 +11,7 @@ import sys
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -31,8 +32,8 @@ from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
+from tests.load import load_in_tasks
 from tests.metaraft.cluster import (
-    PATIENCE_S,
     Processes,
     client_of,
     cluster_folder,
@@ -41,8 +42,8 @@ from tests.metaraft.cluster import (
     one_leader,
     processes_of,
     soon,
-    until,
 )
+from tests.polling import PATIENCE_S, until
 
 pytestmark = pytest.mark.probe
 
@@ -58,33 +59,21 @@ PAUSE_S = 0.02
 
 
 @dataclass
-class Load:
-    """Creates buckets one after the other, and records their outcome."""
+class NewBuckets:
+    """The buckets that a load has created."""
 
     acknowledged: list[str] = field(default_factory=list)
-    longest_s: float = 0.0
 
-    async def run(self, client: MetaClient, prefix: str) -> None:
-        """Run until cancelled."""
-        number = 0
-        while True:
-            number += 1
-            await trio.sleep(PAUSE_S)
-            name = f"{prefix}-{number}"
-            began = trio.current_time()
-            try:
-                await client.commit(CreateBucket(name, "owner", Replicated(3)), deadline=soon(10.0))
-            except (Unavailable, OutcomeUnknown):
-                continue
-            self.longest_s = max(self.longest_s, trio.current_time() - began)
-            self.acknowledged.append(name)
+    async def create(self, client: MetaClient, prefix: str, number: int) -> None:
+        """One step of the load."""
+        with suppress(Unavailable, OutcomeUnknown):
+            await client.commit(CreateBucket(f"{prefix}-{number}", "owner", Replicated(3)), deadline=soon(10.0))
+            self.acknowledged.append(f"{prefix}-{number}")
 
     async def more(self, count: int = 20) -> None:
         """Wait until so many more are acknowledged."""
         goal = len(self.acknowledged) + count
-        with trio.fail_after(PATIENCE_S):
-            while len(self.acknowledged) < goal:  # noqa: ASYNC110 - what is acknowledged tells nobody
-                await trio.sleep(0.02)
+        await until(lambda: len(self.acknowledged), lambda found: found >= goal)
 
 
 @dataclass
@@ -95,7 +84,7 @@ class Site:
     processes: Processes
     client: MetaClient
     operator: Operator
-    load: Load
+    load: NewBuckets
     messages: list[str] = field(default_factory=list)
 
     def node(self, name: str) -> MemberConfig:
@@ -157,14 +146,12 @@ async def site(*, members: int = 3) -> AsyncIterator[Site]:
     with cluster_folder(members=members) as config, processes_of(config) as processes:
         processes.start(*(member.slot for member in config.member))
         async with client_of(config) as client, connected(config, identity(config, "operator")) as operator:
-            cluster = Site(config, processes, client, operator, Load())
-            async with trio.open_nursery() as nursery:
-                for number in (1, 2):
-                    nursery.start_soon(cluster.load.run, client, f"load-{number}")
+            cluster = Site(config, processes, client, operator, NewBuckets())
+            steps = [partial(cluster.load.create, client, f"load-{number}") for number in (1, 2)]
+            async with load_in_tasks(*steps, pause_s=PAUSE_S):
                 await cluster.load.more()
                 yield cluster
                 await cluster.judge()
-                nursery.cancel_scope.cancel()
             await until(cluster.status, equal_rows)
 
 

@@ -36,7 +36,8 @@ from metaraft.members.replacement_state import (
 from metaraft.protocol.addresses import new_address
 from metaraft.raft.membership import Change, PromoteLearner, SlotAssignment
 from metaraft.storage.member_folder import initial_membership
-from tests.metaraft.cluster import PATIENCE_S, Members, cluster_folder, identity, members_of, until
+from tests.metaraft.cluster import Members, cluster_folder, identity, members_of
+from tests.polling import PATIENCE_S, until
 
 FIRST, SECOND = "1" * 32, "2" * 32
 

@@ -29,7 +29,8 @@ from metaraft.protocol.results import Failed
 from metaraft.protocol.retry import ATTEMPT_S, Members, Read, Send
 from metaraft.server.proposals import not_leader
 from tests.folders import short_folder
-from tests.metaraft.cluster import PATIENCE_S, identity, soon
+from tests.metaraft.cluster import identity, soon
+from tests.polling import PATIENCE_S
 
 NOW_MS = 5_000_000
 

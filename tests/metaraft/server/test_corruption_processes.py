@@ -25,17 +25,10 @@ from metaraft.protocol.model import Replicated
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.schema import Kind
 from metaraft.storage.member_folder import store_directory
-from tests.metaraft.cluster import (
-    Processes,
-    client_of,
-    cluster_folder,
-    equal_rows,
-    identity,
-    processes_of,
-    soon,
-    until,
-)
+from tests.load import load_in_tasks
+from tests.metaraft.cluster import Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.corruption import alter_row, miscount_users
+from tests.polling import until
 
 pytestmark = pytest.mark.probe
 
@@ -50,20 +43,9 @@ async def running(timings: Timings | None = None) -> AsyncIterator[tuple[Config,
             yield config, processes, client
 
 
-@asynccontextmanager
-async def writes(client: MetaClient) -> AsyncIterator[list[int]]:
-    """Commits during the test, each of which must succeed; the list has their number so far."""
-    count = [0]
-
-    async def write() -> None:
-        while True:
-            await client.commit(Touch(), deadline=soon())
-            count[0] += 1
-
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(write)
-        yield count
-        nursery.cancel_scope.cancel()
+def writes(client: MetaClient):
+    """A load of commits, each of which must succeed."""
+    return load_in_tasks(lambda _: client.commit(Touch(), deadline=soon()))
 
 
 def last_words(processes: Processes, slot: int) -> dict[str, str]:
@@ -99,8 +81,7 @@ async def test_an_altered_row_is_detected_by_the_other_members_within_seconds_of
             with trio.fail_after(20):
                 assert await processes.wait(wrong) == RoleExit.DISK
             before = count[0]
-            while count[0] < before + 20:  # noqa: ASYNC110 - the cluster goes on
-                await trio.sleep(0.02)
+            await until(lambda: count[0] >= before + 20)
         words = last_words(processes, wrong)
         assert (words["level"], words["event"]) == ("critical", "member_differs")
         assert f"trilith member replace meta-{wrong}" in words["reason"]

@@ -17,7 +17,8 @@ from metaraft.server.crash_marker import BEFORE, FAULTS, FILE, check_last_crash
 from metaraft.storage import quarantine
 from metaraft.storage.member_folder import store_directory
 from metaraft.storage.quarantine import refuse_quarantined
-from tests.metaraft.cluster import client_of, cluster_folder, one_leader, processes_of, until
+from tests.metaraft.cluster import client_of, cluster_folder, one_leader, processes_of
+from tests.polling import until
 
 pytestmark = pytest.mark.probe
 

@@ -26,20 +26,10 @@ from metaraft.rows.schema import LEVEL, Kind
 from metaraft.server.member import Member
 from metaraft.storage.applier import DiskFailed
 from metaraft.storage.member_folder import journal_directory, prepare, store_directory
-from tests.metaraft.cluster import (
-    PATIENCE_S,
-    SMALL,
-    client_of,
-    cluster_folder,
-    equal_rows,
-    identity,
-    members_of,
-    one_leader,
-    soon,
-    until,
-)
+from tests.metaraft.cluster import SMALL, client_of, cluster_folder, equal_rows, identity, members_of, one_leader, soon
 from tests.metaraft.corruption import flip_row
 from tests.metaraft.server.replies import envelope
+from tests.polling import PATIENCE_S, until
 
 
 def bucket(name: str) -> CreateBucket:

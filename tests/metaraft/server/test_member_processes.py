@@ -6,6 +6,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -21,8 +22,10 @@ from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
-from tests.metaraft.cluster import Processes, client_of, cluster_folder, equal_rows, processes_of, soon, until
+from tests.load import load_in_tasks
+from tests.metaraft.cluster import Processes, client_of, cluster_folder, equal_rows, processes_of, soon
 from tests.metaraft.server.no_pickle import UNPICKLED
+from tests.polling import until
 
 pytestmark = pytest.mark.probe
 
@@ -67,26 +70,19 @@ async def led_by(client: MetaClient) -> int:
 async def test_killed_leaders_lose_nothing_and_recover() -> None:
     async with running() as (_, processes, client):
         acknowledged: list[str] = []
-        stop = False
 
-        async def write(worker: int) -> None:
-            number = 0
-            while not stop:
-                number += 1
-                name = f"b-{worker}-{number:05}"
-                await client.commit(bucket(name), deadline=soon())
-                acknowledged.append(name)
+        async def write(worker: int, number: int) -> None:
+            name = f"b-{worker}-{number:05}"
+            await client.commit(bucket(name), deadline=soon())
+            acknowledged.append(name)
 
-        async with trio.open_nursery() as nursery:
-            for worker in range(4):
-                nursery.start_soon(write, worker)
+        async with load_in_tasks(*(partial(write, worker) for worker in range(4))):
             for _ in range(3):
                 leader = await led_by(client)
                 await processes.kill(leader)
                 assert await led_by(client) != leader
                 processes.start(leader)
                 await until(client.status, lambda found: all(status.role != "unreachable" for status in found))
-            stop = True
         found = await names(client)
         missing = set(acknowledged) - set(found)
         assert not missing

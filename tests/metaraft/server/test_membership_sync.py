@@ -14,7 +14,8 @@ from metaraft.server.membership_sync import MembershipSync
 from metaraft.storage.applier import DiskFailed
 from metaraft.storage.database import Store
 from metaraft.storage.member_folder import initial_membership, store_directory
-from tests.metaraft.cluster import PATIENCE_S, SMALL, cluster_folder, identity
+from tests.metaraft.cluster import SMALL, cluster_folder, identity
+from tests.polling import PATIENCE_S
 
 
 def store_of(config: Config) -> Store:

@@ -37,8 +37,8 @@ from metaraft.server.ready_loop import ReadyLoop
 from metaraft.server.step import SECOND_BATCH_MIN
 from metaraft.storage.applier import INLINE_BYTES_MAX, SLICE_ENTRIES_MAX, Applier, DiskFailed
 from metaraft.storage.latency import INLINE_S_MAX, LatencyEstimate
-from tests.metaraft.cluster import PATIENCE_S
 from tests.metaraft.server.replies import Kept, envelope
+from tests.polling import PATIENCE_S, until
 
 QUICK = Timings(election_timeout_min_s=0.1, election_timeout_max_s=0.2, heartbeat_s=0.02, leader_fallback_s=30.0)
 OWNER = {"cluster_id": "c", "slot": 1, "incarnation": "i"}
@@ -205,8 +205,7 @@ async def leading(folder: Path) -> AsyncIterator[World]:
 
 
 async def answered(*replies: Kept) -> None:
-    while any(reply.open for reply in replies):  # noqa: ASYNC110 - a reply tells nobody
-        await trio.sleep(0.002)
+    await until(lambda: not any(reply.open for reply in replies))
 
 
 async def test_without_space_commands_are_refused_and_with_space_accepted_again(tmp_path: Path) -> None:
@@ -230,15 +229,13 @@ async def test_what_a_cut_removes_counts_as_gone_once_it_is_requested(tmp_path: 
         assert world.loop.first_index == 1
         world.loop.cut(4)
         assert world.loop.first_index == 4
-        while world.loop.first_index == 4:  # noqa: ASYNC110 - a cut tells nobody; all is in one segment, which stays
-            await trio.sleep(0.002)
+        await until(lambda: world.loop.first_index != 4)
         assert world.loop.first_index == world.journal.first_index == 1
 
 
 async def settled(world: World) -> None:
     """All entries of the log are applied."""
-    while world.database.applied < world.loop.status.last_index:  # noqa: ASYNC110 - a database tells nobody
-        await trio.sleep(0.002)
+    await until(lambda: world.database.applied >= world.loop.status.last_index)
 
 
 async def test_a_command_is_answered_when_it_is_executed_and_the_loop_continues_meanwhile(tmp_path: Path) -> None:
@@ -328,8 +325,7 @@ async def test_a_failing_database_ends_the_loop(tmp_path: Path, failure: Excepti
 async def asleep(world: World) -> None:
     """The loop's task waits for an event, and all is applied."""
     await settled(world)
-    while not world.loop._wake.sleeps:  # noqa: ASYNC110 - a task that falls asleep tells nobody
-        await trio.sleep(0.002)
+    await until(lambda: world.loop._wake.sleeps)
 
 
 @pytest.mark.parametrize("quick", [True, False])

@@ -23,10 +23,11 @@ from metaraft.snapshot.backup_file import read_manifest
 from metaraft.snapshot.restore import REVISIONS_AHEAD, prepare_from, reset
 from metaraft.storage.database import ORIGIN_INDEX, Store
 from metaraft.storage.member_folder import initial_membership, journal_directory, prepare, store_directory
-from tests.metaraft.cluster import cluster_folder, equal_rows, members_of, soon, until
+from tests.metaraft.cluster import cluster_folder, equal_rows, members_of, soon
 from tests.metaraft.databases import faults_of_file, open_store
 from tests.metaraft.metadata import START_MS, LogEntry, batch, envelope, key_of, results
 from tests.metaraft.snapshot.snapshot_files import LATER_MS, some_snapshot
+from tests.polling import until
 
 SMALL = Limits(map_bytes=64 * MIB, free_bytes_min=0)
 NEW = "fedcba9876543210"

@@ -31,7 +31,8 @@ from metaraft.snapshot import save as save_module
 from metaraft.snapshot.backup_file import FOOTER_BYTES, Manifest, verify
 from metaraft.snapshot.save import Watcher, fetch, save
 from metaraft.snapshot.snapshot_file import SnapshotInfo, create_snapshot, open_snapshot
-from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, identity, members_of, soon, until
+from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, identity, members_of, soon
+from tests.polling import until
 
 
 class Usage(NamedTuple):

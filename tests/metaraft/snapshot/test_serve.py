@@ -21,9 +21,9 @@ from metaraft.protocol.messages import Method, SnapshotPiece, SnapshotRequest, e
 from metaraft.snapshot.serve import COPY_FILE, PIECE_BYTES_MAX, SnapshotServer
 from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
-from tests.metaraft.cluster import PATIENCE_S
 from tests.metaraft.databases import new_store, run
 from tests.metaraft.full_disk import files_of_at_most
+from tests.polling import PATIENCE_S, until
 
 ENTRIES = 80
 FAST = Limits(snapshot_bytes_per_s=1 << 40)
@@ -87,9 +87,7 @@ class World:
 
     async def until_removed(self) -> None:
         """Wait until the file is removed."""
-        with trio.fail_after(PATIENCE_S):
-            while self.file.exists():  # noqa: ASYNC110 - a file tells nobody
-                await trio.sleep(0.01)
+        await until(lambda: not self.file.exists())
 
 
 @asynccontextmanager
@@ -191,9 +189,7 @@ async def test_the_log_after_a_snapshot_is_kept_from_its_start_until_a_while_aft
         assert world.snapshots.hold is None
         with pytest.raises(Unavailable, match="being created"):
             await world.snapshots.offer(request(encode(SnapshotRequest(1))))
-        with trio.fail_after(PATIENCE_S):
-            while world.snapshots.hold is None:  # noqa: ASYNC110 - no event announces it
-                await trio.sleep(0.01)
+        await until(lambda: world.snapshots.hold is not None)
         assert world.snapshots.hold == ENTRIES
         assert world.snapshots._snapshot is None  # it is still being created, slowly, and is stopped at the end
     async with leading(tmp_path / "other", keep_s=0.4) as world:
@@ -246,9 +242,7 @@ async def test_a_snapshot_not_requested_since_its_creation_began_is_kept_for_the
     async with leading(tmp_path) as world:
         with pytest.raises(Unavailable, match="being created"):
             await world.snapshots.offer(request(encode(SnapshotRequest(1))))
-        with trio.fail_after(PATIENCE_S):
-            while (made := world.snapshots._snapshot) is None:  # noqa: ASYNC110 - no event announces it
-                await trio.sleep(0.01)
+        made = await until(lambda: world.snapshots._snapshot, lambda made: made is not None)
         world.snapshots._changed.set()
         await trio.testing.wait_all_tasks_blocked()
         assert world.snapshots._snapshot is made

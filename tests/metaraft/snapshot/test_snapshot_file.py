@@ -21,6 +21,7 @@ from metaraft.snapshot.snapshot_file import FileSink, SnapshotInfo, create_snaps
 from metaraft.storage.database import Store
 from tests.metaraft.databases import CLUSTER, Twin, faults_of_file, new_store, open_store, run
 from tests.metaraft.full_disk import files_of_at_most
+from tests.polling import block_until
 
 FAST = 1 << 40
 
@@ -47,9 +48,8 @@ def creating(store: Store, file: Path, bytes_per_s: int) -> Iterator[tuple[threa
     with ThreadPoolExecutor(1) as pool:
         future = pool.submit(create_snapshot, store, file, bytes_per_s=bytes_per_s, stop=stop)
         try:
-            while not file.exists() or not file.stat().st_size:
-                assert not future.done(), future.result()
-                time.sleep(0.001)
+            block_until(lambda: future.done() or (file.exists() and file.stat().st_size))
+            assert not future.done(), future.result()
             yield stop, results
         finally:
             results.append(future.result())

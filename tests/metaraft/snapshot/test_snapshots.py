@@ -12,7 +12,9 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import Touch
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
-from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, members_of, soon, until
+from tests.load import load_in_tasks
+from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, members_of, soon
+from tests.polling import until
 
 TAIL = msgspec.structs.replace(
     SMALL, journal_segment_bytes=64 * KIB, journal_cache_bytes=64 * KIB, journal_tail_bytes=128 * KIB
@@ -56,16 +58,9 @@ async def one_left_behind(limits: Limits = TAIL) -> AsyncIterator[tuple[Members,
 
 async def test_a_member_that_lags_more_than_the_tail_catches_up_by_a_snapshot_under_load() -> None:
     async with one_left_behind() as (members, client, slot):
-        async with trio.open_nursery() as nursery:
-
-            async def load() -> None:
-                while True:
-                    await write(client, 16 * KIB)
-
-            nursery.start_soon(load)
+        async with load_in_tasks(lambda _: write(client, 16 * KIB)):
             await members.start(slot)
             await until(client.status, lambda _: members.installed == [slot])
-            nursery.cancel_scope.cancel()
         await until(client.status, equal_rows)
         assert members.installed == [slot]
         assert {member.store.verify_rows().set_hash for member in members.running.values()} == {

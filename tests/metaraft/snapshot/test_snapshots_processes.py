@@ -22,17 +22,9 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import GetBucketSetting
 from metaraft.snapshot.install import MARKER_FILE, next_file
 from metaraft.snapshot.serve import COPY_FILE
-from tests.metaraft.cluster import (
-    SMALL,
-    Processes,
-    client_of,
-    cluster_folder,
-    equal_rows,
-    processes_of,
-    soon,
-    until,
-)
+from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, processes_of, soon
 from tests.metaraft.snapshot.dying_member import DIED, PROGRAM
+from tests.polling import until
 
 pytestmark = pytest.mark.probe
 
@@ -107,22 +99,12 @@ class World:
 
     async def one_dies(self, *slots: int) -> None:
         """Wait until one of these members crashes at its point."""
-
-        async def died() -> bool:
-            await trio.sleep(0.02)
-            return any(self.processes.running[slot].poll() == DIED for slot in slots)
-
-        await until(died, lambda dead: dead)
+        await until(lambda: any(self.processes.running[slot].poll() == DIED for slot in slots))
 
     async def installs(self, slot: int) -> None:
         """Wait until a member has installed another snapshot."""
         before = self.installed(slot)
-
-        async def count() -> int:
-            await trio.sleep(0.02)
-            return self.installed(slot)
-
-        await until(count, lambda found: found > before)
+        await until(lambda: self.installed(slot), lambda found: found > before)
 
     def installed(self, slot: int) -> int:
         """How many snapshots a member has installed."""

@@ -18,9 +18,9 @@ from metaraft.storage.database import Store
 from metaraft.storage.scrub import Change
 from tests.metaraft.databases import Twin, new_store, run
 from tests.metaraft.metadata import LogEntry
+from tests.polling import PATIENCE_S
 
 LAST = 20
-PATIENCE_S = 60.0
 
 
 class Log:

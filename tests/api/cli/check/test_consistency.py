@@ -16,7 +16,7 @@ from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, replicas, rows, settled, stop_daemon, stored
-from tests.polling import wait_while
+from tests.polling import until
 
 
 def files_of(o: LocalOperations, chunk: str) -> list[Path]:
@@ -164,8 +164,7 @@ async def test_the_number_of_under_replicated_chunks_is_reported(tmp_path: Path)
         old = next(iter(rows(o).values())).holders[0]
         new = Disk(b"an empty disk...", "n9", "z", 1)
         await o.meta.commit(ReplaceDisk(old, new, ()), deadline=trio.current_time() + 5)
-        with trio.fail_after(60):
-            await wait_while(lambda: o.disks.nodes.node(old) is not None)  # the daemon of a removed disk is dropped
+        await until(lambda: o.disks.nodes.node(old) is None)  # the daemon of a removed disk is dropped
         for repair, left in ((False, 1), (True, None)):
             found = await check(o, repair=repair, disks=3)
             assert found.made == repair

@@ -26,6 +26,7 @@ from api.cli.hosts.protocol import (
 )
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
+from tests.polling import until
 
 TOKEN = Token("10.0.0.1", 9014, b"c" * 32, b"s" * 16, 2_000_000_000)
 NONCE = b"n" * NONCE_BYTES
@@ -192,7 +193,5 @@ async def test_connections_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
         async with connected(invited.token):
             with pytest.raises(Unavailable):
                 await ask(invited.token)
-        with trio.fail_after(5):
-            while invited.server._connections:  # noqa: ASYNC110 - closed by another task
-                await trio.sleep(0.01)
+        await until(lambda: not invited.server._connections, timeout_s=exchange.REQUEST_S / 2)
         assert await ask(invited.token) == Noted()

@@ -17,7 +17,7 @@ from cluster.errors import Refused
 from cluster.local.supervisor import locked
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.local.test_supervisor import Messages, config, shell, supervisor
-from tests.polling import wait_while
+from tests.polling import until
 
 
 def node(folder: Path, *words: str) -> Result:
@@ -38,7 +38,7 @@ async def test_a_node_is_stopped_started_and_restarted(tmp_path: Path) -> None:
 
     with locked(tmp_path / "run"), trio.fail_after(120):
         async with made.running():
-            await wait_while(lambda: not (tmp_path / "run" / "chunk-1.ready").exists())
+            await until((tmp_path / "run" / "chunk-1.ready").exists)
             done = await run("stop", "chunk-1", "--force")  # no API says how many others are up
             assert (done.exit_code, done.stdout) == (0, "chunk-1 is stopped; `trilith node start chunk-1` starts it\n")
             assert (states()["chunk-1"], states()["meta-1"]) == ("stopped", "running")

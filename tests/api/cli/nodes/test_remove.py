@@ -16,7 +16,7 @@ from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import rows, stop_daemon, stored
-from tests.polling import wait_while
+from tests.polling import until
 
 
 async def space_of(o: LocalOperations) -> SpaceInfo:
@@ -118,8 +118,7 @@ async def test_chunks_that_were_lost_before_do_not_prevent_a_removal(tmp_path: P
         (chunk,) = rows(o)
         await leave_on(o, 1, chunk)
         await o.meta.commit(RemoveDisk(o.disks.clients[1].disk_id), deadline=trio.current_time() + 5)
-        with trio.fail_after(60):
-            await wait_while(lambda: len(o.disks.nodes.status()) > 2)
+        await until(lambda: len(o.disks.nodes.status()) <= 2)
         await (await removal(o)).run(lose_chunks=False)
         assert [disk.state for disk in await disks_of(o)] == ["removed", "removed", "active"]
 

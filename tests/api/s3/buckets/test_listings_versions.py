@@ -13,7 +13,7 @@ from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.objects import ListVersions, VersionsFound
 from metaraft.protocol.results import ObjectDone, UploadDone
-from tests.api.s3.dialect_client import ALICE, ROOT, Answer, MemoryDialect
+from tests.api.s3.dialect_client import ALICE, ROOT, MemoryDialect
 from tests.api.s3.filled_buckets import (
     DELIMITER,
     GONE,
@@ -28,6 +28,7 @@ from tests.api.s3.filled_buckets import (
     truncated,
 )
 from tests.examples import examples
+from tests.http_response import HttpResponse
 from tests.metaraft.metadata import etag, put
 
 
@@ -118,7 +119,7 @@ async def test_the_next_markers_are_those_of_the_last_version(steps: list[tuple[
     assert found == entries(await s3.call("GET", "/bucket?versions"))
 
 
-async def pages(s3: MemoryDialect, limit: int) -> AsyncIterator[Answer]:
+async def pages(s3: MemoryDialect, limit: int) -> AsyncIterator[HttpResponse]:
     """The pages of the bucket's versions. Each is requested after the caller has handled the previous one."""
     begin = ""
     while True:
@@ -130,12 +131,12 @@ async def pages(s3: MemoryDialect, limit: int) -> AsyncIterator[Answer]:
         begin = f"&key-marker={key}&version-id-marker={version}"
 
 
-def markers(page: Answer) -> tuple[str | None, str | None]:
+def markers(page: HttpResponse) -> tuple[str | None, str | None]:
     """The markers of the next page."""
     return page.tree.value("NextKeyMarker"), page.tree.value("NextVersionIdMarker")
 
 
-def entries(page: Answer) -> list[tuple[str, str]]:
+def entries(page: HttpResponse) -> list[tuple[str, str]]:
     """Key and version id of all versions and delete markers."""
     shown = [node for node in page.tree.children if node.name in ("Version", "DeleteMarker")]
     return [(node.value("Key") or "", node.value("VersionId") or "") for node in shown]

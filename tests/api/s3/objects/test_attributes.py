@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from api.s3.protocol import xml
-from tests.api.s3.dialect_client import Answer
 from tests.api.s3.local_dialect import LocalDialect, crc32, running_dialect
+from tests.http_response import HttpResponse
 
 ALL = "ETag,Checksum,ObjectParts,StorageClass,ObjectSize"
 
 
-async def attributes(s3: LocalDialect, target: str, selected: str = ALL, **more: str) -> Answer:
+async def attributes(s3: LocalDialect, target: str, selected: str = ALL, **more: str) -> HttpResponse:
     headers = {name.replace("_", "-"): value for name, value in more.items()}
     joiner = "&" if "?" in target else "?"
     return await s3.get(f"{target}{joiner}attributes", {"x-amz-object-attributes": selected, **headers})
@@ -41,7 +41,7 @@ async def test_only_selected_attributes_are_returned(tmp_path: Path) -> None:
         assert [node.name for node in found.tree.children] == ["ETag", "ObjectSize"]
 
 
-def parts_of(answer: Answer) -> xml.Node:
+def parts_of(answer: HttpResponse) -> xml.Node:
     found = answer.tree.find("ObjectParts")
     assert found is not None
     return found

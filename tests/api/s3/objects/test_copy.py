@@ -8,15 +8,16 @@ from cluster.limits import Limits
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands.objects import CopyObject
 from tests.api.local_operations import LIMITS
-from tests.api.s3.dialect_client import ALICE, BOB, Answer
+from tests.api.s3.dialect_client import ALICE, BOB
 from tests.api.s3.local_dialect import LocalDialect, crc32, running_dialect, sha256
+from tests.http_response import HttpResponse
 
 DATA = b"content of an object"
 BIG = bytes(range(256)) * 100
 LONG_AGO, FAR_OFF = "Mon, 01 Jan 2001 00:00:00 GMT", "Fri, 01 Jan 2100 00:00:00 GMT"
 
 
-async def copy(s3: LocalDialect, source: str, target: str = "copy", **headers: str) -> Answer:
+async def copy(s3: LocalDialect, source: str, target: str = "copy", **headers: str) -> HttpResponse:
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return await s3.call("PUT", f"/bucket/{target}", headers={"x-amz-copy-source": source, **named})
 

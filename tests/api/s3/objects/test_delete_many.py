@@ -11,8 +11,9 @@ from api.access.principal import Principal
 from api.s3.protocol import xml
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands.objects import DeleteObject
-from tests.api.s3.dialect_client import ALICE, BOB, ROOT, Answer
+from tests.api.s3.dialect_client import ALICE, BOB, ROOT
 from tests.api.s3.local_dialect import LocalDialect, crc32, md5, running_dialect
+from tests.http_response import HttpResponse
 
 
 def entry(key: str, **more: str) -> str:
@@ -25,7 +26,7 @@ def document(entries: Iterable[str], *, quiet: str = "") -> str:
     return f'<Delete xmlns="{xml.NAMESPACE}">{mode}{"".join(entries)}</Delete>'
 
 
-async def delete(s3: LocalDialect, body: str, bucket: str = "bucket", by: Principal = ROOT) -> Answer:
+async def delete(s3: LocalDialect, body: str, bucket: str = "bucket", by: Principal = ROOT) -> HttpResponse:
     return await s3.call("POST", f"/{bucket}?delete", body, {"content-md5": md5(body.encode())}, by=by)
 
 

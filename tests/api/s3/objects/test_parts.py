@@ -5,14 +5,17 @@ from pathlib import Path
 
 from cluster.limits import Limits
 from tests.api.local_operations import LIMITS
-from tests.api.s3.dialect_client import ALICE, BOB, Answer
+from tests.api.s3.dialect_client import ALICE, BOB
 from tests.api.s3.local_dialect import LocalDialect, crc32, md5, running_dialect, sha1
+from tests.http_response import HttpResponse
 
 BIG = bytes(range(256)) * 100
 PART = b"x" * 1000
 
 
-async def copy(s3: LocalDialect, upload: str, number: int, source: str, key: str = "key", **headers: str) -> Answer:
+async def copy(
+    s3: LocalDialect, upload: str, number: int, source: str, key: str = "key", **headers: str
+) -> HttpResponse:
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     return await s3.call(
         "PUT",

@@ -26,7 +26,8 @@ from metaraft.protocol.model import Version
 from tests.api.local_metadata import access_over
 from tests.api.s3.browser_forms import BOUNDARY, CONTENT_TYPE, Condition, body, part, signed, signed_v2
 from tests.api.s3.example_requests import TAGS
-from tests.api.whole_cluster import ACCESS, SECRET, Answer, WholeCluster, running_cluster
+from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
+from tests.http_response import HttpResponse
 
 ROOT = Principal(ACCESS, "root")
 LARGE = random.Random(2).randbytes(9 * 1024 * 1024 + 17)
@@ -38,7 +39,9 @@ def call() -> Call:
     return Call(ROOT, trio.current_time() + 10, TRACE)
 
 
-async def post(cluster: WholeCluster, form: bytes | list[bytes], bucket: str = "default", **headers: str) -> Answer:
+async def post(
+    cluster: WholeCluster, form: bytes | list[bytes], bucket: str = "default", **headers: str
+) -> HttpResponse:
     sent = {"content-type": CONTENT_TYPE, **{name.replace("_", "-"): value for name, value in headers.items()}}
     return await cluster.call("POST", f"/{bucket}", form, sent, key=None)
 
@@ -59,7 +62,7 @@ async def nothing_stored(cluster: WholeCluster, bucket: str = "default") -> bool
     return not (await cluster.apps.operations.listing.page(bucket, "", "", "", 10, call())).objects
 
 
-def refused(answer: Answer, status: int, code: str) -> dict[str, str]:
+def refused(answer: HttpResponse, status: int, code: str) -> dict[str, str]:
     """The elements of the error, which must have this status and code."""
     assert (answer.status, answer.headers["x-error-code"]) == (status, code), (answer.status, answer.body)
     root = ElementTree.fromstring(answer.body)

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.api.s3.dialect_client import Answer
 from tests.api.s3.local_dialect import md5, running_dialect
+from tests.http_response import HttpResponse
 
 MESSAGE = "At least one of the pre-conditions you specified did not hold"
 LONG_AGO, FAR_OFF = "Mon, 01 Jan 2001 00:00:00 GMT", "Fri, 01 Jan 2100 00:00:00 GMT"
@@ -14,7 +14,7 @@ PLAIN: dict[str, str] = {}
 BY_AN_SDK = {"amz-sdk-invocation-id": "7d5f1ee3-8ab5-44a5-a6a1-1a4d8b2c9f3e"}
 
 
-def failed(answer: Answer) -> str | None:
+def failed(answer: HttpResponse) -> str | None:
     """The header in the response, which must be a 412."""
     assert (answer.status, answer.code, answer.tree.value("Message")) == (412, "PreconditionFailed", MESSAGE)
     return answer.tree.value("Condition")

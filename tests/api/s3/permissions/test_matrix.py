@@ -18,7 +18,8 @@ from tests.api.operations.test_users import ANN_SECRET, BOB_SECRET
 from tests.api.s3 import browser_forms
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.signed_client import Client, TwoUsers, code, two_users
-from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, Answer
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET
+from tests.http_response import HttpResponse
 
 # ---- what each operation needs
 
@@ -144,7 +145,7 @@ DELETE = b"<Delete><Object><Key>gone</Key></Object></Delete>"
 TAGS = b"<Tagging><TagSet/></Tagging>"
 
 
-async def send(on: TwoUsers, caller: str, operation: Operation) -> Answer:
+async def send(on: TwoUsers, caller: str, operation: Operation) -> HttpResponse:
     """A request for an operation on Ann's bucket or the key `k` in it."""
     path = {"service": "/", "bucket": "/anns", "object": "/anns/k"}[operation.target]
     headers: dict[str, str] = dict.fromkeys(operation.headers, "/anns/k")
@@ -176,7 +177,7 @@ async def send(on: TwoUsers, caller: str, operation: Operation) -> Answer:
     return await Client(on.cluster, *KEYS[caller])(operation.method, target, body, headers)
 
 
-def is_denied(answer: Answer) -> bool:
+def is_denied(answer: HttpResponse) -> bool:
     """DeleteObjects reports a refusal for each key."""
     return answer.status == 403 or b"<Code>AccessDenied</Code>" in answer.body
 

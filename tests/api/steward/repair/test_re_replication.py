@@ -25,7 +25,7 @@ from metaraft.protocol.model import Disk, Replicated, UnderReplicated
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, assert_whole, delete, replicas, rows, steward, stored
-from tests.polling import wait_while
+from tests.polling import until
 
 NEW = Disk(b"an empty disk...", "n1", "z", 1)
 
@@ -160,10 +160,7 @@ async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path:
         node = o.disks.clients[1]
         assert await node.report(chunk_id, deadline=trio.current_time() + 5) != "good"
         repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
-        with trio.fail_after(60):
-            await wait_while(
-                lambda: not (found := o.disks.nodes.status()[1].status) or not (found.bad or found.missing)
-            )
+        await until(lambda: (found := o.disks.nodes.status()[1].status) and (found.bad or found.missing))
         assert await repair.repair_reported() == 1
         status = await node.status(deadline=trio.current_time() + 5)
         assert (status.bad, status.missing) == ((), ())
@@ -265,7 +262,7 @@ async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
         assert found is not None
         assert found.chunks == 5
         o.disks.files[0].full = False
-        await wait_while(lambda: not (status := o.disks.nodes.status()[0].status) or status.state != "ok")
+        await until(lambda: (status := o.disks.nodes.status()[0].status) and status.state == "ok")
         assert await repair.repair_all(s.epoch)
         assert set(replicas(o).values()) == {3}
 
@@ -278,8 +275,7 @@ async def test_a_corrupt_orphan_in_quarantine_is_deleted(tmp_path: Path) -> None
         node = o.disks.clients[0]
         assert await node.report(chunk_id, deadline=trio.current_time() + 5) == "bad"
         await delete(o, "k")
-        with trio.fail_after(60):
-            await wait_while(lambda: not any(state.status and state.status.bad for state in o.disks.nodes.status()))
+        await until(lambda: any(state.status and state.status.bad for state in o.disks.nodes.status()))
         await s.rounds(4)
         await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).sweep(node)
         assert (await node.status(deadline=trio.current_time() + 5)).bad == ()
@@ -313,8 +309,7 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
             o.disks.chunk_file(0, chunk_id).unlink()
         o.meta.after = notice
         nursery.start_soon(ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).run, s.epoch)
-        with trio.fail_after(60):
-            await wait_while(lambda: {*replicas(o).values()} != {3})
+        await until(lambda: {*replicas(o).values()} == {3})
         assert not held
         nursery.cancel_scope.cancel()
 
@@ -328,7 +323,7 @@ async def test_repairs_keep_their_rate(tmp_path: Path) -> None:
             o.disks.chunk_file(0, chunk).unlink()
             await o.disks.clients[0].report(chunk, deadline=trio.current_time() + 5)
         repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings, bytes_per_s=10 * DATA_BYTES)
-        await wait_while(lambda: len(status.missing) < 4 if (status := o.disks.nodes.status()[0].status) else True)
+        await until(lambda: (status := o.disks.nodes.status()[0].status) and len(status.missing) >= 4)
         began = trio.current_time()
         assert await repair.repair_reported() == 4
         assert trio.current_time() - began >= 0.3
@@ -363,7 +358,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
         surplus: list[bool] = []
         repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=lambda: surplus.append(True))
         await o.disks.start(0)
-        await wait_while(lambda: o.disks.nodes.status()[0].status is None)
+        await until(lambda: o.disks.nodes.status()[0].status is not None)
         await o.meta.commit(NoteDown(gone, None), deadline=deadline)
         assert await repair.repair_all(s.epoch)
         assert holders(o) == before

@@ -12,6 +12,7 @@ from metaraft.protocol.queries.chunks import ListedChunk
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import rows, stop_daemon, stored
+from tests.polling import until
 
 
 async def with_corrupt_blocks(o: LocalOperations, *blocks: int) -> tuple[ListedChunk, bytes]:
@@ -65,9 +66,7 @@ async def test_the_steward_restores_a_chunk_of_which_all_replicas_are_corrupt(tm
     async with running_operations(tmp_path) as o:
         chunk, data = await with_corrupt_blocks(o, 19, 0, 17)
         re_replication = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
-        with trio.fail_after(60):
-            while not await re_replication.repair_reported():  # noqa: ASYNC110 - statuses are polled
-                await trio.sleep(0.05)
+        await until(re_replication.repair_reported)
         for client in o.disks.clients:
             assert await client.report(chunk.chunk_id, deadline=trio.current_time() + 10) == "good"
         assert await o.get("k") == data

@@ -12,7 +12,7 @@ from api.steward.repair.re_replication import ReReplication
 from chunkd.protocol import failure_detector
 from cluster.errors import Unavailable
 from tests.api.steward.local_steward import replicas, rows, steward, stored
-from tests.polling import wait_while
+from tests.polling import until
 
 
 async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
@@ -36,7 +36,7 @@ async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
         monkeypatch.setattr(hung, "status", no_status)
         for method in ("have", "copy_from"):
             monkeypatch.setattr(hung, method, no_response)
-        await wait_while(lambda: not o.disks.nodes.status()[0].silent)
+        await until(lambda: o.disks.nodes.status()[0].silent)
         repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
         found = await repair.count(s.epoch)
         assert (found.short, found.lost, found.to_do) == (0, 0, 0)
@@ -56,7 +56,7 @@ async def test_a_failed_disk_is_a_source(tmp_path: Path, monkeypatch: pytest.Mon
         (chunk_id,) = map(bytes.fromhex, rows(o))
         o.disks.files[0].fail = True
         await o.put("other", bytes(20_000))
-        await wait_while(lambda: o.disks.nodes.status()[0].liveness != "down")
+        await until(lambda: o.disks.nodes.status()[0].liveness == "down")
         for number in (1, 2):
             o.disks.chunk_file(number, chunk_id).unlink()
         await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)

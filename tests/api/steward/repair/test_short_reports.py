@@ -17,7 +17,7 @@ from metaraft.protocol.commands.steward import CountUnderReplicated
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, replicas, rows, settled, steward, stop_daemon
-from tests.polling import wait_while
+from tests.polling import until
 
 
 @asynccontextmanager
@@ -34,7 +34,7 @@ async def repairing(root: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerat
     async with steward(root) as (o, s), trio.open_nursery() as nursery:
         o.meta.after = note
         nursery.start_soon(ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).run, s.epoch)
-        await wait_while(lambda: not counts)
+        await until(lambda: counts)
         counts.clear()
         yield o, counts
         nursery.cancel_scope.cancel()
@@ -57,7 +57,7 @@ async def test_a_replica_whose_put_failed_is_made_without_a_count(
         await o.put("k", random_bytes(DATA_BYTES))
         await settled(o)
         assert [*replicas(o).values()] == [3]
-        await wait_while(lambda: any(node.status and node.status.short for node in o.disks.nodes.status()))
+        await until(lambda: not any(node.status and node.status.short for node in o.disks.nodes.status()))
         assert not counts
 
 
@@ -115,8 +115,8 @@ async def test_chunks_without_a_disk_are_counted_and_restored_when_the_daemon_re
     async with repairing(tmp_path, monkeypatch) as (o, counts):
         await stop_daemon(o, 0)
         await o.put("k", random_bytes(DATA_BYTES))
-        await wait_while(lambda: len(counts) < 2)  # before and after a pass
+        await until(lambda: len(counts) >= 2)  # before and after a pass
         assert counts == [1, 1]
         await o.disks.start(0)
         await settled(o)
-        await wait_while(lambda: counts[-1])
+        await until(lambda: not counts[-1])

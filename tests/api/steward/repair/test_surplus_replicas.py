@@ -20,7 +20,7 @@ from metaraft.protocol.commands.steward import ReportRepair
 from metaraft.protocol.model import Disk, Replicated
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import Steward, assert_whole, replicas, rows, steward, stored
-from tests.polling import wait_while
+from tests.polling import until
 
 
 def repair(o: LocalOperations) -> ReReplication:
@@ -151,6 +151,5 @@ async def test_chunks_are_counted_again_while_a_disk_is_draining(
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(repair(o).run, s.epoch)
-            with trio.fail_after(60):
-                await wait_while(lambda: counts() < 3)
+            await until(lambda: counts() >= 3)
             nursery.cancel_scope.cancel()
