@@ -12,15 +12,33 @@ which imports that program's modules. Its files (`git archive 4288a60`) were in 
 `owners-1.tar.xz` was made by the same program, started as `python -c 'from cluster.cli.main import main; main()'` in
 its folder, and this script's `owners` instead of `fill`, without PYTHONPATH.
 
-The keys in them are used only by these clusters. The constants below describe what `fill` and `owners` write.
+`cluster-2.tar.xz` (format 1, level 2) was made by the program of commit bb3c8c7 and the first version of this script
+that has `fill-2`. In a checkout of bb3c8c7, with this folder in place of its `tests/stored`:
+
+    .venv/bin/trilith up /tmp/old --detach --members 1 --chunkds 3 --apis 1 --port 0 --admin-port 0
+    .venv/bin/python -m tests.stored.make fill-2 /tmp/old
+    .venv/bin/trilith down /tmp/old
+    .venv/bin/python -m tests.stored.make pack /tmp/old tests/stored/cluster-2.tar.xz
+    .venv/bin/trilith up /tmp/old --detach
+    .venv/bin/python -m tests.stored.contents /tmp/old > tests/stored/contents-2.json
+
+`set_hashes.py` says how the set hashes of the three clusters were recorded.
+
+The keys in them are used only by these clusters. The constants below describe what the functions write.
 """
 
 import http.client
 import json
+import shutil
 import subprocess
 import sys
+import time
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote, urlsplit
+
+import botocore.session
+from botocore.config import Config
 
 from chaos.harness.signing import Signer
 
@@ -48,6 +66,15 @@ ACCESS_KEY, SECRET_KEY = "ALICESKEY", "the-secret-of-alice"
 
 OWNERS = {"ann": ("ANNSKEY", "the-secret-of-ann"), "ben": ("BENSKEY", "the-secret-of-ben")}
 """The users of `owners` with their keys. Each has a bucket of its name, with that name in the object `k`."""
+
+APPLICATION = ("APPLICATIONKEY", "the-secret-of-application")
+"""A key of the user `application` of `fill_2`, who may read `shared/reports/` and nothing else."""
+
+INACTIVE = ("INACTIVEAPPLICATIONKEY", "the-secret-of-no-use")
+"""A key of the same user that is switched off."""
+
+CAROL = ("CAROLSKEY", "the-secret-of-carol")
+"""A key of the IAM user carol. Her group may read `shared`, and she may list it and assume the role `writer`."""
 
 
 class Cluster:
@@ -97,24 +124,160 @@ def fill(folder: str) -> None:
     cluster.native("PUT", "/buckets/removed/objects/k", LONG[:100_000])
     cluster.native("DELETE", "/buckets/removed/objects/k")
     cluster.s3("DELETE", "/removed")
-    trilith = Path(sys.executable).with_name("trilith")
     given = ["--access-key", ACCESS_KEY, "--secret-key-file", "-"]
     for change in (["add", "alice", *given], ["add", "bob"], ["key", "add", "alice"], ["rm", "bob"]):
-        command = [str(trilith), "user", *change, "--dir", folder]
-        subprocess.run(command, input=SECRET_KEY.encode(), check=True, stdout=subprocess.DEVNULL)
+        _trilith(folder, "user", *change, secret_key=SECRET_KEY)
 
 
 def owners(folder: str) -> None:
     """Write users with a bucket each."""
-    cluster, trilith = Cluster(folder), str(Path(sys.executable).with_name("trilith"))
+    cluster = Cluster(folder)
     cluster.native("PUT", "/objects/k", b"root")
     for name, (access_key, secret_key) in OWNERS.items():
-        command = [trilith, "user", "add", name, "--access-key", access_key, "--secret-key-file", "-", "--dir", folder]
-        subprocess.run(command, input=secret_key.encode(), check=True)
+        _with_key(folder, (access_key, secret_key), "user", "add", name)
         bearer = f"Bearer {access_key}:{secret_key}"
         cluster.native("PUT", f"/buckets/{name}", authorization=bearer)
         cluster.native("PUT", f"/buckets/{name}/objects/k", name.encode(), authorization=bearer)
         cluster.native("GET", "/objects/k", authorization=bearer, refused=403)
+
+
+def fill_2(folder: str) -> None:
+    """Write all that `fill` and `owners` write, and the additions of level 2. Needs three disks."""
+    fill(folder)
+    owners(folder)
+    _permissions(client(folder, "s3"))
+    _settings(client(folder, "s3"))
+    _iam_entities(client(folder, "iam"))
+    _keys(folder)
+    _replace_disk(folder, "chunk-2")
+    _trilith(folder, "node", "set", "chunk-3", "--weight", "50")
+    _trilith(folder, "bucket", "set", "versions", "--copies", "2")
+    while json.loads(Cluster(folder).native("GET", "/buckets/versions/copies"))["converting"]:
+        time.sleep(0.2)
+    _trilith(folder, "check", "--repair", "--yes")
+
+
+def client(folder: str, service: str, key: tuple[str, ...] = ()) -> Any:
+    """A botocore client of a running cluster. `key` is the root key by default, and may include a session token."""
+    root = json.loads(Path(folder, "credentials.json").read_text())
+    endpoint = json.loads(Path(folder, "endpoints.json").read_text())["object"]
+    session = botocore.session.Session()
+    session.set_credentials(*(key or (root["access_key"], root["secret_key"])))
+    return session.create_client(
+        service, "us-east-1", endpoint_url=endpoint, config=Config(s3={"addressing_style": "path"})
+    )
+
+
+def _permissions(s3: Any) -> None:
+    """ACLs on a bucket, on objects and on uploads; a bucket policy, ownership and a public access block."""
+    ann = s3.get_bucket_acl(Bucket="ann")["Owner"]["ID"]
+    shared = {"Bucket": "shared"}
+    s3.create_bucket(**shared, ObjectOwnership="ObjectWriter", GrantRead=f"id={ann}")
+    s3.delete_public_access_block(**shared)
+    s3.put_object(**shared, Key="private", Body=b"private")
+    s3.put_object(**shared, Key="public", Body=LONG, ACL="public-read", Metadata={"colour": "red"})
+    s3.put_object(**shared, Key="for ann", Body=b"for ann", ChecksumAlgorithm="SHA256", ContentType="text/plain")
+    s3.put_object_acl(**shared, Key="for ann", GrantRead=f"id={ann}")
+    s3.put_object(**shared, Key="reports/1", Body=b"report", Tagging="year=2026")
+    s3.copy_object(**shared, Key="copy", CopySource="shared/public", ACL="authenticated-read")
+    for key in ("assembled", UNFINISHED):
+        upload = {**shared, "Key": key}
+        upload["UploadId"] = s3.create_multipart_upload(**upload, ACL="public-read")["UploadId"]
+        etag = s3.upload_part(**upload, PartNumber=1, Body=LONG)["ETag"]
+        if key != UNFINISHED:
+            s3.complete_multipart_upload(**upload, MultipartUpload={"Parts": [{"PartNumber": 1, "ETag": etag}]})
+    s3.copy_object(**shared, Key="copy of assembled", CopySource="shared/assembled")
+    s3.put_object(**shared, Key="site/index.html", Body=b"<p>by policy</p>")
+    s3.put_bucket_policy(**shared, Policy=_policy("s3:GetObject", "shared/site/*", Principal="*"))
+    s3.create_bucket(Bucket="closed")
+    s3.put_bucket_ownership_controls(
+        Bucket="closed", OwnershipControls={"Rules": [{"ObjectOwnership": "BucketOwnerEnforced"}]}
+    )
+    blocks = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+    s3.put_public_access_block(Bucket="closed", PublicAccessBlockConfiguration=dict.fromkeys(blocks, True))
+
+
+def _settings(s3: Any) -> None:
+    """A bucket with a region, CORS rules, tags and Requester Pays."""
+    europe = {"Bucket": "europe"}
+    s3.create_bucket(**europe, CreateBucketConfiguration={"LocationConstraint": "eu-west-1"})
+    s3.put_object(**europe, Key="k", Body=b"in Europe")
+    rule = {
+        "ID": "site",
+        "AllowedOrigins": ["https://example.org"],
+        "AllowedMethods": ["GET", "PUT"],
+        "AllowedHeaders": ["x-amz-*"],
+        "ExposeHeaders": ["ETag"],
+        "MaxAgeSeconds": 600,
+    }
+    s3.put_bucket_cors(**europe, CORSConfiguration={"CORSRules": [rule]})
+    s3.put_bucket_tagging(**europe, Tagging={"TagSet": [{"Key": "team", "Value": "archive"}]})
+    s3.put_bucket_request_payment(**europe, RequestPaymentConfiguration={"Payer": "Requester"})
+
+
+def _iam_entities(iam: Any) -> None:
+    """A user, a group and a role, with managed and inline policies, a boundary and tags."""
+    tags = [{"Key": "team", "Value": "archive"}]
+    read = iam.create_policy(PolicyName="read", PolicyDocument=_policy("s3:GetObject", "closed/*"), Tags=tags)
+    read_arn = read["Policy"]["Arn"]
+    iam.create_policy_version(PolicyArn=read_arn, PolicyDocument=_policy("s3:GetObject", "shared/*"), SetAsDefault=True)
+    boundary = iam.create_policy(PolicyName="boundary", PolicyDocument=_policy("*"))["Policy"]["Arn"]
+    iam.create_user(UserName="caroline", Path="/staff/", PermissionsBoundary=boundary, Tags=tags)
+    iam.update_user(UserName="caroline", NewUserName="carol")
+    iam.put_user_policy(UserName="carol", PolicyName="list", PolicyDocument=_policy("s3:ListBucket", "shared"))
+    assume = iam.create_policy(PolicyName="assume", PolicyDocument=_policy("sts:AssumeRole"))
+    iam.attach_user_policy(UserName="carol", PolicyArn=assume["Policy"]["Arn"])
+    iam.create_group(GroupName="readers")
+    iam.attach_group_policy(GroupName="readers", PolicyArn=read_arn)
+    iam.put_group_policy(GroupName="readers", PolicyName="buckets", PolicyDocument=_policy("s3:ListAllMyBuckets"))
+    iam.add_user_to_group(GroupName="readers", UserName="carol")
+    carol = {"AWS": iam.get_user(UserName="carol")["User"]["Arn"]}
+    trust = {
+        "Version": "2012-10-17",
+        "Statement": [{"Effect": "Allow", "Action": "sts:AssumeRole", "Principal": carol}],
+    }
+    iam.create_role(RoleName="writer", AssumeRolePolicyDocument=json.dumps(trust), Description="Writes", Tags=tags)
+    iam.update_role(RoleName="writer", MaxSessionDuration=7200)
+    iam.attach_role_policy(RoleName="writer", PolicyArn=read_arn)
+    iam.put_role_policy(RoleName="writer", PolicyName="write", PolicyDocument=_policy("s3:PutObject", "shared/*"))
+    iam.create_group(GroupName="removed")
+    iam.delete_group(GroupName="removed")
+
+
+def _policy(action: str, resource: str = "", **more: str) -> str:
+    arn = f"arn:aws:s3:::{resource}" if resource else "*"
+    statement = {"Effect": "Allow", "Action": action, "Resource": arn, **more}
+    return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
+
+
+def _keys(folder: str) -> None:
+    """Keys with rights of their own, with an expiry, and one that is inactive."""
+    rights = ("--bucket", "shared/reports/", "--rights", "read")
+    _with_key(folder, CAROL, "key", "add", "carol", "--expires", "36500d", "--description", "laptop")
+    _with_key(folder, APPLICATION, "user", "add", "application", *rights, "--email", "application@example.org")
+    _with_key(folder, INACTIVE, "key", "add", "application", *rights)
+    client(folder, "iam").update_access_key(UserName="application", AccessKeyId=INACTIVE[0], Status="Inactive")
+
+
+def _replace_disk(folder: str, name: str) -> None:
+    """Lose a disk, wait until the metadata has it as down, and replace it."""
+    _trilith(folder, "node", "stop", name)
+    shutil.rmtree(Path(folder, name))
+    while all(disk["down_since_ms"] is None for disk in json.loads(_trilith(folder, "status", "--json"))["chunkds"]):
+        time.sleep(0.2)
+    _trilith(folder, "node", "replace", name)
+
+
+def _with_key(folder: str, key: tuple[str, str], *arguments: str) -> None:
+    _trilith(folder, *arguments, "--access-key", key[0], "--secret-key-file", "-", secret_key=key[1])
+
+
+def _trilith(folder: str, *arguments: str, secret_key: str = "") -> str:
+    """Run a command on the cluster and return its output. `status` may also report a disk that is down."""
+    command = [str(Path(sys.executable).with_name("trilith")), *arguments, "--dir", folder]
+    return subprocess.run(
+        command, input=secret_key, stdout=subprocess.PIPE, text=True, check="status" not in arguments
+    ).stdout
 
 
 def _uploads(cluster: Cluster) -> None:
@@ -153,9 +316,4 @@ def pack(folder: str, file: str) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1] == "fill":
-        fill(sys.argv[2])
-    elif sys.argv[1] == "owners":
-        owners(sys.argv[2])
-    else:
-        pack(*sys.argv[2:])
+    {"fill": fill, "fill-2": fill_2, "owners": owners, "pack": pack}[sys.argv[1]](*sys.argv[2:])

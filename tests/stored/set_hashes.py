@@ -1,0 +1,72 @@
+"""Computes the set hashes of a stored cluster: that of its database, and that after each entry of its journal.
+
+`set-hashes.json` has the results of the program that made each cluster, 4288a60 or bb3c8c7:
+
+    .venv/bin/python -m tests.stored.set_hashes cluster-2
+
+For 4288a60 the imports and the calls of `Store` were changed to the names that they have in that commit.
+"""
+
+import contextlib
+import json
+import sys
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from cluster.config import FILE_NAME, Config, load
+from cluster.limits import MIB, Limits
+from metaraft.journal.journal import Journal
+from metaraft.storage.database import Store
+from metaraft.storage.member_folder import initial_membership, journal_directory, store_directory
+from tests.stored import unpack
+
+_LIMITS = Limits(map_bytes=256 * MIB)
+
+
+def of_database(folder: Path) -> dict[str, Any]:
+    """The state of the database in an unpacked cluster, after its rows have been verified against its set hash."""
+    config = load(folder / FILE_NAME)
+    with contextlib.closing(Store.open(store_directory(config, config.member[0]), **_arguments(config))) as store:
+        store.verify_rows()
+        return _state(store)
+
+
+def of_journal(folder: Path, applied: int) -> tuple[dict[str, Any], list[str]]:
+    """Apply the journal up to the index `applied` to an empty database.
+
+    Returns the last state and the first digits of the set hash after each entry. These also cover the rows that later
+    entries change or delete.
+    """
+    config = load(folder / FILE_NAME)
+    (member,) = config.member
+    journal = Journal.open(
+        journal_directory(config, member), cluster_id=config.cluster_id, slot=member.slot, limits=_LIMITS
+    )
+    with contextlib.closing(journal):
+        entries = journal.entries(1, applied + 1, 64 * MIB)
+    Store.create(folder / "replayed", founding_level=config.founding_level, **_arguments(config))
+    with contextlib.closing(Store.open(folder / "replayed", **_arguments(config))) as store:
+        history = []
+        for entry in entries:
+            store.apply([entry])
+            history.append(store.facts().set_hash[:8])
+        return _state(store), history
+
+
+def _arguments(config: Config) -> dict[str, Any]:
+    return {"cluster_id": config.cluster_id, "limits": _LIMITS, "initial_membership": initial_membership(config)}
+
+
+def _state(store: Store) -> dict[str, Any]:
+    facts = store.facts()
+    return {"applied": facts.applied, "level": facts.level, "rows": facts.rows, "set hash": facts.set_hash}
+
+
+if __name__ == "__main__":
+    with tempfile.TemporaryDirectory() as made:
+        unpack(sys.argv[1], Path(made))
+        state = of_database(Path(made))
+        replayed, history = of_journal(Path(made), state["applied"])
+    assert replayed == state
+    json.dump({"state": state, "history": history}, sys.stdout)
