@@ -88,7 +88,7 @@ def test_a_lost_disk_is_replaced(folder: Path) -> None:
 def test_a_lost_node_is_removed_and_another_one_added(folder: Path) -> None:
     with site(folder, "--chunkds", "4") as cluster:
         lose_disk(cluster, "chunk-2")
-        for line in commands("A node is lost"):
+        for line in commands("A disk is lost, and cannot be replaced in place"):
             cluster.run(line)
         cluster.wait_ok()
         cluster.wait_for_nodes(4)

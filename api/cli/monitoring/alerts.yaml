@@ -70,7 +70,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.disk }} will be full within four days. Add a disk with `trilith node add`."
-          runbook_url: docs/disks.md#add-and-remove-disks
+          runbook_url: docs/disks.md#add-a-disk
       - alert: TrilithMemberSpaceRunsOut
         expr: min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)) < 2147483648
         for: 1h

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.cli.shell.man import WHICH_CLUSTER, _escaped
 
-OPERATING = Path(__file__).parents[4] / "docs" / "operating.md"
+COMMANDS_PAGE = Path(__file__).parents[4] / "docs" / "commands.md"
 
 
 def test_the_manual_page_has_all_commands_and_no_warnings(tmp_path: Path) -> None:
@@ -43,5 +43,5 @@ def test_text_is_no_request_to_the_formatter() -> None:
 
 
 def test_the_order_of_clusters_is_that_of_the_documentation() -> None:
-    text = " ".join(OPERATING.read_text(encoding="utf-8").replace("`", "").split())
+    text = " ".join(COMMANDS_PAGE.read_text(encoding="utf-8").replace("`", "").split())
     assert [choice for choice in WHICH_CLUSTER if choice not in text] == []
