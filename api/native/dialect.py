@@ -150,9 +150,9 @@ def compose_native(
     """The dialect over the operations, with its table of routes."""
     limits = config.limits
     buckets = BucketHandlers(operations.buckets, access, cursors, limits)
-    listings = ListingHandlers(operations.listing, operations.uploads, cursors)
+    listings = ListingHandlers(operations.listing, cursors)
     objects = ObjectHandlers(operations.objects, access.authorizer, limits)
-    uploads = UploadHandlers(operations.uploads, cursors, limits)
+    uploads = UploadHandlers(operations, cursors, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,

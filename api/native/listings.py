@@ -10,7 +10,6 @@ from api.native.cursors import Cursors
 from api.native.headers import page_limit
 from api.native.request import NativeRequest
 from api.operations.listings import Listing
-from api.operations.uploads import Uploads
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
 from metaraft.protocol.model import Which
@@ -33,9 +32,8 @@ class _Page:
 class ListingHandlers:
     """Requests that list the content of a bucket."""
 
-    def __init__(self, listing: Listing, uploads: Uploads, cursors: Cursors) -> None:
+    def __init__(self, listing: Listing, cursors: Cursors) -> None:
         self._listing = listing
-        self._uploads = uploads
         self._cursors = cursors
 
     async def objects(self, request: NativeRequest) -> Response:
@@ -66,7 +64,7 @@ class ListingHandlers:
         """Multipart uploads in progress, the oldest of a key first."""
         page = self._page(request, "uploads")
         key, _, upload = page.marker.rpartition(_KEY_END)
-        found = await self._uploads.list(
+        found = await self._listing.uploads(
             request.bucket, page.prefix, page.delimiter, key, bytes.fromhex(upload), page.limit, request.call
         )
         cursor = None

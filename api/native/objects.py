@@ -28,7 +28,7 @@ from api.native.headers import (
 )
 from api.native.request import NativeRequest
 from api.operations.objects import Objects
-from api.operations.values import shown_version
+from api.operations.values import Changes, NewObject, shown_version
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
@@ -56,7 +56,7 @@ class ObjectHandlers:
         written = await self._objects.put(
             request.bucket,
             request.key,
-            description(headers, self._limits),
+            NewObject(description(headers, self._limits)),
             request.http.body,
             size=body_size(request.http.length, self._limits),
             expected=expected,
@@ -73,8 +73,7 @@ class ObjectHandlers:
         written = await self._objects.copy(
             source,
             (request.bucket, request.key),
-            replace=description(headers, self._limits) if replaces_metadata(headers) else None,
-            replace_tags=None,
+            NewObject(Changes(description(headers, self._limits) if replaces_metadata(headers) else None)),
             source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
             condition=parse_conditions(headers),
             call=request.call,

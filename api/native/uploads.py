@@ -23,8 +23,8 @@ from api.native.headers import (
 )
 from api.native.request import NativeRequest
 from api.native.schema import part_entry, upload_entry, upload_metadata
-from api.operations.uploads import Uploads
-from api.operations.values import NamedPart, PartStored, parse_upload_id
+from api.operations.operations import Operations
+from api.operations.values import NamedPart, NewObject, PartStored, parse_upload_id
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX, Limits
 
@@ -47,8 +47,10 @@ class Completion(msgspec.Struct, forbid_unknown_fields=True):
 class UploadHandlers:
     """Requests on one upload."""
 
-    def __init__(self, uploads: Uploads, cursors: Cursors, limits: Limits) -> None:
-        self._uploads = uploads
+    def __init__(self, operations: Operations, cursors: Cursors, limits: Limits) -> None:
+        self._uploads = operations.uploads
+        self._parts = operations.upload_parts
+        self._reads = operations.upload_reads
         self._cursors = cursors
         self._limits = limits
 
@@ -56,8 +58,8 @@ class UploadHandlers:
         """Create an upload of `key`, with the metadata in the headers: 201."""
         _refuse_copy(request)
         refuse_body(request.http, "a request that creates an upload")
-        metadata = description(request.headers, self._limits)
-        upload = await self._uploads.create(request.bucket, request.key, metadata, None, request.call)
+        new = NewObject(description(request.headers, self._limits))
+        upload = await self._uploads.create(request.bucket, request.key, new, None, request.call)
         return json_response(201, upload_entry(request.bucket, upload))
 
     async def put_part(self, request: NativeRequest) -> Response:
@@ -69,7 +71,7 @@ class UploadHandlers:
         if COPY_SOURCE in headers:
             stored = await self._copy(request, upload, number)
         else:
-            stored = await self._uploads.put_part(
+            stored = await self._parts.put(
                 request.bucket,
                 request.key,
                 upload,
@@ -92,7 +94,7 @@ class UploadHandlers:
                 raise Refused("InvalidArgument", f"{_COPY_RANGE} {text[:80]!r} is not 'bytes=FIRST-LAST'")
             return span or Span(0, size)
 
-        return await self._uploads.copy_part(
+        return await self._parts.copy(
             copied(headers),
             span_of,
             (request.bucket, request.key, upload, number),
@@ -107,7 +109,7 @@ class UploadHandlers:
         upload = parse_upload_id(request.upload)
         scope = ("parts", request.bucket, request.key, request.upload)
         after = int(self._cursors.open(scope, query["cursor"])) if "cursor" in query else 0
-        listed = await self._uploads.parts(request.bucket, request.key, upload, after, limit, request.call)
+        listed = await self._reads.parts(request.bucket, request.key, upload, after, limit, request.call)
         cursor = self._cursors.seal(scope, str(listed.parts[-1].number)) if listed.more else None
         return json_response(200, upload_metadata(request.bucket, listed, cursor))
 

@@ -16,14 +16,14 @@ from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Bucket, Which
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ListVersions, ObjectsFound, VersionsFound
-from metaraft.protocol.queries.uploads import GetUpload, ListParts, ListUploads, PartsListed, UploadFound, UploadsFound
+from metaraft.protocol.queries.uploads import ListUploads, UploadsFound
 
 LISTING_S = 5.0
 """A page that is not full after this time is returned short, with its marker (sparse listings read many rows)."""
 
 LISTING_SHARE = 0.5
-"""... or after this share of the request's time: the last query must have time for its response, even while a leader is
-elected (chosen)."""
+"""The share of a request's time after which a page is also returned short (chosen). The last query needs time for its
+response, even during an election."""
 
 
 def listing_until(now: float, call: Call) -> float:
@@ -42,41 +42,12 @@ class Page:
     bucket: Bucket | None = None
 
 
-class _Pager:
-    """Fills one page by several queries."""
+class Listing:
+    """Operations that list objects, versions and multipart uploads."""
 
     def __init__(self, meta: Metadata, clock: Callable[[], float]) -> None:
         self._meta = meta
         self._clock = clock
-
-    async def _fill[F: ObjectsFound | VersionsFound | UploadsFound, E](
-        self,
-        query: Query[F],
-        limit: int,
-        entries_of: Callable[[F], Sequence[E]],
-        following: Callable[[Any], Mapping[str, object]],
-        call: Call,
-    ) -> tuple[tuple[E, ...], tuple[str, ...], F]:
-        """Entries, common prefixes, `limit` (1 or more) of both together, and the last response.
-
-        `following` returns the fields of the query that continues at a response's `next_after`.
-        """
-        until = listing_until(self._clock(), call)
-        entries: list[E] = []
-        prefixes: list[str] = []
-        while True:
-            query = msgspec.structs.replace(query, limit=limit - len(entries) - len(prefixes))
-            found = await read(self._meta, query, call)
-            entries += entries_of(found)
-            prefixes += found.prefixes
-            full = len(entries) + len(prefixes) >= limit
-            if found.next_after is None or full or self._clock() >= until:
-                return tuple(entries), tuple(prefixes), found
-            query = msgspec.structs.replace(query, **following(found.next_after))
-
-
-class Listing(_Pager):
-    """Operations that list objects and versions."""
 
     async def page(self, bucket: str, prefix: str, delimiter: str, after: str, limit: int, call: Call) -> Page:
         """At most `limit` entries after `after`. Raises Refused (NoSuchBucket)."""
@@ -111,23 +82,7 @@ class Listing(_Pager):
         )
         return VersionsFound(last.bucket, versions, prefixes, last.next_after)
 
-
-class UploadReads(_Pager):
-    """Operations that read multipart uploads in progress."""
-
-    async def upload(self, bucket: str, key: str, upload_id: bytes, call: Call) -> UploadFound:
-        """An upload in progress. Raises Refused (NoSuchBucket, NoSuchUpload)."""
-        return await read(self._meta, GetUpload(bucket=bucket, key=key, upload_id=upload_id), call)
-
-    async def parts(self, bucket: str, key: str, upload_id: bytes, after: int, limit: int, call: Call) -> PartsListed:
-        """Parts with numbers above `after`, at most `limit` (up to 1,000).
-
-        Raises Refused (NoSuchBucket, NoSuchUpload).
-        """
-        query = ListParts(bucket=bucket, key=key, upload_id=upload_id, after=after, limit=limit)
-        return await read(self._meta, query, call)
-
-    async def list(
+    async def uploads(
         self, bucket: str, prefix: str, delimiter: str, after_key: str, after_id: bytes, limit: int, call: Call
     ) -> UploadsFound:
         """At most `limit` uploads and common prefixes after the upload `after_id` of `after_key` (empty: after all of
@@ -140,3 +95,29 @@ class UploadReads(_Pager):
             call,
         )
         return UploadsFound(last.bucket, uploads, prefixes, last.next_after)
+
+    async def _fill[F: ObjectsFound | VersionsFound | UploadsFound, E](
+        self,
+        query: Query[F],
+        limit: int,
+        entries_of: Callable[[F], Sequence[E]],
+        following: Callable[[Any], Mapping[str, object]],
+        call: Call,
+    ) -> tuple[tuple[E, ...], tuple[str, ...], F]:
+        """Fill one page by as many queries as it takes. Returns entries, common prefixes and the last response.
+
+        `limit` (1 or more) counts entries and prefixes together. `following` returns the fields of the query that
+        continues at a response's `next_after`.
+        """
+        until = listing_until(self._clock(), call)
+        entries: list[E] = []
+        prefixes: list[str] = []
+        while True:
+            query = msgspec.structs.replace(query, limit=limit - len(entries) - len(prefixes))
+            found = await read(self._meta, query, call)
+            entries += entries_of(found)
+            prefixes += found.prefixes
+            full = len(entries) + len(prefixes) >= limit
+            if found.next_after is None or full or self._clock() >= until:
+                return tuple(entries), tuple(prefixes), found
+            query = msgspec.structs.replace(query, **following(found.next_after))

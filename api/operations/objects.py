@@ -1,4 +1,4 @@
-"""Objects: find, read, write, copy, delete, tag, set ACLs; the current version of a key, or one that is named.
+"""Operations on objects: find, read, write, copy, delete, and set tags or an ACL.
 
 A write reads the bucket's row, stores the body and then commits once. Only the commit decides conditions. A request
 that is certain to fail is refused before its body is read, except under a client's idempotency key: then the result of
@@ -19,7 +19,7 @@ from api.http.version_ids import which_id
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.object_reads import Reads
-from api.operations.values import Deleted, Description, Source, Written, done_version, shown_version
+from api.operations.values import Changes, Deleted, NewObject, Source, Written, done_version, shown_version
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject, SetAcl, SetTags
@@ -29,7 +29,7 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import ObjectDone
 
 UNREAD = 0
-"""A revision that no version has: the copy of a source that was missing is refused, even if there is one by then."""
+"""A revision that no version has. With it the commit refuses to copy a source that appeared after it was looked up."""
 
 
 class Objects(Reads):
@@ -45,14 +45,13 @@ class Objects(Reads):
         self,
         bucket: str,
         key: str,
-        description: Description,
+        new: NewObject,
         body: RequestBody,
         *,
         size: int | None,
         expected: ExpectedDigests,
         condition: Condition,
         call: Call,
-        acl: Acl | None = None,
     ) -> Written:
         """Store a body as the current version of the key.
 
@@ -63,11 +62,11 @@ class Objects(Reads):
         async with self._writer.store(
             aiter(body), bucket=row, size=size, expected=expected, trace_id=call.trace_id
         ) as stored:
-            done = await self._commit(row, key, description, stored, condition, self._commits.renewed(call), acl)
+            done = await self._commit(row, key, new, stored, condition, self._commits.renewed(call))
             return Written.of((bucket, key), done)
 
     async def _admit(self, bucket: str, key: str, condition: Condition, call: Call) -> Bucket:
-        """The bucket's row. Refuses what is certain to fail before the body is read."""
+        """Return the bucket's row, or refuse a write that is certain to fail before its body is read."""
         if condition is NO_CONDITION or call.idempotency is not None:
             return await self._buckets.for_writing(bucket, call)
         current: Version | None = None
@@ -86,18 +85,11 @@ class Objects(Reads):
         return row
 
     async def _commit(
-        self,
-        row: Bucket,
-        key: str,
-        description: Description,
-        stored: Stored,
-        condition: Condition,
-        call: Call,
-        acl: Acl | None,
+        self, row: Bucket, key: str, new: NewObject, stored: Stored, condition: Condition, call: Call
     ) -> ObjectDone:
         while True:
-            content = (row.bucket_id, stored.digests.blake3, description, condition, *_given(acl))
-            build = partial(_put_command, row, key, description, stored, condition, call, acl)
+            content = (row.bucket_id, stored.digests.blake3, new.description, condition, *new.key_suffix())
+            build = partial(_put_command, row, key, new, stored, condition, call)
             commit_key = call.commit_key("PutObject", row.name, key, content)
             try:
                 done = await self._commits.commit_stored(stored, build, call, commit_key)
@@ -126,34 +118,30 @@ class Objects(Reads):
         self,
         source: Source,
         target: tuple[str, str],
+        new: NewObject[Changes],
         *,
-        replace: Description | None,
-        replace_tags: dict[str, str] | None,
         source_condition: Condition,
         condition: Condition,
         call: Call,
         algorithm: ChecksumAlgorithm | None = None,
-        own_headers: dict[str, str | None] | None = None,
-        acl: Acl | None = None,
         require_tags: Callable[[Mapping[str, str]], Awaitable[None]] | None = None,
     ) -> Written:
         """Write a new version of `target` (bucket, key) that references the chunks of `source`.
 
-        Metadata that is not replaced is copied, except for `own_headers`, which the copy gets instead (None: removed).
-        `algorithm`: the full-object checksum that the copy has; the bytes are read if the source has none.
+        `algorithm` names a full-object checksum for the copy; the content is read if the source lacks that checksum.
         `require_tags` authorizes the tags that are copied. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion,
-        PreconditionFailed), Unavailable (SourceChanged if it changed during each attempt).
+        PreconditionFailed), Unavailable (SourceChanged if the source changed during each attempt).
         """
-        own = own_headers or {}
-        requested = None if replace is None else (replace.content_type, replace.headers, replace.user_metadata)
-        content = (source, requested, replace_tags, source_condition, condition, algorithm, own, *_given(acl))
+        metadata, tags, own = new.description.metadata, new.description.tags, new.description.headers
+        requested = None if metadata is None else (metadata.content_type, metadata.headers, metadata.user_metadata)
+        content = (source, requested, tags, source_condition, condition, algorithm, own, *new.key_suffix())
         commit_key = call.commit_key("CopyObject", *target, content)
         while True:
             renewed = self._commits.renewed(call)
             found, refused = await self._source_of_copy(
                 source, source_condition, renewed, with_holders=algorithm is not None
             )
-            if found is not None and replace_tags is None and require_tags is not None:
+            if found is not None and tags is None and require_tags is not None:
                 await require_tags(found.version.tags)
             checksums = {} if found is None else await self._checksums(found, algorithm, renewed)
             command = CopyObject(
@@ -167,9 +155,9 @@ class Objects(Reads):
                 replace=requested if found is None else _replaced(found.version, requested, own),
                 source_which=source.version,
                 source_revision=UNREAD if found is None else found.version.revision,
-                replace_tags=replace_tags,
+                replace_tags=tags,
                 checksums=checksums,
-                acl=acl,
+                acl=new.acl,
             )
             try:
                 done = await self._commits.commit(command, self._commits.renewed(renewed), commit_key)
@@ -187,7 +175,7 @@ class Objects(Reads):
     async def _source_of_copy(
         self, source: Source, condition: Condition, call: Call, *, with_holders: bool
     ) -> tuple[ObjectFound | None, Refused | None]:
-        """The source; or the refusal, if the log may have the result of an earlier attempt that succeeded."""
+        """Find the source. A refusal is returned instead of raised if an earlier attempt may have succeeded."""
         try:
             return await self.source(source, condition, call, with_holders=with_holders), None
         except Refused as error:
@@ -210,7 +198,7 @@ class Objects(Reads):
     async def delete(
         self, bucket: str, key: str, condition: Condition, call: Call, *, version: Which | None = None
     ) -> Deleted:
-        """Delete the current version, or permanently the one named. A missing one is no error.
+        """Delete the current version, or permanently the one named. A missing version is no error.
 
         Raises Refused (NoSuchBucket, PreconditionFailed).
         """
@@ -225,7 +213,7 @@ class Objects(Reads):
     async def set_tags(
         self, bucket: str, key: str, tags: dict[str, str], call: Call, *, version: Which | None = None
     ) -> str | None:
-        """Replace the tags of the current version, or of the one named. The version's id, if its bucket has any.
+        """Replace the tags of the current version, or of the one named. Returns its id, if the bucket has versions.
 
         Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion; MethodNotAllowed for a delete marker).
         """
@@ -249,11 +237,6 @@ class Objects(Reads):
         return done_version(done)
 
 
-def _given(acl: Acl | None) -> tuple[Acl, ...]:
-    """What a list adds to the content of an idempotency key; nothing if there is none, as in earlier versions."""
-    return () if acl is None else (acl,)
-
-
 type _Replaced = tuple[str, dict[str, str], dict[str, str]] | None
 
 
@@ -264,9 +247,8 @@ def _replaced(source: Version, requested: _Replaced, own: dict[str, str | None])
     return requested if kept == headers else (content_type, kept, user_metadata)
 
 
-def _put_command(
-    row: Bucket, key: str, description: Description, stored: Stored, condition: Condition, call: Call, acl: Acl | None
-) -> PutObject:
+def _put_command(row: Bucket, key: str, new: NewObject, stored: Stored, condition: Condition, call: Call) -> PutObject:
+    description = new.description
     return PutObject(
         bucket=row.name,
         bucket_id=row.bucket_id,
@@ -282,5 +264,5 @@ def _put_command(
         owner=call.owner_in(row.name),
         condition=condition,
         tags=description.tags,
-        acl=acl,
+        acl=new.acl,
     )

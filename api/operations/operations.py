@@ -9,6 +9,8 @@ from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.listings import Listing
 from api.operations.objects import Objects
+from api.operations.upload_parts import UploadParts
+from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
 from cluster.limits import Limits
 from metaraft.protocol.client import Metadata
@@ -22,6 +24,8 @@ class Operations:
     buckets: Buckets
     objects: Objects
     uploads: Uploads
+    upload_parts: UploadParts
+    upload_reads: UploadReads
     listing: Listing
 
     @classmethod
@@ -40,5 +44,6 @@ class Operations:
         buckets = Buckets(meta, scheme, clock)
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits)
-        uploads = Uploads(meta, objects, writer, commits, limits, clock)
-        return cls(buckets, objects, uploads, Listing(meta, clock))
+        reads = UploadReads(meta)
+        parts = UploadParts(reads, objects, writer, commits, limits)
+        return cls(buckets, objects, Uploads(reads, commits, limits), parts, reads, Listing(meta, clock))

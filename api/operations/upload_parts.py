@@ -15,38 +15,29 @@ from api.http.digests import ExpectedDigests
 from api.http.messages import RequestBody
 from api.http.ranges import Span
 from api.operations.commits import Commits
-from api.operations.listings import UploadReads
 from api.operations.multipart_completion import check_number, part_algorithms
 from api.operations.object_reads import Reads
+from api.operations.upload_reads import UploadReads
 from api.operations.values import PartStored, Source, shown_version
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.uploads import UploadFound
 
 
-class UploadParts(UploadReads):
-    """Operations on parts."""
+class UploadParts:
+    """Operations that write parts."""
 
-    def __init__(
-        self,
-        meta: Metadata,
-        reads: Reads,
-        writer: Writer,
-        commits: Commits,
-        limits: Limits,
-        clock: Callable[[], float],
-    ) -> None:
-        super().__init__(meta, clock)
-        self._reads = reads
+    def __init__(self, uploads: UploadReads, objects: Reads, writer: Writer, commits: Commits, limits: Limits) -> None:
+        self._uploads = uploads
+        self._objects = objects
         self._writer = writer
         self._commits = commits
         self._limits = limits
 
-    async def put_part(
+    async def put(
         self,
         bucket: str,
         key: str,
@@ -65,7 +56,7 @@ class UploadParts(UploadReads):
         what `Objects.put` raises for a body).
         """
         check_number(number)
-        found = await self.upload(bucket, key, upload_id, call)
+        found = await self._uploads.upload(bucket, key, upload_id, call)
         algorithms = part_algorithms(found.upload, expected.algorithms)
         return await self._put(found, number, body, size, replace(expected, algorithms=algorithms), call)
 
@@ -100,7 +91,7 @@ class UploadParts(UploadReads):
             done = await self._commits.commit_stored(stored, command, self._commits.renewed(call), commit_key)
             return PartStored(done.etag, stored.size, done.created_ms, stored.checksums)
 
-    async def copy_part(
+    async def copy(
         self,
         source: Source,
         span_of: Callable[[int], Span],
@@ -112,15 +103,15 @@ class UploadParts(UploadReads):
         """Copy a span of another object to the part `target` (bucket, key, upload id, number). `span_of` returns the
         span for the size of the source.
 
-        Raises Refused (what `put_part`, `Reads.source` and `span_of` do, EntityTooLarge), Unavailable (SourceChanged if
+        Raises Refused (what `put`, `Reads.source` and `span_of` do, EntityTooLarge), Unavailable (SourceChanged if
         it changed during each attempt).
         """
         bucket, key, upload_id, number = target
         check_number(number)
-        upload = await self.upload(bucket, key, upload_id, call)
+        upload = await self._uploads.upload(bucket, key, upload_id, call)
         while True:
             renewed = self._commits.renewed(call)
-            found = await self._reads.source(source, source_condition, renewed, with_holders=True)
+            found = await self._objects.source(source, source_condition, renewed, with_holders=True)
             span = span_of(found.version.size)
             check_size(self._limits, span.stop - span.start)
             try:
@@ -138,10 +129,10 @@ class UploadParts(UploadReads):
         chunks, or has chunks under two schemes."""
         algorithms = part_algorithms(target.upload, ())
         expected = ExpectedDigests(algorithms=algorithms)
-        content = self._reads.content(found, span, call)
+        content = self._objects.content(found, span, call)
         if isinstance(content, bytes):
             return await self._put(target, number, _one(content), len(content), expected, call)
-        digests = await self._reads.digest(found, span, algorithms, call)
+        digests = await self._objects.digest(found, span, algorithms, call)
         command = CopyPart(
             bucket=target.bucket.name,
             key=target.upload.key,

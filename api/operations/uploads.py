@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from api.access.call import Call
+from api.operations.commits import Commits
 from api.operations.multipart_completion import (
     WholeExpected,
     check_checksum,
@@ -16,13 +17,12 @@ from api.operations.multipart_completion import (
     object_checksums,
     object_etag,
 )
-from api.operations.upload_parts import UploadParts
-from api.operations.values import Description, NamedPart, Written
+from api.operations.upload_reads import UploadReads
+from api.operations.values import NamedPart, NewObject, Written
 from cluster.errors import Refused, Unavailable
-from cluster.limits import LIST_LIMIT_MAX, UPLOAD_PARTS_MAX
+from cluster.limits import LIST_LIMIT_MAX, UPLOAD_PARTS_MAX, Limits
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
-from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
 
 NO_GENERATION = 0
@@ -37,20 +37,20 @@ class _Whole(NamedTuple):
     checksums: dict[ChecksumAlgorithm, Checksum]
 
 
-class Uploads(UploadParts):
-    """Operations on multipart uploads."""
+class Uploads:
+    """Operations that create, complete and abort multipart uploads."""
+
+    def __init__(self, reads: UploadReads, commits: Commits, limits: Limits) -> None:
+        self._reads = reads
+        self._commits = commits
+        self._limits = limits
 
     async def create(
-        self,
-        bucket: str,
-        key: str,
-        description: Description,
-        checksum: tuple[ChecksumAlgorithm, ChecksumType] | None,
-        call: Call,
-        acl: Acl | None = None,
+        self, bucket: str, key: str, new: NewObject, checksum: tuple[ChecksumAlgorithm, ChecksumType] | None, call: Call
     ) -> Upload:
         """Create an upload. Raises Refused (NoSuchBucket, InvalidRequest for a checksum that uploads cannot have)."""
         check_checksum(checksum)
+        description = new.description
         command = CreateUpload(
             bucket=bucket,
             key=key,
@@ -61,10 +61,9 @@ class Uploads(UploadParts):
             tags=description.tags,
             checksum=checksum,
             owner=call.owner_in(bucket),
-            acl=acl,
+            acl=new.acl,
         )
-        content = (description, checksum) if acl is None else (description, checksum, acl)
-        commit_key = call.commit_key("CreateUpload", bucket, key, content)
+        commit_key = call.commit_key("CreateUpload", bucket, key, (description, checksum, *new.key_suffix()))
         done = await self._commits.commit(command, call, commit_key)
         return done.upload
 
@@ -81,14 +80,14 @@ class Uploads(UploadParts):
         condition: Condition,
         call: Call,
     ) -> Written:
-        """Write the object from these parts, in ascending order of their numbers, or from all (None). Others are
-        discarded.
+        """Write the object from `parts`, whose numbers must ascend, and discard the others. None means all parts.
 
-        `size`, `checksum` (a composite one without its `-N`) and `checksum_type` are the client's, of the whole object.
-        A repetition with the same parts, or under the same idempotency key, returns the same. Raises Refused
-        (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidPartOrder, InvalidPart, EntityTooSmall, InvalidRequest,
-        BadDigest, PreconditionFailed), Unavailable (UploadChanged if it changed during each attempt); the upload is
-        then unchanged.
+        `size`, `checksum` and `checksum_type` are what the client expects of the whole object; a composite checksum
+        comes without its `-N`. A retry with the same parts, or the same idempotency key, returns the same result.
+
+        Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidPartOrder, InvalidPart, EntityTooSmall,
+        InvalidRequest, BadDigest, PreconditionFailed), Unavailable (UploadChanged if the parts changed during each
+        attempt). The upload stays as it is after an error.
         """
         if parts is not None:
             check_order(parts)
@@ -135,7 +134,7 @@ class Uploads(UploadParts):
         after = 0
         while True:
             try:
-                page = await self.parts(bucket, key, upload_id, after, LIST_LIMIT_MAX, call)
+                page = await self._reads.parts(bucket, key, upload_id, after, LIST_LIMIT_MAX, call)
             except Refused as error:
                 if error.code != "NoSuchUpload":
                     raise

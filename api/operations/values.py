@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from api.http.records import record
 from api.http.version_ids import version_id
 from cluster.errors import Refused
+from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
 from metaraft.protocol.results import ObjectDone
 
@@ -23,6 +24,34 @@ class Description:
     headers: dict[str, str]
     user_metadata: dict[str, str]
     tags: dict[str, str] = field(default_factory=dict)
+
+
+@record
+class Changes:
+    """How the description of a copy differs from that of its source.
+
+    `metadata` replaces all but the tags, and `tags` replaces the tags; None keeps what the source has. `headers` are
+    set afterwards, and a header whose value is None is removed.
+    """
+
+    metadata: Description | None = None
+    tags: dict[str, str] | None = None
+    headers: dict[str, str | None] = field(default_factory=dict)
+
+
+@record
+class NewObject[D: (Description, Changes) = Description]:
+    """Everything that a request gives to a new object besides its content. A copy is described by `Changes`."""
+
+    description: D
+    acl: Acl | None = None
+
+    def key_suffix(self) -> tuple[object, ...]:
+        """What the fields after `description` add to an idempotency key.
+
+        A field that is not set adds nothing, so that a release without that field computes the same key.
+        """
+        return () if self.acl is None else (self.acl,)
 
 
 @dataclass(frozen=True, slots=True)

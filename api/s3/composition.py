@@ -93,7 +93,7 @@ def s3_components(
         handlers={
             **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
             **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, operations.listing, operations.uploads, regions).table(),
+            **ListingHandlers(buckets, operations.listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
             **cors.table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),
@@ -117,8 +117,8 @@ def object_handlers(
     objects = ObjectHandlers(operations.objects, new_objects, limits)
     downloads = DownloadHandlers(operations.objects)
     settings = ObjectSettingHandlers(operations.objects, acls)
-    uploads = UploadHandlers(operations.uploads, new_objects, limits, long_responses, domains)
-    parts = PartHandlers(operations.uploads, operations.buckets, authorizer, limits, long_responses)
+    uploads = UploadHandlers(operations.uploads, operations.upload_reads, new_objects, limits, long_responses, domains)
+    parts = PartHandlers(operations.upload_parts, operations.buckets, authorizer, limits, long_responses)
     return {
         "PutObject": objects.put,
         "CopyObject": CopyHandler(

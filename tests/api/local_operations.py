@@ -13,14 +13,14 @@ from api.http.conditions import NO_CONDITION
 from api.http.digests import Digester, ExpectedDigests
 from api.http.ranges import Span
 from api.operations.operations import Operations
-from api.operations.values import Description, NamedPart, Written
+from api.operations.values import Description, NamedPart, NewObject, Written
 from cluster.limits import Limits
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
 from metaraft.protocol.queries.objects import ObjectFound
 from tests.api.chunk_daemons import ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata
 
-PLAIN = Description("text/plain", {}, {})
+PLAIN = NewObject(Description("text/plain", {}, {}))
 NOTHING_EXPECTED = ExpectedDigests()
 PART_BYTES_MIN = 1000
 LIMITS = Limits(disk_reserve_bytes=0, part_bytes_min=PART_BYTES_MIN)
@@ -49,12 +49,12 @@ class Caller:
         """A call of root."""
         return Call(Principal("root", "root"), trio.current_time() + 10, "", idempotency)
 
-    async def put(self, key: str, data: bytes, bucket: str = "bucket", description: Description = PLAIN) -> Written:
+    async def put(self, key: str, data: bytes, bucket: str = "bucket", new: NewObject = PLAIN) -> Written:
         """Write an object."""
         return await self.do.objects.put(
             bucket,
             key,
-            description,
+            new,
             Body(data),
             size=len(data),
             expected=NOTHING_EXPECTED,
@@ -105,7 +105,7 @@ class Caller:
         algorithms: tuple[ChecksumAlgorithm, ...] = (),
     ) -> NamedPart:
         """Write a part; returns what names it in the completion."""
-        stored = await self.do.uploads.put_part(
+        stored = await self.do.upload_parts.put(
             bucket,
             upload.key,
             upload.upload_id,

@@ -11,7 +11,7 @@ from api.access.call import Call
 from api.http.messages import Response
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
-from api.operations.listings import Listing, Page, UploadReads
+from api.operations.listings import Listing, Page
 from api.operations.values import parse_upload_id
 from api.s3.formats import listing_xml
 from api.s3.formats.continuation_tokens import decode_token, encode_token
@@ -32,7 +32,6 @@ class ListingHandlers:
 
     buckets: Buckets
     listing: Listing
-    upload_reads: UploadReads
     regions: Regions
 
     def table(self) -> dict[str, Handler]:
@@ -99,7 +98,7 @@ class ListingHandlers:
         if parameters.limit == 0:
             found = UploadsFound((await self.buckets.find(request.bucket, call)).bucket, (), (), None)
         else:
-            found = await self.upload_reads.list(
+            found = await self.listing.uploads(
                 request.bucket, parameters.prefix, parameters.delimiter, key_marker, after_id, parameters.limit, call
             )
         return xml_response(listing_xml.uploads(request, parameters, key_marker, id_marker, found))

@@ -6,7 +6,7 @@ then the data is read.
 """
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from api.access.authorizer import Authorizer
@@ -16,7 +16,7 @@ from api.http.messages import Response
 from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
 from api.operations.objects import Objects
-from api.operations.values import Source
+from api.operations.values import Changes, NewObject, Source
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
 from api.s3.formats.headers import REDIRECT, parse_description, redirect_location, refuse_version_id, version_headers
 from api.s3.formats.tagging import parse_tagging_header
@@ -31,7 +31,6 @@ from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.iam.model import Acl
 
 SOURCE_VERSION = "x-amz-copy-source-version-id"
 """Response header with the version that was copied."""
@@ -64,26 +63,26 @@ class CopyHandler:
             tags = parse_tagging_header(request.headers.get("x-amz-tagging", ""))
         target = (request.bucket, request.key)
         context = request.context.with_facts(tag_facts(tags))
-        acl = await self.new_objects.authorize(request.headers, tags, target, request.call, context)
-        return await self.long_responses.handle(request, lambda: self._copy(source, request, acl))
+        new = await self.new_objects.authorize(request.headers, Changes(tags=tags), target, request.call, context)
+        return await self.long_responses.handle(request, lambda: self._copy(source, request, new))
 
-    async def _copy(self, source: Source, request: S3Request, acl: Acl | None) -> Response:
+    async def _copy(self, source: Source, request: S3Request, new: NewObject[Changes]) -> Response:
         headers = request.headers
-        algorithm, tags = headers.get(_ALGORITHM), headers.get("x-amz-tagging", "")
-        replaces = _replaces(headers, _METADATA)
+        metadata = parse_description(headers, self.limits) if _replaces(headers, _METADATA) else None
+        tags = new.description.tags if _replaces(headers, _TAGGING) else None
+        source_condition, condition = parse_conditions(headers, CONDITIONS), parse_conditions(headers)
+        algorithm = parse_algorithm(headers[_ALGORITHM]) if _ALGORITHM in headers else None
+        own_headers = {REDIRECT: redirect_location(headers)} if metadata is None else {}
         names = ObjectName(source.bucket, source.key, source.version), ObjectName(request.bucket, request.key)
         try:
             written = await self.objects.copy(
                 source,
                 (request.bucket, request.key),
-                replace=parse_description(headers, self.limits) if replaces else None,
-                replace_tags=parse_tagging_header(tags) if _replaces(headers, _TAGGING) else None,
-                source_condition=parse_conditions(headers, CONDITIONS),
-                condition=parse_conditions(headers),
+                replace(new, description=Changes(metadata, tags, own_headers)),
+                source_condition=source_condition,
+                condition=condition,
                 call=request.call,
-                algorithm=None if algorithm is None else parse_algorithm(algorithm),
-                own_headers=None if replaces else {REDIRECT: redirect_location(headers)},
-                acl=acl,
+                algorithm=algorithm,
                 require_tags=partial(self.authorizer.require_tags, *names, request.call, request.context),
             )
         except Refused as error:

@@ -7,7 +7,7 @@ from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.http.ranges import Span
 from api.operations.buckets import Buckets
-from api.operations.uploads import Uploads
+from api.operations.upload_parts import UploadParts
 from api.operations.values import Source, parse_upload_id
 from api.s3.formats.copy_source import CONDITIONS, RANGE, authorized_source, parse_copy_range
 from api.s3.formats.headers import version_headers
@@ -25,7 +25,7 @@ from cluster.limits import Limits
 class PartHandlers:
     """Handlers that write one part."""
 
-    uploads: Uploads
+    parts: UploadParts
     buckets: Buckets
     authorizer: Authorizer
     limits: Limits
@@ -34,7 +34,7 @@ class PartHandlers:
     async def put(self, request: S3Request) -> Response:
         """UploadPart."""
         number, upload = part_number(request.query["partNumber"]), parse_upload_id(request.query["uploadId"])
-        stored = await self.uploads.put_part(
+        stored = await self.parts.put(
             request.bucket,
             request.key,
             upload,
@@ -56,7 +56,7 @@ class PartHandlers:
         def span_of(size: int) -> Span:
             return parse_copy_range(request.headers.get(RANGE), size, most=self.limits.put_bytes_max)
 
-        stored = await self.uploads.copy_part(
+        stored = await self.parts.copy(
             source,
             span_of,
             (request.bucket, request.key, upload, number),

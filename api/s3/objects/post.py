@@ -86,17 +86,16 @@ class FormPosts:
         for name, value in (*request.headers.items(), *fields.items()):
             refuse_header(name, value)
         key, description = _key(fields), self._description(fields)
-        granted = await self.new_objects.authorize(as_headers, description.tags, (bucket, key), call, context)
+        new = await self.new_objects.authorize(as_headers, description, (bucket, key), call, context)
         written = await self.objects.put(
             bucket,
             key,
-            description,
+            new,
             form.file(None if policy is None else policy.size_range),
             size=None,
             expected=checksums.expected_digests(fields, None, checksums.DEFAULT),
             condition=NO_CONDITION,
             call=call,
-            acl=granted,
         )
         return _response(written, fields, object_url(request, self.domains, bucket, key))
 

@@ -40,25 +40,21 @@ class ObjectHandlers:
 
     async def put(self, request: S3Request) -> Response:
         """PutObject."""
-        headers = request.headers
+        headers, target = request.headers, (request.bucket, request.key)
         refuse_version_id(request.query)
         size = body_size(request.payload, self.limits)
         description = describe(headers, self.limits)
         expected = expected_digests(headers, request.payload, DEFAULT)
-        acl = await self.new_objects.authorize(
-            headers, description.tags, (request.bucket, request.key), request.call, request.context
-        )
+        new = await self.new_objects.authorize(headers, description, target, request.call, request.context)
         try:
             written = await self.objects.put(
-                request.bucket,
-                request.key,
-                description,
+                *target,
+                new,
                 request.payload.body(digested=True),
                 size=size,
                 expected=expected,
                 condition=parse_conditions(headers),
                 call=request.call,
-                acl=acl,
             )
         except Refused as error:
             raise no_such_key(error, request.key) from None

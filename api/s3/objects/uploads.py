@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from api.http.conditions import parse_conditions, precondition_failed
 from api.http.digests import DIGESTS
 from api.http.messages import Response
+from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
 from api.operations.values import NamedPart, parse_upload_id, upload_id
 from api.s3.formats.headers import parse_byte_count, parse_time_ms, version_headers
@@ -43,6 +44,7 @@ class UploadHandlers:
     """Handlers for multipart uploads, except for writes of parts."""
 
     uploads: Uploads
+    reads: UploadReads
     new_objects: NewObjects
     limits: Limits
     long_responses: LongResponses
@@ -50,14 +52,10 @@ class UploadHandlers:
 
     async def create(self, request: S3Request) -> Response:
         """CreateMultipartUpload."""
-        headers = request.headers
+        headers, target = request.headers, (request.bucket, request.key)
         description = describe(headers, self.limits)
-        acl = await self.new_objects.authorize(
-            headers, description.tags, (request.bucket, request.key), request.call, request.context
-        )
-        upload = await self.uploads.create(
-            request.bucket, request.key, description, parse_checksum(headers), request.call, acl
-        )
+        new = await self.new_objects.authorize(headers, description, target, request.call, request.context)
+        upload = await self.uploads.create(*target, new, parse_checksum(headers), request.call)
         elements = [
             xml.element("Bucket", request.bucket),
             xml.element("Key", request.key),
@@ -114,7 +112,7 @@ class UploadHandlers:
     async def _check_created(self, request: S3Request, upload: bytes, created_ms: int) -> None:
         """Raises Refused (PreconditionFailed) if the upload was created in another second, which never changes."""
         try:
-            found = await self.uploads.upload(request.bucket, request.key, upload, request.call)
+            found = await self.reads.upload(request.bucket, request.key, upload, request.call)
         except Refused as error:
             if error.code != "NoSuchUpload":
                 raise
@@ -128,9 +126,9 @@ class UploadHandlers:
         page = parse_parameters(request.query, "max-parts")
         after = parse_integer(request.query, "part-number-marker", 0)
         if page.limit:
-            listed = await self.uploads.parts(request.bucket, request.key, upload, after, page.limit, request.call)
+            listed = await self.reads.parts(request.bucket, request.key, upload, after, page.limit, request.call)
         else:
-            found = await self.uploads.upload(request.bucket, request.key, upload, request.call)
+            found = await self.reads.upload(request.bucket, request.key, upload, request.call)
             listed = PartsListed(found.bucket, found.upload, (), more=False)
         key = xml.optional("EncodingType", page.encoding) + page.element("Key", request.key)
         return xml_response(_parts_page(request, listed, key, after, page.limit))

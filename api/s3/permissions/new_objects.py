@@ -13,6 +13,7 @@ from api.access.policies.acl import canned_acl, owner_of_new_object
 from api.access.policies.decision import Bucket as Rules
 from api.access.principal import Context
 from api.operations.permissions.bucket_access import accept_acl
+from api.operations.values import Changes, Description, NewObject
 from api.s3.formats.acl import acl_in_headers
 from api.s3.permissions.acls import Acls
 from cluster.errors import Unavailable
@@ -21,24 +22,20 @@ from metaraft.protocol.iam.model import Acl
 
 @dataclass(frozen=True, slots=True)
 class NewObjects:
-    """Decisions about new objects."""
+    """Builds the `NewObject` of a request, if the caller may give it those tags and that ACL."""
 
     acls: Acls
 
-    async def authorize(
-        self,
-        headers: Mapping[str, str],
-        tags: Mapping[str, str],
-        target: tuple[str, str],
-        call: Call,
-        context: Context,
-    ) -> Acl | None:
-        """The access control list for a new object, (bucket, key), from the headers of the request; None if it has no
-        effect. Raises Refused (AccessDenied, and as `_acl`), Unavailable."""
-        authorizer = self.acls.access.authorizer
-        if tags:
-            await authorizer.require("s3:PutObjectTagging", *target, call, context)
-        return await self._acl(headers, target, call, context)
+    async def authorize[D: (Description, Changes)](
+        self, headers: Mapping[str, str], description: D, target: tuple[str, str], call: Call, context: Context
+    ) -> NewObject[D]:
+        """Authorize the tags in `description` and the ACL in `headers` for the object `target` (bucket, key).
+
+        Raises Refused (AccessDenied, and as `_acl`), Unavailable.
+        """
+        if description.tags:
+            await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
+        return NewObject(description, await self._acl(headers, target, call, context))
 
     async def _acl(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context

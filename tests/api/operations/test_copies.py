@@ -11,7 +11,7 @@ from api.data.segments import part_span
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
 from api.http.version_ids import parse_version
-from api.operations.values import Description, NamedPart, PartStored, Source, Written
+from api.operations.values import Changes, Description, NamedPart, NewObject, PartStored, Source, Written
 from cluster.errors import Refused
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.base import Command, Query
@@ -29,8 +29,7 @@ async def copy(o: LocalOperations, source: Source, key: str, algorithm: Checksum
     return await o.do.objects.copy(
         source,
         ("bucket", key),
-        replace=None,
-        replace_tags=None,
+        NewObject(Changes()),
         source_condition=NO_CONDITION,
         condition=NO_CONDITION,
         call=o.call(),
@@ -48,7 +47,7 @@ async def copy_part(
     idempotency: str | None = None,
 ) -> PartStored:
     """Copy a span into a part."""
-    return await o.do.uploads.copy_part(
+    return await o.do.upload_parts.copy(
         source,
         lambda _size: span,
         ("bucket", upload.key, upload.upload_id, number),
@@ -172,7 +171,7 @@ async def test_the_caller_refuses_a_range_that_the_source_does_not_have(tmp_path
         target = ("bucket", "copy", upload.upload_id, 1)
         await refusal(
             "InvalidRange",
-            o.do.uploads.copy_part(
+            o.do.upload_parts.copy(
                 Source("bucket", "a"), out_of_range, target, source_condition=NO_CONDITION, call=o.call()
             ),
         )
@@ -208,7 +207,7 @@ async def test_a_copied_part_is_made_once_under_one_idempotency_key(tmp_path: Pa
         first = await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k")
         await o.part(upload, 1, b"another")
         assert await copy_part(o, Source("bucket", "a"), span, upload, idempotency="k") == first
-        listed = await o.do.uploads.parts("bucket", "copy", upload.upload_id, 0, 10, o.call())
+        listed = await o.do.upload_reads.parts("bucket", "copy", upload.upload_id, 0, 10, o.call())
         assert listed.parts[0].etag == hashlib.md5(b"another").hexdigest()
 
 
@@ -255,14 +254,13 @@ async def test_a_composite_checksum_becomes_a_full_one_on_request(tmp_path: Path
 
 async def test_a_copy_keeps_or_replaces_the_metadata_of_its_source(tmp_path: Path) -> None:
     async with running_operations(tmp_path, up=False) as o:
-        await o.put("a", b"data", description=Description("a/b", {"expires": "0"}, {"k": "v"}, {"t": "1"}))
+        await o.put("a", b"data", new=NewObject(Description("a/b", {"expires": "0"}, {"k": "v"}, {"t": "1"})))
 
         async def copied(replace: Description | None, tags: dict[str, str] | None) -> tuple[object, ...]:
             await o.do.objects.copy(
                 Source("bucket", "a"),
                 ("bucket", "c"),
-                replace=replace,
-                replace_tags=tags,
+                NewObject(Changes(replace, tags)),
                 source_condition=NO_CONDITION,
                 condition=NO_CONDITION,
                 call=o.call(),
@@ -271,9 +269,9 @@ async def test_a_copy_keeps_or_replaces_the_metadata_of_its_source(tmp_path: Pat
             return version.content_type, version.headers, version.user_metadata, version.tags
 
         assert await copied(None, None) == ("a/b", {"expires": "0"}, {"k": "v"}, {"t": "1"})
-        assert await copied(PLAIN, None) == ("text/plain", {}, {}, {"t": "1"})
+        assert await copied(PLAIN.description, None) == ("text/plain", {}, {}, {"t": "1"})
         assert await copied(None, {}) == ("a/b", {"expires": "0"}, {"k": "v"}, {})
-        assert await copied(PLAIN, {"u": "2"}) == ("text/plain", {}, {}, {"u": "2"})
+        assert await copied(PLAIN.description, {"u": "2"}) == ("text/plain", {}, {}, {"u": "2"})
 
 
 async def test_a_copy_returns_its_source_version_and_its_own(tmp_path: Path) -> None:
@@ -300,8 +298,7 @@ async def test_a_copy_retried_after_its_source_was_deleted_gives_the_first_resul
             return await o.do.objects.copy(
                 Source("bucket", "a"),
                 ("bucket", "copy"),
-                replace=None,
-                replace_tags=None,
+                NewObject(Changes()),
                 source_condition=NO_CONDITION,
                 condition=NO_CONDITION,
                 call=o.call(idempotency),
@@ -325,8 +322,7 @@ async def test_a_copy_reads_a_source_that_appears_while_it_is_refused(tmp_path: 
         written = await o.do.objects.copy(
             Source("bucket", "a"),
             ("bucket", "copy"),
-            replace=None,
-            replace_tags=None,
+            NewObject(Changes()),
             source_condition=NO_CONDITION,
             condition=NO_CONDITION,
             call=o.call("k"),

@@ -12,7 +12,7 @@ from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
 from api.http.ranges import Span
 from api.http.version_ids import parse_version
-from api.operations.values import Description, NamedPart, Source
+from api.operations.values import Description, NamedPart, NewObject, Source
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload
@@ -63,7 +63,7 @@ async def test_a_part_written_again_replaces_the_first_and_unnamed_parts_are_lef
         await o.part(upload, 2, b"2" * 2000)
         third = await o.part(upload, 3, b"3" * 2000)
         again = await o.part(upload, 1, b"one" * 1000)
-        listed = await o.do.uploads.parts("bucket", "a", upload.upload_id, 0, 1000, o.call())
+        listed = await o.do.upload_reads.parts("bucket", "a", upload.upload_id, 0, 1000, o.call())
         assert [(part.number, part.size) for part in listed.parts] == [(1, 3000), (2, 2000), (3, 2000)]
         await refusal("InvalidPart", o.complete(upload, first, third))
         await o.complete(upload, again, third)
@@ -78,7 +78,7 @@ async def test_an_aborted_upload_accepts_no_parts_and_leaves_no_chunks(tmp_path:
         await refusal("NoSuchUpload", o.do.uploads.abort("bucket", "a", upload.upload_id, o.call()))
         await refusal("NoSuchUpload", o.part(upload, 2, b"y"))
         await refusal("NoSuchUpload", o.complete(upload, part))
-        await refusal("NoSuchUpload", o.do.uploads.parts("bucket", "a", upload.upload_id, 0, 10, o.call()))
+        await refusal("NoSuchUpload", o.do.upload_reads.parts("bucket", "a", upload.upload_id, 0, 10, o.call()))
         await refusal("NoSuchKey", o.find("a"))
         await o.do.buckets.delete("bucket", o.call())
 
@@ -96,7 +96,7 @@ async def test_an_upload_is_not_visible_before_it_is_completed(tmp_path: Path) -
 async def test_an_object_has_the_metadata_of_its_upload(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         described = Description("image/png", {"cache-control": "no-store"}, {"a": "b"}, {"tag": "value"})
-        upload = await o.do.uploads.create("bucket", "a", described, None, o.call())
+        upload = await o.do.uploads.create("bucket", "a", NewObject(described), None, o.call())
         await o.complete(upload, await o.part(upload, 1, b""))
         version = (await o.find("a")).version
         assert (version.content_type, version.headers, version.user_metadata, version.tags, version.size) == (
@@ -118,7 +118,7 @@ async def test_a_part_has_the_requested_checksum_and_that_of_its_upload(tmp_path
         await refusal("InvalidRequest", o.part(sha, 2, b"abc", algorithms=("CRC32",)))
         kept = {}
         for each in (upload, sha):
-            listed = await o.do.uploads.parts("bucket", "a", each.upload_id, 0, 10, o.call())
+            listed = await o.do.upload_reads.parts("bucket", "a", each.upload_id, 0, 10, o.call())
             assert [part.number for part in listed.parts] == [1]
             kept[each.upload_id] = list(listed.parts[0].checksums.items())
         crc = ("CRC32", Checksum(zlib.crc32(b"abc").to_bytes(4, "big")))
@@ -131,7 +131,7 @@ async def test_a_part_with_a_wrong_checksum_or_number_is_refused(tmp_path: Path)
         upload = await o.begin("a")
 
         async def put(number: int, data: bytes, expected: ExpectedDigests, size: int | None) -> object:
-            return await o.do.uploads.put_part(
+            return await o.do.upload_parts.put(
                 "bucket", "a", upload.upload_id, number, Body(data), size=size, expected=expected, call=o.call()
             )
 
@@ -166,7 +166,7 @@ async def test_a_retry_with_the_same_idempotency_key_has_one_effect(tmp_path: Pa
         assert await o.do.uploads.create("bucket", "a", PLAIN, None, o.call("l")) != first
 
         async def put(data: bytes) -> object:
-            return await o.do.uploads.put_part(
+            return await o.do.upload_parts.put(
                 "bucket",
                 "a",
                 first.upload_id,
@@ -180,7 +180,7 @@ async def test_a_retry_with_the_same_idempotency_key_has_one_effect(tmp_path: Pa
         stored = await put(b"one")
         await o.part(first, 1, b"two")
         assert await put(b"one") == stored
-        listed = await o.do.uploads.parts("bucket", "a", first.upload_id, 0, 10, o.call())
+        listed = await o.do.upload_reads.parts("bucket", "a", first.upload_id, 0, 10, o.call())
         assert listed.parts[0].etag == hashlib.md5(b"two").hexdigest()
         assert await put(b"three") != stored
 
@@ -192,15 +192,15 @@ async def test_uploads_in_progress_are_listed_in_order_and_in_pages(tmp_path: Pa
         seen: list[Upload] = []
         key, upload_id = "", b""
         while True:
-            page = await o.do.uploads.list("bucket", "", "", key, upload_id, 2, o.call())
+            page = await o.do.listing.uploads("bucket", "", "", key, upload_id, 2, o.call())
             seen += page.uploads
             if page.next_after is None:
                 break
             key, upload_id = page.next_after
         assert seen == ordered
-        grouped = await o.do.uploads.list("bucket", "", "/", "", b"", 1000, o.call())
+        grouped = await o.do.listing.uploads("bucket", "", "/", "", b"", 1000, o.call())
         assert (len(grouped.uploads), grouped.prefixes) == (3, ("d/",))
-        found = await o.do.uploads.upload("bucket", "a", uploads[1].upload_id, o.call())
+        found = await o.do.upload_reads.upload("bucket", "a", uploads[1].upload_id, o.call())
         assert found.upload == uploads[1]
 
 
@@ -220,7 +220,7 @@ async def test_an_upload_continues_after_restarts_of_daemons_and_members() -> No
             await cluster.stop("chunk-1")
             await cluster.stop("meta-1")
             second = await o.part(upload, 2, datas[1])
-            copied = await o.do.uploads.copy_part(
+            copied = await o.do.upload_parts.copy(
                 Source("bucket", "a"),
                 lambda size: Span(1, size),
                 ("bucket", "a", upload.upload_id, 4),

@@ -11,7 +11,7 @@ import trio
 from api.access.call import Call
 from api.access.principal import Principal, account_id
 from api.http.digests import ExpectedDigests
-from api.operations.values import Description
+from api.operations.values import Description, NewObject
 from cluster.errors import Unavailable
 from cluster.limits import Limits
 from metaraft.protocol.commands.objects import Condition
@@ -346,7 +346,7 @@ async def test_an_upload_in_progress_does_not_end_in_a_bucket_of_another_owner()
             await cluster.apps.operations.objects.put(
                 "handed",
                 "k",
-                Description("text/plain", {}, {}),
+                NewObject(Description("text/plain", {}, {})),
                 body(),
                 size=None,
                 expected=ExpectedDigests(),

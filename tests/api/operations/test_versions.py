@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from api.http.conditions import NO_CONDITION
 from api.http.digests import ExpectedDigests
 from api.http.version_ids import parse_version, version_id, which_id
-from api.operations.values import Deleted, Description, parse_upload_id, shown_version, upload_id
+from api.operations.values import Deleted, Description, NewObject, parse_upload_id, shown_version, upload_id
 from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
@@ -177,12 +177,12 @@ async def test_a_write_after_a_delete_marker_counts_as_a_new_object(tmp_path: Pa
 async def test_each_version_has_its_own_tags(tmp_path: Path) -> None:
     async with running_operations(tmp_path, up=False) as o:
         tagged = Description("text/plain", {}, {}, {"a": "1"})
-        await o.put("a", b"0", description=tagged)
+        await o.put("a", b"0", new=NewObject(tagged))
         assert (await o.find("a")).version.tags == {"a": "1"}
         assert await o.do.objects.set_tags("bucket", "a", {}, o.call()) is None
         assert (await o.find("a")).version.tags == {}
         await enable(o)
-        second = await o.put("a", b"1", description=tagged)
+        second = await o.put("a", b"1", new=NewObject(tagged))
         assert await o.do.objects.set_tags("bucket", "a", {"b": "2"}, o.call()) == second.version_id
         assert await o.do.objects.set_tags("bucket", "a", {"c": "3"}, o.call(), version=Which(None)) == "null"
         assert (await o.find("a")).version.tags == {"b": "2"}

@@ -7,7 +7,7 @@ import trio
 from api.access.principal import ANONYMOUS, Principal
 from api.http.messages import Request, Response, parse_headers
 from api.operations.buckets import Buckets
-from api.operations.listings import Listing, UploadReads
+from api.operations.listings import Listing
 from api.s3.auth.authentication import SignedPayload
 from api.s3.auth.payload import payload_of
 from api.s3.auth.signed_body import open_body
@@ -80,7 +80,6 @@ class Dialect:
         meta: AccessMetadata,
         buckets: Buckets,
         listing: Listing,
-        uploads: UploadReads,
         region: str | None = None,
     ) -> None:
         self._authentication = FixedPrincipal()
@@ -89,7 +88,7 @@ class Dialect:
         self.handlers: dict[str, Handler] = {
             **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
             **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, listing, uploads, regions).table(),
+            **ListingHandlers(buckets, listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
             **cors.table(),
         }
@@ -150,7 +149,7 @@ class MemoryDialect(Dialect):
     ) -> None:
         self.meta = meta or FakeMetadata()
         buckets = Buckets(self.meta, Replicated(3), trio.current_time)
-        super().__init__(self.meta, buckets, Listing(self.meta, clock), UploadReads(self.meta, clock), region)
+        super().__init__(self.meta, buckets, Listing(self.meta, clock), region)
 
     def do(self, command: Command) -> Result:
         """Apply a command to the metadata."""

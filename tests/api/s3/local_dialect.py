@@ -44,7 +44,7 @@ class Caller:
         handlers = {
             **BucketHandlers(buckets, NewBuckets(acls), Regions()).table(),
             **BucketRuleHandlers(acls).table(),
-            **ListingHandlers(buckets, operations.listing, operations.uploads, Regions()).table(),
+            **ListingHandlers(buckets, operations.listing, Regions()).table(),
             **cors.table(),
             **object_handlers(operations, acls, limits, answers, DOMAINS),
         }

@@ -8,7 +8,7 @@ import pytest
 import trio
 
 from api.http.conditions import NO_CONDITION
-from api.operations.values import Source
+from api.operations.values import Changes, NewObject, Source
 from api.steward import garbage_collector
 from api.steward.garbage_collector import Tally
 from api.steward.horizon import Horizon
@@ -201,8 +201,7 @@ async def test_a_copied_object_keeps_its_chunks(tmp_path: Path) -> None:
         await o.do.objects.copy(
             Source("bucket", "a"),
             ("bucket", "b"),
-            replace=None,
-            replace_tags=None,
+            NewObject(Changes()),
             source_condition=NO_CONDITION,
             condition=NO_CONDITION,
             call=o.call(),

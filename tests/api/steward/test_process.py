@@ -95,7 +95,7 @@ async def test_an_abandoned_upload_leaves_the_disks() -> None:
         upload = await uploads.create("default", "big", PLAIN, None, call())
         data = os.urandom(100_000)
         place = ("default", "big", upload.upload_id)
-        await uploads.put_part(
+        await w.apps.operations.upload_parts.put(
             *place, 1, Body(data), size=len(data), expected=ExpectedDigests(algorithms=()), call=call()
         )
         assert files(w) != []
@@ -110,7 +110,7 @@ async def test_an_upload_deleted_with_its_bucket_leaves_the_disks() -> None:
         upload = await w.apps.operations.uploads.create("spare", "big", PLAIN, None, call)
         data, expected = os.urandom(100_000), ExpectedDigests(algorithms=())
         place = ("spare", "big", upload.upload_id)
-        await w.apps.operations.uploads.put_part(*place, 1, Body(data), size=len(data), expected=expected, call=call)
+        await w.apps.operations.upload_parts.put(*place, 1, Body(data), size=len(data), expected=expected, call=call)
         assert files(w) != []
         await w.apps.operations.buckets.delete("spare", call, with_uploads=True)
         await until(lambda: files(w) == [])

@@ -10,7 +10,7 @@ ROOT = Principal(ACCESS, "root", "root")
 
 def dialect(cluster: WholeCluster) -> Dialect:
     on = cluster.apps.operations
-    return Dialect(cluster.apps.meta, on.buckets, on.listing, on.uploads)
+    return Dialect(cluster.apps.meta, on.buckets, on.listing)
 
 
 async def test_a_bucket_works_from_creation_to_deletion() -> None:

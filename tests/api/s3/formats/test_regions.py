@@ -109,7 +109,7 @@ async def test_the_configured_region_is_returned_for_missing_buckets_too() -> No
 async def test_a_cluster_of_level_1_stores_no_region_and_names_the_command_that_helps() -> None:
     async with running_cluster(level=1, chunkds=1) as cluster:
         on = cluster.apps.operations
-        s3 = Dialect(cluster.apps.meta, on.buckets, on.listing, on.uploads)
+        s3 = Dialect(cluster.apps.meta, on.buckets, on.listing)
         refused = await s3.call("PUT", "/bucket", bucket_configuration("eu-west-1"))
         assert (refused.status, refused.code) == (501, "NotImplemented")
         assert "trilith level --raise" in (refused.tree.value("Message") or "")
