@@ -1,22 +1,129 @@
-"""The `trilith` command.
+"""Trilith, an S3-compatible distributed object store: the `trilith` command, and `LocalCluster` for Python programs.
 
-When it is installed, this file is the package `trilith`, and the folder `lib` beside it has all others. They come first
-on the path, also of the processes that the command starts, so other packages with the same names do not replace them.
+Our five packages have common names (`api`, `chaos`, `chunkd`, `cluster`, `metaraft`). So they are installed in
+`trilith/lib`, which only Trilith's own processes have on their path. Importing this module imports none of them.
 """
 
 import os
 import sys
 from pathlib import Path
+from typing import Self
 
-_LIB = Path(__file__).parent / "lib"
+__all__ = ["LocalCluster", "__version__", "main"]
+__version__ = "0.1.0"
+
+_HERE = Path(__file__).absolute().parent
+_PACKAGES = str(_HERE / "trilith" / "lib" if (_HERE / "trilith" / "lib").is_dir() else _HERE)  # else a source tree
+_ROLES = ("api", "api.steward", "chunkd", "metaraft")
 
 
-def main() -> None:
-    """Run the command line interface."""
-    if _LIB.is_dir():
-        sys.path.insert(0, str(_LIB))
-        inherited = os.environ.get("PYTHONPATH")
-        os.environ["PYTHONPATH"] = f"{_LIB}{os.pathsep}{inherited}" if inherited else str(_LIB)
+class LocalCluster:
+    """A real store in a temporary directory, on free ports of the loopback interface, with the empty bucket `default`.
+
+    It has one metadata member and one disk. Entering the context starts it, or raises RuntimeError with the reason.
+    Leaving the context stops it and deletes its data; so does the end of the calling process, even by `kill -9`.
+    """
+
+    endpoint: str
+    """The URL of the S3 and REST APIs."""
+    operator_endpoint: str
+    """The URL of status, metrics and the web console."""
+    access_key: str
+    secret_key: str
+    directory: Path
+    """The cluster's directory, for `trilith COMMAND --dir`."""
+
+    _WAIT_S = 120.0  # for the start and for the end; far more than either takes on a busy machine
+
+    def __enter__(self) -> Self:
+        import subprocess
+        import tempfile
+
+        self.directory = Path(tempfile.mkdtemp(prefix="trilith-"))
+        with tempfile.TemporaryFile() as output:
+            self._process = subprocess.Popen(  # noqa: S603 - ourselves
+                [sys.executable, "-P", "-c", "import sys, trilith; trilith._serve(sys.argv[1])", self.directory],
+                stdin=subprocess.PIPE,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,  # Ctrl-C reaches only the caller, which may need the store while it cleans up
+            )
+            try:
+                if not self._becomes_ready():
+                    output.seek(0)
+                    raise RuntimeError(f"the cluster did not start: {output.read().decode(errors='replace').strip()}")
+            except BaseException:
+                self.__exit__()
+                raise
+        return self
+
+    def _becomes_ready(self) -> bool:
+        import json
+        import time
+
+        file, deadline = self.directory / "endpoints.json", time.monotonic() + self._WAIT_S
+        while not file.exists():
+            if self._process.poll() is not None or time.monotonic() > deadline:
+                return False
+            time.sleep(0.02)
+        urls, keys = json.loads(file.read_bytes()), json.loads((self.directory / "credentials.json").read_bytes())
+        self.endpoint, self.operator_endpoint = urls["object"], urls["operator"]
+        self.access_key, self.secret_key = keys["access_key"], keys["secret_key"]
+        return True
+
+    def __exit__(self, *_: object) -> None:
+        import shutil
+
+        self._process.terminate()
+        try:
+            self._process.communicate(timeout=self._WAIT_S)
+        finally:
+            self._process.kill()
+            shutil.rmtree(self.directory, ignore_errors=True)
+
+
+def _serve(directory: str) -> None:
+    """Run the supervisor of a `LocalCluster` until SIGTERM, or until its caller ends, which closes standard input."""
+    import shutil
+    import signal
+    import threading
+
+    def end_with_caller() -> None:
+        os.read(0, 1)
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # until the supervisor handles it: leave by `finally`
+    threading.Thread(target=end_with_caller, daemon=True).start()
+    try:
+        main(["up", "--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0", "--", directory])
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
+
+
+def main(arguments: list[str] | None = None) -> None:
+    """Run the `trilith` command. Our packages come first on its path and on that of the processes that it starts."""
+    sys.path.insert(0, _PACKAGES)
+    os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_PACKAGES, os.environ.get("PYTHONPATH"))))
     from api.cli.main import main as command
 
-    command()
+    command(arguments)
+
+
+def _find_role() -> None:
+    """Put our packages on the path if this process is `python -P -m ROLE`. `trilith.pth` calls this at Python's start.
+
+    Another program may have the name of a role. So the command must have a role's options, or there must be no other
+    module of that name. Without -P that is unknown, because the current directory is not on the path yet.
+    """
+    from importlib.util import find_spec
+
+    module = sys.orig_argv[-len(sys.argv)]  # at this time sys.argv is "-m" and the module's arguments
+    options = {word.partition("=")[0] for word in sys.argv}
+    if module in _ROLES and (
+        {"--config", "--node"} <= options or (sys.flags.safe_path and find_spec(module.partition(".")[0]) is None)
+    ):
+        sys.path.insert(0, _PACKAGES)
+
+
+if __name__ == "__main__":
+    main()

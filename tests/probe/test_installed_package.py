@@ -1,26 +1,35 @@
 """The wheel, installed where other packages have the names of ours, and used in a project that has them too."""
 
+import json
 import os
+import re
+import shutil
+import signal
 import site
 import subprocess
 import sys
 import venv
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+import trio
 
+from cluster.process import start_time
+from tests.clients.environments import environment
 from tests.folders import short_folder
+from tests.polling import wait_while
 
-pytestmark = pytest.mark.probe
+pytestmark = [pytest.mark.probe, pytest.mark.guarantee]
 
 ROOT = Path(__file__).parents[2]
 NAMES = ("api", "chaos", "chunkd", "cluster", "metaraft")
+PROGRAM, FIXTURE = re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "python.md").read_text("utf-8"), re.DOTALL)
+FINDS = f"import importlib.util; print([name for name in {NAMES} if importlib.util.find_spec(name)])"
 
 
 @pytest.fixture(scope="module")
-def installed() -> Iterator[Path]:
-    """An environment with the wheel and, from this environment, the libraries."""
+def with_wheel():
+    """An environment with the wheel. It borrows the libraries of this environment, and boto3 of the clients'."""
     with short_folder() as folder:
         pip = [sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check"]
         wheel = [*pip, "wheel", "--no-deps", "--no-build-isolation", "--wheel-dir", folder, ROOT]
@@ -28,35 +37,113 @@ def installed() -> Iterator[Path]:
         venv.create(folder / "venv")
         python = folder / "venv" / "bin" / "python"
         subprocess.run([*pip, "--python", python, "install", "--no-deps", *folder.glob("*.whl")], check=True)
-        packages = next((folder / "venv" / "lib").glob("*/site-packages"))
-        (packages / "libraries.pth").write_text("\n".join(site.getsitepackages()))
+        borrowed = [packages_of(environment("aws").parents[1]), *site.getsitepackages()]
+        (packages_of(folder / "venv") / "libraries.pth").write_text("\n".join(map(str, borrowed)))
         yield folder
 
 
-def foreign(folder: Path, *names: str) -> None:
+@pytest.fixture
+def installed(with_wheel):
+    """The same, with an empty project and without the foreign packages of earlier tests."""
+    (with_wheel / "project").mkdir()
+    yield with_wheel
+    for folder in (with_wheel / "project", *(packages_of(with_wheel / "venv") / name for name in NAMES)):
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def packages_of(folder):
+    return next((folder / "lib").glob("*/site-packages"))
+
+
+def foreign(folder, *names):
     """Packages of somebody else."""
     for name in names:
         (folder / name).mkdir(parents=True)
         (folder / name / "__init__.py").write_text("raise ImportError('not of Trilith')\n")
 
 
-def run(folder: Path, *line: str, **environment: str) -> str:
-    """Run a program of the environment in the project's folder; returns its output. It must succeed."""
+def start(folder, *line, **variables):
+    """Start a program of the environment in the project's folder."""
     line = (str(folder / "venv" / "bin" / line[0]), *line[1:])
-    given = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"} | environment
-    done = subprocess.run(line, cwd=folder / "project", env=given, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, (line, done.stdout, done.stderr)
-    return done.stdout
+    given = {name: value for name, value in os.environ.items() if name != "PYTHONPATH"} | variables
+    return subprocess.Popen(line, cwd=folder / "project", env=given, stdout=subprocess.PIPE, text=True)
 
 
-def test_the_documented_modules_are_found_beside_the_command(installed: Path) -> None:
-    (installed / "project").mkdir(exist_ok=True)
+def run(folder, *line, **variables):
+    """The output of such a program, which must succeed."""
+    process = start(folder, *line, **variables)
+    output, _ = process.communicate()
+    assert process.returncode == 0, (line, output)
+    return output
+
+
+def test_the_documented_modules_are_found_beside_the_command(installed):
     for module in ("metaraft", "chunkd", "api", "api.steward"):
         assert "--node NAME" in run(installed, "python", "-P", "-m", module, "--help")
 
 
-def test_a_cluster_runs_beside_other_packages_with_the_same_names(installed: Path) -> None:
-    packages = next((installed / "venv" / "lib").glob("*/site-packages"))
+def test_a_role_runs_beside_other_packages_with_the_same_names(installed):
+    run(installed, "trilith", "init", "c", "--members", "1", "--chunkds", "1")
+    foreign(packages_of(installed / "venv"), *NAMES)
+    shutil.rmtree(installed / "project" / "c" / "chunk-1")
+    run(installed, "python", "-P", "-m", "chunkd", "--config=c/cluster.toml", "--node", "chunk-1", "--prepare")
+    assert any((installed / "project" / "c" / "chunk-1").iterdir())
+
+
+def test_no_other_program_finds_our_packages(installed):
+    (installed / "project" / "tool.py").write_text(FINDS)
+    for line in (("-c", FINDS), ("-m", "tool"), ("-m", "tool", "api"), ("tool.py", "-m", "api", "--config", "--node")):
+        assert run(installed, "python", *line) == "[]\n", line
+
+
+def test_a_project_with_a_package_api_without_init_keeps_working(installed):
+    api = installed / "project" / "api"
+    api.mkdir()
+    (api / "routes.py").write_text("NAME = 'theirs'")
+    (api / "__main__.py").write_text("from api.routes import NAME; print(NAME)")
+    assert run(installed, "python", "-c", "from api.routes import NAME; print(NAME)") == "theirs\n"
+    assert run(installed, "python", "-m", "api", "--config", "file") == "theirs\n"
+    api.rename(packages_of(installed / "venv") / "api")
+    assert run(installed, "python", "-P", "-m", "api", "--help") == "theirs\n"
+
+
+def test_the_module_is_the_command_and_has_its_version(installed):
+    version = run(installed, "python", "-c", "import trilith; print(trilith.__version__)")
+    assert re.fullmatch(r"\d+\.\d+\.\d+\n", version)
+    foreign(installed / "project", *NAMES)
+    assert run(installed, "python", "-m", "trilith", "--version").endswith(f" version {version}")
+
+
+def test_the_examples_of_the_manual_run_and_import_none_of_our_packages(installed):
+    (installed / "project" / "test_example.py").write_text(FIXTURE)
+    assert "1 passed" in run(installed, "python", "-m", "pytest", "-q", "test_example.py")
+    after = f"import sys; print(cluster.directory.exists(), sys.modules.keys() & {set(NAMES)}); {FINDS}"
+    assert run(installed, "python", "-c", PROGRAM + after) == "b'hello'\nFalse set()\n[]\n"
+
+
+def test_a_local_cluster_ends_with_a_killed_caller_and_leaves_nothing(installed):
+    foreign(installed / "project", *NAMES)
+    waits = "import signal, trilith; print(trilith.LocalCluster().__enter__().directory, flush=True); signal.pause()"
+    with start(installed, "python", "-c", waits) as caller:
+        try:
+            directory = Path(caller.stdout.readline().strip())
+            pids = [json.loads(file.read_text()) for file in (directory / "run").glob("*.pid")]
+        finally:
+            caller.send_signal(signal.SIGKILL)
+    assert len(pids) == 5
+    trio.run(wait_while, lambda: directory.exists() or any(map(start_time, pids)))
+
+
+def test_a_local_cluster_that_cannot_start_says_why_and_leaves_nothing(installed):
+    temporary = installed / "project" / os.fsdecode(b"\xff")
+    temporary.mkdir()
+    tries = "import trilith\ntry: trilith.LocalCluster().__enter__()\nexcept RuntimeError as error: print(error)"
+    assert "is not UTF-8" in run(installed, "python", "-c", tries, TMPDIR=str(temporary))
+    assert list(temporary.iterdir()) == []
+
+
+def test_a_cluster_runs_beside_other_packages_with_the_same_names(installed):
+    packages = packages_of(installed / "venv")
     assert not {path.name for path in packages.iterdir()}.intersection(NAMES)
     foreign(packages, *NAMES)
     project = installed / "project"
