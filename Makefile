@@ -3,8 +3,11 @@
 
 VENV := .venv
 BIN := $(VENV)/bin
-# Most tests wait, for processes and for disks: three at a time keep two cores busy.
-SIDE_BY_SIDE := -n 3 --dist loadscope --no-loadscope-reorder
+# One worker for each core of a small machine. With more, the clusters of the tests take the cores from each other.
+WORKERS ?= 2
+PYTEST = $(BIN)/python -m pytest -n $(WORKERS) --dist loadscope --no-loadscope-reorder $(ARGS)
+# What `make test-full` runs. tests/parts.py assigns the tests to the parts.
+PARTS ?= cluster nodes exhaustive models faults long clients tools versions
 INSTALLED := $(VENV)/installed
 TOOLS := $(VENV)/installed-tools
 DIR ?= ./data
@@ -17,15 +20,14 @@ SHELL := bash
 SHORTENED := awk '/^Collecting/ { sub(/[<>=~!;].*/, "", $$2); printf " %s", $$2; fflush() } END { print "" }'
 
 .DEFAULT_GOAL := help
-.PHONY: help setup up down lint types test compile-tests test-processes versions test-long compatibility test-clients bench deb clean
+.PHONY: help setup up down lint types test test-quick test-guarantees test-full versions compatibility bench deb clean
 
 help:
 	@echo 'make up         a cluster under $(DIR), in the foreground until Ctrl-C'
 	@echo 'make test       lint, types, and the quick tests'
-	@echo 'make test-processes  the tests of real processes, of every crash, and the quick ones of real clients'
+	@echo 'make test-guarantees  a test on real processes for each guarantee; boto3, the AWS CLI and rclone'
+	@echo 'make test-full  all other tests; PARTS=... chooses among: $(PARTS)'
 	@echo 'make versions   a cluster on the lowest and on the newest libraries that pyproject.toml allows'
-	@echo 'make test-long  the tests that take minutes each'
-	@echo 'make test-clients  clients that people use, a browser among them (chromium, chromedriver)'
 	@echo 'make bench      figures of a cluster on this machine, beside the limits of the machine'
 	@echo 'make compatibility  writes docs/compatibility.md from the tests of the S3 dialect'
 	@echo 'make deb        a Debian package in dist'
@@ -61,26 +63,24 @@ types: setup
 	$(BIN)/mypy
 
 test: setup
-	@$(MAKE) --no-print-directory --jobs 2 lint types compile-tests
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m 'not long and not probe and not exhaustive and not clients' $(ARGS)
+	@$(MAKE) --no-print-directory --jobs 3 lint types test-quick
 
-# Each worker would compile all tests itself, at the same time as the others: pytest adds messages to their assertions.
-compile-tests: setup
-	@$(BIN)/python -m pytest --collect-only -qq >/dev/null
+# A fixed hash seed gives sets the same order in each run.
+test-quick test-guarantees: test-%: setup
+	PYTHONHASHSEED=0 $(PYTEST) --part $*
 
-test-processes: setup
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) --hypothesis-profile thorough \
-	  -m 'not long and (probe or exhaustive or hypothesis or quick)' $(ARGS)
+test-full: setup
+	@$(MAKE) --no-print-directory --keep-going $(addprefix part-,$(PARTS))
+
+part-%: setup
+	@.ci/packages
+	@case $* in clients|tools) sh tests/clients/install.sh ;; esac
+	$(PYTEST) --part $*
+
+part-versions: versions ;
 
 versions: setup
 	$(BIN)/python .ci/versions.py
-
-test-long: setup
-	$(BIN)/python -m pytest $(SIDE_BY_SIDE) -m long $(ARGS)
-
-test-clients: setup
-	@sh tests/clients/install.sh
-	$(BIN)/python -m pytest -m clients $(ARGS)
 
 compatibility: setup
 	$(BIN)/python -m tests.compatibility

@@ -23,15 +23,15 @@ from xdist.scheduler import LoadScopeScheduling
 
 import tests.examples  # noqa: F401 - registers the profiles of Hypothesis
 from tests.folders import wait_removed
+from tests.parts import GATE, PARTS, runs_in
 
 SIM_SEED = "TRILITH_SIM_SEED"
-"""Environment variable: the first seed of the simulator. If it is not set, it is random, and the report has it."""
+"""Environment variable: the first seed of the simulator. Its default is random in the parts of `make test-full`,
+and 1 everywhere else."""
 
 MEMORY = "/dev/shm"
 MEMORY_FREE_MIN = 4 << 30
 """Chosen: the largest test leaves 300 MB, and a folder is removed after its test."""
-
-settings.load_profile("quick")
 
 _CLIENTS = PurePosixPath("tests/clients")
 
@@ -44,11 +44,25 @@ class _ByFile(LoadScopeScheduling):
         return str(_CLIENTS) if PurePosixPath(file).is_relative_to(_CLIENTS) else file
 
 
-def pytest_configure() -> None:
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=PARTS, help="run one part of the tests (tests/parts.py)")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    """Select the tests of the part. The clients come first, because they are the largest group."""
+    if part := config.getoption("part"):
+        items[:] = [item for item in items if runs_in(part, item)]
+        items.sort(key=lambda item: not item.nodeid.startswith(str(_CLIENTS)))
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_configure(config: pytest.Config) -> None:
     """Restore SIGINT, which a shell ignores for background jobs and their child processes, and set the environment."""
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    os.environ.setdefault(SIM_SEED, str(secrets.randbits(40)))  # the workers inherit both
+    part = config.getoption("part")
+    settings.load_profile("thorough" if part == "exhaustive" else "quick")
+    os.environ.setdefault(SIM_SEED, "1" if part in (None, *GATE) else str(secrets.randbits(40)))  # for the workers too
     if os.access(MEMORY, os.W_OK) and shutil.disk_usage(MEMORY).free > MEMORY_FREE_MIN:
         tempfile.tempdir = os.environ.setdefault("TMPDIR", MEMORY)
 

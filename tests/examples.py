@@ -1,4 +1,4 @@
-"""The number of examples of property tests: all in `make test-processes`, a quarter in `make test`."""
+"""The number of examples of property tests: all in `make test-full`, a quarter in `make test`."""
 
 from hypothesis import HealthCheck, settings
 

@@ -1,7 +1,7 @@
 """Installs the clients of PyPI and npm, each in its own environment, and finds those of Debian.
 
 An environment is created for each list of requirements, and again when the list has changed. `install.sh` installs the
-system packages; `make test-clients` runs it first.
+system packages; `make test-full` runs it first.
 """
 
 import shutil

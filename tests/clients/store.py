@@ -20,12 +20,13 @@ from cluster.config import FILE_NAME, ApiConfig, dump, load
 from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.ports import free_ports
 from tests.clients.scenarios.steps import MIB
+from tests.patience import patient
 from tests.polling import block_until
 
 
 def roles_with_https(folder: Path) -> Roles:
     """A cluster with an API for HTTP and one for HTTPS as `localhost`, not started yet."""
-    roles = Roles(folder)
+    roles = Roles(patient(folder))
     identity.make_ca(folder / "tls", roles.config.cluster_id)
     identity.make_node_certificate(folder / "tls", "localhost")
     port, admin_port = free_ports(2)

@@ -242,7 +242,7 @@ def check_public_access(aws: Aws, name: str) -> None:
     aws.api("put-bucket-policy", bucket=name, policy=refused, refused="AccessDenied")
 
 
-@pytest.mark.quick
+@pytest.mark.guarantee
 def test_current_aws_s3_transfers_files(aws: Aws) -> None:
     check_s3(aws)
 
@@ -255,7 +255,7 @@ def test_current_aws_s3api_sends_single_requests(aws: Aws) -> None:
     check_calls(aws)
 
 
-@pytest.mark.quick
+@pytest.mark.guarantee
 def test_current_aws_manages_users_roles_policies_and_acls(aws: Aws) -> None:
     check_access(aws)
 

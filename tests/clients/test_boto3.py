@@ -10,18 +10,18 @@ from tests.clients.programs import Programs
 pytestmark = pytest.mark.clients
 
 
-@pytest.mark.quick
+@pytest.mark.guarantee
 @pytest.mark.parametrize("scenario", ["boto3_core", "boto3_transfers"])
 def test_current_boto3_does_everyday_work(programs: Programs, scenario: str) -> None:
     programs.scenario(environment("aws"), scenario)
 
 
-@pytest.mark.quick
+@pytest.mark.guarantee
 def test_current_boto3_uses_virtual_host_style(programs: Programs) -> None:
     programs.scenario(environment("aws"), "boto3_core", programs.store.virtual)
 
 
-@pytest.mark.quick
+@pytest.mark.guarantee
 @pytest.mark.parametrize("https", [False, True], ids=["http", "https"])
 def test_current_boto3_sends_checksums_and_writes_conditionally(programs: Programs, https: bool) -> None:
     programs.scenario(environment("aws"), "boto3_current", programs.store.https if https else "")
@@ -33,6 +33,6 @@ def test_boto3_of_debian_does_everyday_work_without_checksums(programs: Programs
     programs.scenario(Path("/usr/bin/python3"), scenario)
 
 
-@pytest.mark.quick
+@pytest.mark.guarantee
 def test_current_boto3_manages_users_roles_policies_and_acls(programs: Programs) -> None:
     programs.scenario(environment("aws"), "boto3_iam")

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 from api.cli.hosts.host import host, read_hosts
 from tests.clients.environments import environment
 
-pytestmark = [pytest.mark.clients, pytest.mark.quick]
+pytestmark = pytest.mark.clients
 
 CHART = Path(__file__).resolve().parents[2] / "cluster" / "helm"
 

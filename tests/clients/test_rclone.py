@@ -24,6 +24,7 @@ def rclone(programs: Programs) -> Client:
     return Client(programs, program("rclone"), "--quiet", make_bucket="mkdir", scheme="t:")
 
 
+@pytest.mark.guarantee
 def test_rclone_synchronises_and_compares_folders(rclone: Client) -> None:
     bucket, source, target = rclone.bucket("folders"), plant(rclone.folder / "source"), rclone.folder / "target"
     rclone("sync", source, f"{bucket}/in")
@@ -50,6 +51,7 @@ def test_rclone_synchronises_and_compares_folders(rclone: Client) -> None:
     assert bucket.removeprefix("t:") not in rclone("lsd", "t:")
 
 
+@pytest.mark.guarantee
 def test_rclone_lists_and_fetches_versions_and_cleans_them_up(rclone: Client) -> None:
     bucket = rclone.bucket("versions")
     rclone("backend", "versioning", bucket, "Enabled")

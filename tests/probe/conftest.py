@@ -13,6 +13,7 @@ from chaos.harness.processes import Roles
 from chaos.harness.signing import Signer
 from tests import folders
 from tests.http_response import HttpResponse
+from tests.patience import patient
 from tests.polling import block_until
 
 
@@ -82,14 +83,14 @@ def short_folder() -> Iterator[Path]:
 @pytest.fixture(scope="module")
 def cluster(short_folder: Path) -> Iterator[LocalCluster]:
     """A supervised cluster of the default shape, shared by the tests of a module: each uses its own keys."""
-    with LocalCluster(short_folder) as running:
+    with LocalCluster(patient(short_folder)) as running:
         yield running
 
 
 @pytest.fixture
 def roles(folder: Path) -> Iterator[Roles]:
     """A cluster without a supervisor: killed processes are not restarted."""
-    with Roles(folder) as running:
+    with Roles(patient(folder)) as running:
         yield running
 
 

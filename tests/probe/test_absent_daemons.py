@@ -12,6 +12,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from chaos.harness.processes import Roles
 from cluster.local.create import Shape
+from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 
@@ -60,10 +61,11 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
             assert http("GET", f"/objects/{key}").body == body
 
 
+@pytest.mark.guarantee
 def test_chunks_written_during_a_short_outage_get_their_replicas_when_it_ends(folder: Path) -> None:
-    """With the default timings, by which no disk becomes absent and no periodic count is due."""
+    """No disk is down long enough to count as absent, and no periodic scan is due."""
 
-    with Roles(folder, Shape(chunkds=4)) as roles:
+    with Roles(patient(folder, Shape(chunkds=4))) as roles:
         http, operator = Http(roles.access()), Http(roles.access(operator=True))
 
         def status() -> dict[str, Any]:

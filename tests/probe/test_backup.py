@@ -20,6 +20,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from tests.http_response import HttpResponse
 from tests.load import load_in_threads
+from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 
@@ -61,9 +62,9 @@ class Content:
 
     def put_chunk(self, site: Site, key: str, size: int) -> None:
         """Store an object of one chunk, and note the name of its chunk file."""
-        before = chunk_files(site.folder)
+        before = {file.name for file in chunk_files(site.folder)}  # names: a late replica of these may still arrive
         self.put(site, f"/objects/{key}", os.urandom(size))
-        self.chunk_of[key] = next(iter(chunk_files(site.folder) - before)).name
+        (self.chunk_of[key],) = {file.name for file in chunk_files(site.folder)} - before
 
     def check(self, site: Site) -> None:
         """Check that all objects have the same bytes."""
@@ -139,7 +140,7 @@ def restored(short_folder: Path) -> Iterator[Restored]:
     old, new = Site(short_folder / "o"), Site(short_folder / "n")
     file = short_folder / "snapshot"
     old.trilith("init", old.folder, "--transport", "tcp")
-    old.set_timings(horizon_s=2)  # deleted chunks soon move to the trash
+    be_patient(old.folder, horizon_s=2)  # deleted chunks soon move to the trash
     with old:
         content = fill(old)
         with writing(old) as acknowledged:
@@ -162,11 +163,12 @@ def restored(short_folder: Path) -> Iterator[Restored]:
     assert made["lost_keys"] == []
     for node in old.config.chunkd:
         new.trilith("snapshot", "adopt", old.folder / node.directory, "--dir", new.folder)
-    new.set_timings(horizon_s=2, trash_s=0)
+    be_patient(new.folder, horizon_s=2, trash_s=0)
     with new:
         yield Restored(new, content, later, saved["revision"])
 
 
+@pytest.mark.guarantee
 def test_a_restored_cluster_has_all_that_was_acknowledged_before_the_snapshot(restored: Restored) -> None:
     site = restored.site
     found = json.loads(site.trilith("snapshot", "check", site.folder, "--json"))

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.processes import Roles
+from tests.patience import patient
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -31,7 +32,7 @@ def roles(short_folder: Path, traces: Path) -> Iterator[Roles]:
     names = [f"{kind}-{n}" for kind in ("meta", "chunk") for n in (1, 2, 3)]
     options = ["-D", "-f", "-ttt", "-T", "-y", "-e", CALLS]
     wrap = {name: [strace, *options, "-o", str(traces / f"{name}.trace")] for name in names}
-    with Roles(short_folder, wrap=wrap) as running:
+    with Roles(patient(short_folder), wrap=wrap) as running:
         assert Http(running.access())("PUT", "/objects/first", b"x").status == 201
         yield running
 
@@ -72,6 +73,7 @@ def synced_journals(traces: Path, begin: float, end: float) -> int:
     )
 
 
+@pytest.mark.guarantee
 def test_chunks_directories_and_journals_are_synced_before_the_response(traces: Path, http_to: Http) -> None:
     begin, end = timed_put(http_to, "large", os.urandom(1_000_000))
     stored = 0
@@ -87,5 +89,6 @@ def test_chunks_directories_and_journals_are_synced_before_the_response(traces: 
     assert synced_journals(traces, begin, end) >= 2
 
 
+@pytest.mark.guarantee
 def test_a_small_object_is_synced_in_two_journals_before_the_response(traces: Path, http_to: Http) -> None:
     assert synced_journals(traces, *timed_put(http_to, "small", b"x" * 1000)) >= 2

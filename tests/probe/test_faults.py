@@ -10,7 +10,7 @@ import socket
 import subprocess
 import threading
 import time
-from collections.abc import Callable, Iterator, Set
+from collections.abc import Callable, Set
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -27,24 +27,33 @@ from cluster.local.create import Shape
 from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.objects import GetObject
+from tests.patience import patient
 from tests.polling import block_until, until
 from tests.probe.conftest import Http, leader_of
 
 pytestmark = pytest.mark.probe
 
 
-@pytest.fixture(scope="module")
-def cluster(short_folder: Path) -> Iterator[Roles]:
-    """The cluster of all tests here."""
-    with Roles(short_folder, Shape(transport="tcp")) as running:
+@pytest.fixture
+def roles(request, folder):
+    """A cluster for one test, which may damage it. Only the tests that measure time have the default timings."""
+    shape = Shape(transport="tcp")
+    with Roles(folder if "default_timings" in request.fixturenames else patient(folder, shape), shape) as running:
         yield running
 
 
 @pytest.fixture
-def roles(cluster: Roles) -> Iterator[Roles]:
-    """The cluster with all processes running; those that a test kills are started again after it."""
-    yield cluster
-    cluster.restore()
+def default_timings():
+    """Asks `roles` for the default timings."""
+
+
+@pytest.mark.guarantee
+async def test_the_history_stays_linearizable_while_each_kind_of_process_is_killed(folder):
+    """Writes are acknowledged before and after each kill, however long that takes."""
+    lines = []
+    extent = Extent(len(kills.KINDS))
+    report = await kills.run(patient(folder), "each", extent, seed=7, clients=4, say=lines.append, large=False)
+    assert (report.violations, report.lost, report.faults) == ([], 0, len(kills.KINDS)), (report, lines)
 
 
 async def test_kill_9_under_load_loses_nothing(folder: Path) -> None:
@@ -54,6 +63,7 @@ async def test_kill_9_under_load_loses_nothing(folder: Path) -> None:
     assert report.acknowledged_writes > 100
 
 
+@pytest.mark.usefixtures("default_timings")
 @pytest.mark.parametrize("which", ["leader", "follower"])
 def test_reads_and_writes_work_without_one_member_and_one_chunk_daemon(roles: Roles, http_to: Http, which: str) -> None:
     body = os.urandom(20_000_000)
@@ -77,6 +87,7 @@ def until_2xx(http_to: Http, method: str, path: str, body: bytes) -> float:
     return time.monotonic() - began
 
 
+@pytest.mark.usefixtures("default_timings")
 def test_requests_are_refused_within_five_seconds_without_two_members(roles: Roles, http_to: Http) -> None:
     assert http_to("PUT", "/objects/x", b"kept").status in (200, 201)
     roles.kill("meta-1")
@@ -125,7 +136,7 @@ def truncate(file: Path) -> None:
     os.truncate(file, file.stat().st_size // 2)
 
 
-@pytest.mark.parametrize("corrupt", [flip_bit, truncate, Path.unlink])
+@pytest.mark.parametrize("corrupt", [pytest.param(flip_bit, marks=pytest.mark.guarantee), truncate, Path.unlink])
 def test_corrupt_replicas_are_skipped_and_never_served(
     roles: Roles, http_to: Http, corrupt: Callable[[Path], None]
 ) -> None:
@@ -193,6 +204,7 @@ def raw_get(http_to: Http, path: str) -> tuple[int, bytes]:
     return reply.status, reply.body
 
 
+@pytest.mark.guarantee
 def test_an_aborted_upload_creates_no_object(roles: Roles, http_to: Http) -> None:
     access = roles.access()
     host, _, port = access.endpoint.removeprefix("http://").partition(":")

@@ -12,12 +12,11 @@ import venv
 from pathlib import Path
 
 import pytest
-import trio
 
 from cluster.process import start_time
 from tests.clients.environments import environment
 from tests.folders import short_folder
-from tests.polling import wait_while
+from tests.polling import block_until
 
 pytestmark = [pytest.mark.probe, pytest.mark.guarantee]
 
@@ -131,7 +130,7 @@ def test_a_local_cluster_ends_with_a_killed_caller_and_leaves_nothing(installed)
         finally:
             caller.send_signal(signal.SIGKILL)
     assert len(pids) == 5
-    trio.run(wait_while, lambda: directory.exists() or any(map(start_time, pids)))
+    block_until(lambda: not directory.exists() and not any(map(start_time, pids)))
 
 
 def test_a_local_cluster_that_cannot_start_says_why_and_leaves_nothing(installed):

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from cluster.process import read_pid
+from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, name_of, trilith
 
@@ -108,6 +109,7 @@ def hosts(short_folder: Path) -> Iterator[Hosts]:
         first = str(made.folders[1])
         try:
             trilith(1, "init", first, "--listen", address_of(1))
+            be_patient(made.folders[1])
             trilith(1, "up", first, "--detach")
             with made.invitation("--hosts", "2") as token:
                 made.join(token, 2, 3)
@@ -155,6 +157,7 @@ def test_the_cluster_key_is_not_replaced_before_the_other_hosts_have_the_new_one
         assert f"OtherHosts: other hosts ({', '.join(map(address_of, others))})" in refused.stderr
 
 
+@pytest.mark.guarantee
 def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> None:
     assert sorted(hosts.members(2).values()) == [address_of(host) for host in (1, 2, 3)]
     data = tmp_path / "data"

@@ -11,8 +11,10 @@ import pytest
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
+from cluster.local.create import Shape
 from cluster.ports import free_ports
 from tests.load import load_in_threads
+from tests.patience import patient
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -33,7 +35,7 @@ def storing(access: Access) -> Iterator[list[str]]:
 
 
 def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_path: Path) -> None:
-    with LocalCluster(tmp_path / "c", "--transport", "tcp") as cluster:
+    with LocalCluster(patient(tmp_path / "c", Shape(transport="tcp"))) as cluster:
         folder = ["--dir", str(cluster.folder)]
         config = cluster.config
         with storing(cluster.access()) as stored:

@@ -34,6 +34,7 @@ def read_first(cluster: LocalCluster, path: Path) -> bool:
     return path.parents[2].name == ("chunk-2" if preferred is None else disks[preferred])
 
 
+@pytest.mark.guarantee
 def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster: LocalCluster) -> None:
     http = Http(cluster.access())
     bodies = {f"k{size}": os.urandom(size) for size in SIZES}

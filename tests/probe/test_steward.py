@@ -13,6 +13,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import RoleExit
 from cluster.local.supervisor import role_command
+from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 
@@ -22,10 +23,7 @@ pytestmark = pytest.mark.probe
 @pytest.fixture(scope="module")
 def cluster(short_folder: Path) -> Iterator[LocalCluster]:
     """A cluster that deletes unreferenced chunks after two seconds, and keeps no trash."""
-    made = LocalCluster(short_folder)
-    made.command("init", str(short_folder))
-    made.set_timings(horizon_s=2, trash_s=0)
-    with made:
+    with LocalCluster(patient(short_folder, horizon_s=2, trash_s=0)) as made:
         yield made
 
 
@@ -50,6 +48,7 @@ def rounds(cluster: LocalCluster) -> list[dict[str, object]]:
     return [entry for line in lines if (entry := json.loads(line))["event"] == "gc_round_done"]
 
 
+@pytest.mark.guarantee
 def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalCluster) -> None:
     http = Http(cluster.access())
     kept = os.urandom(100_000)

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any
 
 import botocore.session
-import msgspec
 import pytest
 from botocore.client import BaseClient
 from botocore.config import Config
@@ -17,6 +16,7 @@ from chaos.harness.processes import Roles
 from cluster.local.create import Shape
 from tests.api.iam.sdk import document, trust
 from tests.folders import short_folder
+from tests.patience import patient
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -66,10 +66,8 @@ class Clients:
 def clients() -> Iterator[Clients]:
     """Clients of a cluster with several API processes and one object."""
     with short_folder() as folder:
-        roles = Roles(folder / "c", Shape(apis=APIS))
-        timings = msgspec.structs.replace(roles.config.timings, failed_login_s=0.001)  # revoked keys fail by hundreds
-        roles.configure(msgspec.structs.replace(roles.config, timings=timings))
-        with roles:
+        created = patient(folder / "c", Shape(apis=APIS), failed_login_s=0.001)  # revoked keys fail by hundreds
+        with Roles(created) as roles:
             made = Clients(roles)
             made.s3[0].create_bucket(Bucket=BUCKET, ObjectOwnership="ObjectWriter")
             made.s3[0].put_public_access_block(Bucket=BUCKET, PublicAccessBlockConfiguration={})
@@ -202,6 +200,7 @@ def check(clients: Clients, change: str, trials: int) -> None:
 
 
 @pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.guarantee
 def test_the_next_request_to_any_api_process_is_refused(clients: Clients, change: str) -> None:
     check(clients, change, trials=3)
 

@@ -90,6 +90,7 @@ async def test_killed_leaders_lose_nothing_and_recover() -> None:
         await until(client.status, equal_rows)
 
 
+@pytest.mark.guarantee
 async def test_after_a_kill_of_all_members_no_acknowledged_write_is_missing() -> None:
     async with running() as (_, processes, client):
         for number in range(20):
@@ -102,6 +103,7 @@ async def test_after_a_kill_of_all_members_no_acknowledged_write_is_missing() ->
         assert await names(client) == [f"b-{number:02}" for number in range(20)]
 
 
+@pytest.mark.guarantee
 async def test_a_paused_leader_returns_no_stale_state_when_it_resumes() -> None:
     async with running() as (config, processes, client):
         leader = await led_by(client)
@@ -123,6 +125,7 @@ async def test_a_paused_leader_returns_no_stale_state_when_it_resumes() -> None:
             assert found == [["written-meanwhile"]] * 20
 
 
+@pytest.mark.guarantee
 async def test_a_lost_response_is_retried_under_its_key_and_has_one_effect() -> None:
     async with running() as (_, processes, client):
         leader = await led_by(client)
@@ -140,6 +143,7 @@ async def test_a_lost_response_is_retried_under_its_key_and_has_one_effect() -> 
         assert await names(client) == ["once"]
 
 
+@pytest.mark.guarantee
 async def test_with_two_members_down_all_requests_are_refused_within_the_deadline() -> None:
     async with running() as (_, processes, client):
         leader = await led_by(client)

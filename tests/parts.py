@@ -1,0 +1,32 @@
+"""The parts of the test suite. Markers and files put each test into one part; `pytest --part NAME` runs that part.
+
+`make test` runs the part `quick`, `.ci/run` adds `guarantees`, and `make test-full` runs all others.
+"""
+
+GATE = ("quick", "guarantees")
+"""The parts that CI runs. Their seeds are fixed, and none of their tests depends on the speed of the machine."""
+
+PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools")
+
+_TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "deployment", "test_helm", "test_prometheus"))
+
+
+def part_of(test_id, markers):
+    if "guarantee" in markers:
+        return "guarantees"
+    if "clients" in markers:
+        return "tools" if test_id.startswith(_TOOLS) else "clients"
+    if "long" in markers and "probe" in markers:
+        return "faults" if test_id.startswith("tests/probe/test_chaos.py") else "long"
+    if "long" in markers:
+        return "models"
+    if "probe" in markers:
+        return "cluster" if test_id.startswith("tests/probe/") else "nodes"
+    return "exhaustive" if "exhaustive" in markers else "quick"
+
+
+def runs_in(part, item):
+    """Whether a part runs the test. The part `exhaustive` repeats the quick property tests, with more examples."""
+    markers = {marker.name for marker in item.iter_markers()}
+    own = part_of(item.nodeid, markers)
+    return own == part or (own == "quick" and part == "exhaustive" and "hypothesis" in markers)

@@ -1,0 +1,37 @@
+"""Clusters whose tests do not depend on the speed of the machine.
+
+With the default timings, a process that waits half a second for a core causes an election, and one that waits five
+seconds fails a request. Tests that measure what the defaults achieve do not use this module, and are not in CI.
+"""
+
+from dataclasses import replace
+
+import msgspec
+
+from cluster.config import FILE_NAME, dump, load
+from cluster.limits import Timings
+from cluster.local.create import Shape, create
+from cluster.ports import free_ports
+
+PATIENT = Timings(
+    election_timeout_min_s=1.5,
+    election_timeout_max_s=3.0,
+    leader_fallback_s=3.0,
+    metadata_deadline_s=25.0,
+    memory_wait_s=25.0,
+    connect_s=10.0,
+)
+
+
+def be_patient(folder, **timings):
+    """Give a cluster that is not running the patient timings, and these others."""
+    changed = msgspec.structs.replace(load(folder / FILE_NAME), timings=msgspec.structs.replace(PATIENT, **timings))
+    (folder / FILE_NAME).write_text(dump(changed))
+
+
+def patient(folder, shape=None, **timings):
+    """Create a patient cluster on free ports, and return its folder: for `Roles`, `LocalCluster` or a run of faults."""
+    port, admin_port = free_ports(2)
+    create(folder, replace(shape or Shape(), port=port, admin_port=admin_port))
+    be_patient(folder, **timings)
+    return folder
