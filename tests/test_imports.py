@@ -53,7 +53,7 @@ api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
 api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
 api.cli.local < api.cli.nodes
-api.cli.metadata < api.cli.check
+api.cli.check < api.cli.metadata < api.cli.hosts
 api.cli.users < api.cli.importing
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz

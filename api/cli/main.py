@@ -1,45 +1,59 @@
 """The command `trilith`. Its exit codes are `cluster.exit_codes.CommandExit`.
 
-The module of a command is imported when the command runs: storing a small object must not wait for the imports of the
-supervisor.
+The module of a command is imported only when the command runs, so that a small command such as `ls` starts quickly.
 """
 
 import importlib
 import os
 import sys
 from io import TextIOWrapper
+from typing import cast
 
 import click
 from click.shell_completion import CompletionItem
 
-from api.cli.external import external_command
-
 _MODULES = {
-    **dict.fromkeys(("init", "up", "down", "service"), "local.up"),
-    "node": "nodes.node",
-    "snapshot": "metadata.snapshot",
-    "completion": "shell.completion",
-    "man": "shell.man",
-    "status": "local.status",
-    "check": "external",
-    "join": "external",
-    "host": "external",
-    "metrics": "monitoring.commands",
-    "member": "external",
-    "level": "external",
-    "cluster-key": "external",
-    "user": "users.users",
-    "key": "users.keys",
-    "policy": "users.policies",
-    "share": "users.share",
-    "uploads": "objects.uploads",
-    **dict.fromkeys(("mb", "rb", "ls", "versioning", "bucket"), "objects.buckets"),
-    **dict.fromkeys(("put", "get", "cat", "cp", "rm", "stat"), "objects.objects"),
-    "sync": "objects.sync",
-    **dict.fromkeys(("find", "du"), "objects.search"),
-    **dict.fromkeys(("tag", "cors"), "objects.settings"),
+    **dict.fromkeys(("init", "up", "down", "service"), ".local.up"),
+    "status": ".local.status",
+    **dict.fromkeys(("mb", "rb", "ls", "versioning", "bucket"), ".objects.buckets"),
+    **dict.fromkeys(("put", "get", "cat", "cp", "rm", "stat"), ".objects.objects"),
+    **dict.fromkeys(("find", "du"), ".objects.search"),
+    **dict.fromkeys(("tag", "cors"), ".objects.settings"),
+    "sync": ".objects.sync",
+    "uploads": ".objects.uploads",
+    "user": ".users.users",
+    "key": ".users.keys",
+    "policy": ".users.policies",
+    "share": ".users.share",
+    "cluster-key": ".users.cluster_key",
+    "node": ".hosts.invite",  # it adds `invite` to the group of `api.cli.nodes.node`
+    "join": ".hosts.join",
+    "host": ".hosts.host",
+    "member": ".metadata.member",
+    "level": ".metadata.level",
+    "snapshot": ".metadata.backup",
+    "check": ".check.command",
+    "import": ".importing.command",
+    "metrics": ".monitoring.commands",
+    "completion": ".shell.completion",
+    "man": ".shell.man",
+    "chaos": "chaos.__main__",  # `api` does not depend on `chaos`, and knows only this name
 }
-"""The module of each command."""
+"""The module of each command. The command has its own name there, or else it is the module's `main`."""
+
+_SUMMARIES = {
+    "chaos": "Fault injection, simulation and benchmarks.",
+    "check": "Compare objects, replicas and disks of the running cluster.",
+    "cluster-key": "Replace the key that encrypts users' secret keys.",
+    "host": "Run this host of a cluster that its hosts form by themselves.",
+    "import": "Copy buckets and users of another S3 store.",
+    "join": "Make this host part of a cluster that has invited it.",
+    "level": "Show the feature level, or raise it after an upgrade.",
+    "member": "List metadata members, replace one, or move the leader.",
+    "node": "Restart single nodes; invite hosts; add and remove chunk daemons.",
+    "snapshot": "Back up the metadata, and restore a cluster from it.",
+}
+"""The lines of `trilith --help` for the commands whose modules are slow to import."""
 
 _OTHER_NAMES = {
     **dict.fromkeys(("delete", "remove", "del"), "rm"),
@@ -59,15 +73,25 @@ _OTHER_NAMES = {
 
 
 class _Commands(click.Group):
-    def list_commands(self, ctx: click.Context) -> list[str]:
-        return sorted({*_MODULES, *super().list_commands(ctx)})
+    """The commands of `_MODULES`."""
 
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+    def list_commands(self, _ctx: click.Context) -> list[str]:
+        return sorted(_MODULES)
+
+    def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
         if cmd_name not in _MODULES:
-            return super().get_command(ctx, cmd_name)
-        found = getattr(importlib.import_module(f"api.cli.{_MODULES[cmd_name]}"), cmd_name.replace("-", "_"))
+            return None
+        names = vars(importlib.import_module(_MODULES[cmd_name], "api.cli"))
+        found = names.get(cmd_name.replace("-", "_")) or names["main"]
         assert isinstance(found, click.Command)
         return found
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the commands, without importing those that have a summary here."""
+        listed = click.Group(commands=[click.Command(name, help=text) for name, text in _SUMMARIES.items()])
+        for name in _MODULES.keys() - _SUMMARIES.keys():
+            listed.add_command(cast(click.Command, self.get_command(ctx, name)), name)
+        listed.format_commands(ctx, formatter)
 
     def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem[str]]:
         """Names of commands, without importing them for their help texts."""
@@ -105,10 +129,6 @@ def main() -> None:
 
 if "_TRILITH_COMPLETE" in os.environ:  # a shell completes a command line
     importlib.import_module("api.cli.shell.completion")
-
-main.add_command(external_command("import", "Copy buckets and users of another S3 store.", "api.cli.importing"))
-main.add_command(external_command("chaos", "Fault injection, simulation and benchmarks.", "chaos"))
-
 
 if __name__ == "__main__":
     main()

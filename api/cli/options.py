@@ -10,9 +10,10 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from api.cli.shell.names import complete_folder
-from api.client.endpoint import find
+from api.client.endpoint import directory_of, find
 from api.client.http import Client
 from api.client.names import without_scheme
+from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
 
 if TYPE_CHECKING:
@@ -24,7 +25,22 @@ _SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 _UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
-_DIRECTORY_HELP = "Folder of a local cluster (or TRILITH_DIR; default ./data)."
+def dir_option[F: Callable[..., Any]](
+    what: str = "the cluster, on one of its hosts", name: str = "directory"
+) -> Callable[[F], F]:
+    """The option --dir, for the folder of `what`."""
+    text = f"Folder of {what} (or TRILITH_DIR; default ./data)."
+    return click.option("--dir", name, shell_complete=complete_folder, help=text)
+
+
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+plan_option = click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
+yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+
+
+def config_of(directory: str | None) -> Config:
+    """The configuration in the folder that --dir names. Raises Refused (BadConfig)."""
+    return load(directory_of(directory) / FILE_NAME)
 
 
 class Size(click.ParamType[int]):
@@ -106,15 +122,15 @@ def directory_argument(*, required: bool = False) -> Callable[[Callable[..., Non
 
     def decorate(function: Callable[..., None]) -> Callable[..., None]:
         @functools.wraps(function)
-        def run(*, directory: str | None, dir_option: str | None, **others: Any) -> None:
-            given = [text for text in (directory, dir_option) if text is not None]
+        def run(*, directory: str | None, by_option: str | None, **others: Any) -> None:
+            given = [text for text in (directory, by_option) if text is not None]
             if len(set(map(Path, given))) > 1:
                 raise click.UsageError("DIRECTORY and --dir name two clusters; give one of them")
             if required and not given:
                 raise click.UsageError("Missing argument 'DIRECTORY'.")
             function(directory=given[0] if given else None, **others)
 
-        option = click.option("--dir", "dir_option", shell_complete=complete_folder, help="The same as DIRECTORY.")
+        option = click.option("--dir", "by_option", shell_complete=complete_folder, help="The same as DIRECTORY.")
         metavar = "DIRECTORY" if required else None
         return click.argument("directory", required=False, metavar=metavar, shell_complete=complete_folder)(option(run))
 
@@ -123,15 +139,7 @@ def directory_argument(*, required: bool = False) -> Callable[[Callable[..., Non
 
 def reaches_operator[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Options of every command that uses the operator port of a running cluster."""
-    for option in (
-        click.option("--json", "as_json", is_flag=True, help="Print JSON."),
-        click.option(
-            "--endpoint", help="URL of the operator port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
-        ),
-        click.option("--dir", "directory", shell_complete=complete_folder, help=_DIRECTORY_HELP),
-    ):
-        function = option(function)
-    return function
+    return _reaches("operator", function)
 
 
 def operator_client(directory: str | None, endpoint: str | None) -> Client:
@@ -141,13 +149,12 @@ def operator_client(directory: str | None, endpoint: str | None) -> Client:
 
 def reaches_cluster[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Options of every command that uses the object port of a running cluster."""
-    for option in (
-        click.option("--json", "as_json", is_flag=True, help="Print JSON."),
-        click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."),
-        click.option("--dir", "directory", shell_complete=complete_folder, help=_DIRECTORY_HELP),
-    ):
-        function = option(function)
-    return function
+    return _reaches("object", function)
+
+
+def _reaches[**P, R](port: str, function: Callable[P, R]) -> Callable[P, R]:
+    text = f"URL of the {port} port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY."
+    return dir_option("a local cluster")(click.option("--endpoint", help=text)(json_option(function)))
 
 
 def client_of(directory: str | None, endpoint: str | None) -> Client:

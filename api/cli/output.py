@@ -63,7 +63,7 @@ def command[**P](function: Callable[P, None]) -> Callable[P, None]:
             except BrokenPipeError:
                 raise
             except (TrilithError, OSError) as error:
-                _print_error(error, as_json=bool(kwargs.get("as_json")))
+                print_error(error, as_json=bool(kwargs.get("as_json")))
                 sys.exit(exit_code(error))
         except BrokenPipeError:  # the reader is gone; also the flush at exit must not fail
             with open(os.devnull, "wb") as nowhere:
@@ -82,7 +82,8 @@ _WAYS_OUT = {
 """What to do after an error of the server, by its code. It does not know the commands."""
 
 
-def _print_error(error: TrilithError | OSError, *, as_json: bool) -> None:
+def print_error(error: TrilithError | OSError, *, as_json: bool = False) -> None:
+    """Print an error as a line on standard error, and with `as_json` also as JSON on standard output."""
     if isinstance(error, OSError):
         if as_json:
             print_json({"error": {"kind": "refused", "code": type(error).__name__, "message": str(error)}})

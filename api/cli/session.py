@@ -1,7 +1,7 @@
 """Runs a command with connections of its own to the metadata and all chunk daemons."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 
 import trio
 
@@ -10,12 +10,13 @@ from cluster.config import Config
 from cluster.errors import TrilithError
 from cluster.identity import operator_identity
 from cluster.log import quiet
+from metaraft.members import operator
 from metaraft.protocol.client import MetaClient
 
 
 @asynccontextmanager
 async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
-    """Connections, once every daemon has responded, or had the time to. Raises Refused (BadKeys)."""
+    """Connect, and wait until every chunk daemon has responded or timed out. Raises Refused (BadKeys)."""
     me = operator_identity(config)
     meta = MetaClient(config, me)
     nodes = Nodes.of(config, me, meta)
@@ -29,20 +30,29 @@ async def connected(config: Config) -> AsyncIterator[tuple[MetaClient, Nodes]]:
 
 
 def operate[T](config: Config, act: Callable[[MetaClient, Nodes], Awaitable[T]]) -> T:
-    """Run `act` with connections. Raises what `act` raises; Refused (BadKeys)."""
+    """Run `act` with connections to members and chunk daemons. Raises what `act` raises; Refused (BadKeys)."""
+    return _run_within(connected(config), lambda connections: act(*connections))
+
+
+def operate_members[T](config: Config, act: Callable[[operator.Operator], Awaitable[T]]) -> T:
+    """Run `act` with connections to the members alone. Raises what `act` raises; Refused (BadKeys)."""
+    return _run_within(operator.connected(config, operator_identity(config)), act)
+
+
+def _run_within[C, T](opened: AbstractAsyncContextManager[C], act: Callable[[C], Awaitable[T]]) -> T:
     quiet()
 
-    async def run() -> T | TrilithError:
-        found: T | TrilithError
-        async with connected(config) as (meta, nodes):
+    async def run() -> T | TrilithError | OSError:
+        found: T | TrilithError | OSError
+        async with opened as connections:
             try:
-                found = await act(meta, nodes)
-            except TrilithError as error:  # raised outside the nursery, which would wrap it in a group
+                found = await act(connections)
+            except (TrilithError, OSError) as error:  # raised outside the nursery, which would wrap it in a group
                 found = error
         return found
 
     done = trio.run(run)
-    if isinstance(done, TrilithError):
+    if isinstance(done, TrilithError | OSError):
         raise done
     return done
 

@@ -64,17 +64,17 @@ class UsageCount(msgspec.Struct, frozen=True):
     stored: Usage
 
 
-class Comparison(msgspec.Struct):
+class WrongCounters(msgspec.Struct):
     """All counters that are wrong, and the number of chunks with wrong ones, of which `chunks` names the first.
     `access` describes wrong rows of access control."""
 
-    wrong_chunks: int
-    chunks: list[ChunkCount]
-    usage: list[UsageCount]
+    wrong_chunks: int = 0
+    chunks: list[ChunkCount] = []
+    usage: list[UsageCount] = []
     access: list[str] = []
 
 
-def compare(rows: Reader, space: int = DEFAULT_SPACE) -> Comparison:
+def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     """Compare all counters of a space."""
     usage = _UsageSums()
     sums: Counter[bytes] = Counter()
@@ -85,7 +85,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> Comparison:
         sums[place[:_GROUP_BYTES]] += count * _weight(place)
         chunks += 1
     wrong = sorted(group for group, total in sums.items() if total)
-    found = Comparison(0, [], list(usage.differences(rows, space)), list(wrong_access_rows(rows)))
+    found = WrongCounters(0, [], list(usage.differences(rows, space)), list(wrong_access_rows(rows)))
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):
             found.wrong_chunks += 1

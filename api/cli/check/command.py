@@ -1,26 +1,26 @@
 """`trilith check`: compares references, replicas and disks of a running cluster."""
 
-import subprocess
 import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import click
-import msgspec
 
-from api.cli.check.comparison import Affected, Comparison, Counters, Report
+from api.cli.check.comparison import Affected, Comparison, Report
 from api.cli.check.lost import delete_lost, require_all
 from api.cli.check.replicas import Fault
-from api.cli.options import directory_argument
-from api.cli.output import command, confirm, human_bytes, meter, print_json, say
+from api.cli.check.saving import save_snapshot
+from api.cli.options import config_of, directory_argument, json_option, yes_option
+from api.cli.output import command, confirm, human_bytes, meter, print_error, print_json, say
 from api.cli.session import operate
-from api.client.endpoint import directory_of
 from api.client.progress import shown
 from api.data.nodes import Nodes
-from cluster.config import FILE_NAME, Config, load
-from cluster.errors import UNDECODABLE
+from cluster.config import Config
+from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.client import MetaClient
+from metaraft.rows.lmdb import LmdbReader
+from metaraft.snapshot.references import WrongCounters, compare
+from metaraft.snapshot.snapshot_file import open_snapshot
 
 _SHOWN_MAX = 1000
 """Objects that are printed in lines; JSON has more."""
@@ -29,21 +29,21 @@ _CHUNKS_SHOWN_MAX = 3
 """Chunks of an object that are printed."""
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.command()
 @directory_argument()
 @click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
 @click.option("--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks.")
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@yes_option
+@json_option
 @command
-def main(directory: str | None, repair: bool, delete_lost: bool, yes: bool, as_json: bool) -> None:
+def check(directory: str | None, repair: bool, delete_lost: bool, yes: bool, as_json: bool) -> None:
     """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
 
     \b
     Exit codes: 0 no differences; 5 a daemon did not respond, or something else could not be compared;
     8 differences.
     """
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     comparison = _compare(config, repair=repair)
     report = comparison.report
     if delete_lost and report.objects_lost:
@@ -80,17 +80,19 @@ def _compare(config: Config, *, repair: bool) -> Comparison:
         return operate(config, act)
 
 
-def _compare_counters(config: Config) -> Counters | None:
-    """Run the program that can read a snapshot. None if it fails: it has printed why."""
-    done = subprocess.run(  # noqa: S603 - ourselves
-        [sys.executable, "-P", "-m", "api.cli.metadata.snapshot_files", "references", "--dir", str(Path(config.base))],
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        check=False,
-    )
+def _compare_counters(config: Config) -> WrongCounters | None:
+    """Compare reference counts and usage counters in a temporary snapshot, which is saved among the cluster's logs. If
+    that fails, print the error and return None."""
+    file = config.path(config.run) / "check.snapshot"
     try:
-        return msgspec.json.decode(done.stdout, type=Counters) if done.returncode == 0 else None
-    except UNDECODABLE:
+        with meter() as progress:
+            save_snapshot(config, file, progress, replace=True)
+            with open_snapshot(file) as txn:
+                file.unlink()  # the file stays readable until it is closed
+                progress.start("comparing references", None)
+                return compare(LmdbReader(txn))
+    except (TrilithError, OSError) as error:
+        print_error(error)
         return None
 
 
@@ -187,7 +189,7 @@ def _count(found: int, stored: int | None) -> str:
     return f"has {found} references, and {'no row' if stored is None else f'a row that counts {stored}'}"
 
 
-def _counters(counters: Counters) -> Iterator[str]:
+def _counters(counters: WrongCounters) -> Iterator[str]:
     """Wrong counters that belong to no object."""
     unused = [one for one in counters.chunks if not one.found]
     for one in unused[:_SHOWN_MAX]:
@@ -204,7 +206,3 @@ def _counters(counters: Counters) -> Iterator[str]:
 def _some(names: list[str], count: int) -> str:
     first = names[:_CHUNKS_SHOWN_MAX]
     return ", ".join(first) + (f" and {count - len(first)} more" if count > len(first) else "")
-
-
-if __name__ == "__main__":
-    main(prog_name="trilith check")

@@ -22,42 +22,15 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.steward import CountUnderReplicated
-from metaraft.protocol.model import Scheme, SpaceInfo, Usage
+from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import Reference
+from metaraft.snapshot.references import WrongCounters
 
 NAMED_MAX = 100_000
 """Chunks and objects in the report (chosen: some 30 MB of each); all are counted."""
 
 CHUNKS_OF_OBJECT_MAX = 10
 """Chunks that are named for each object."""
-
-
-class WrongCount(msgspec.Struct, frozen=True):
-    """A chunk (id in hex) with `found` references, whose row counts `stored`; None: it has no row."""
-
-    scheme: Scheme
-    chunk_id: str
-    found: int
-    stored: int | None
-
-
-class WrongUsage(msgspec.Struct, frozen=True):
-    """The usage of a bucket, or (`bucket` empty) of an owner: as its versions have it, and as stored."""
-
-    bucket: str
-    owner: str
-    found: Usage
-    stored: Usage
-
-
-class Counters(msgspec.Struct):
-    """Wrong counters in the metadata, and (`access`) wrong rows of users, groups, roles and policies: the output of
-    `metaraft.snapshot references`."""
-
-    wrong_chunks: int = 0
-    chunks: list[WrongCount] = []
-    usage: list[WrongUsage] = []
-    access: list[str] = []
 
 
 class Affected(msgspec.Struct, frozen=True):
@@ -94,7 +67,7 @@ class Report(msgspec.Struct):
     objects_lost: int = 0
     orphans: list[Orphans] = []
     orphans_compared: bool = True
-    counters: Counters = msgspec.field(default_factory=Counters)
+    counters: WrongCounters = msgspec.field(default_factory=WrongCounters)
     silent: list[str] = []
     unchecked: list[str] = []
     made: int = 0
@@ -122,7 +95,7 @@ class Comparison:
         meta: Metadata,
         nodes: Nodes,
         timings: Timings,
-        counters: Counters | None,
+        counters: WrongCounters | None,
         on_chunks: Callable[[int], object] = lambda _count: None,
     ) -> None:
         self._meta = meta

@@ -1,18 +1,15 @@
-"""`python -P -m api.cli.check DIRECTORY`: checks that the disks have all chunks that the metadata references. `trilith
-snapshot check` runs it, with its arguments."""
+"""`trilith snapshot check`: checks that the disks have all chunks that the metadata references."""
 
 import sys
 
 import click
 
 from api.cli.check.consistency import ConsistencyCheck, Report
-from api.cli.options import directory_argument
+from api.cli.options import config_of, directory_argument, json_option
 from api.cli.output import command, meter, print_json, say
 from api.cli.session import operate, silent
-from api.client.endpoint import directory_of
 from api.client.progress import shown
 from api.data.nodes import Nodes
-from cluster.config import FILE_NAME, load
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.client import MetaClient
 
@@ -20,19 +17,19 @@ _SHOWN_MAX = 1000
 """Objects that are printed in lines; JSON has more."""
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.command("check", short_help="Check that the disks have all chunks that the metadata refers to.")
 @directory_argument()
 @click.option("--repair", is_flag=True, help="Make missing replicas, and add unknown ones to the metadata.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @command
-def main(directory: str | None, repair: bool, as_json: bool) -> None:
+def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
     """Check that the disks of the running cluster of DIRECTORY (default ./data) have all chunks that are referenced.
 
     \b
     Exit codes: 0 all chunks have enough replicas; 5 some do not, but a daemon did not respond;
     8 some do not.
     """
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     with meter() as progress:
         progress.start("chunks", None)
 
@@ -78,7 +75,3 @@ def _print(report: Report) -> None:
         f"objects and uploads: {report.objects_missing} with missing chunks, "
         f"{report.objects_thin} with too few replicas"
     )
-
-
-if __name__ == "__main__":
-    main(prog_name="trilith snapshot check")

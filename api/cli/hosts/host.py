@@ -1,33 +1,37 @@
-"""`trilith host`: one of several hosts that form a cluster by themselves, for containers and other set-ups without a
-person.
+"""`trilith host`: runs one of several hosts that form a cluster automatically, for example in containers.
 
-The first host of the list creates the cluster, and lets the others join while one of them has not; they know each other
-by a secret (`api.cli.hosts.shared_secret`). Afterwards the host runs as by `trilith up`. This process only starts other
-commands: those that people type, in their order.
+The first host of the list creates the cluster, and keeps an invitation open while another host has not joined. The
+hosts authenticate each other by a shared secret (`api.cli.hosts.shared_secret`). The supervisor of `trilith up` runs as
+a child process, so it never has the CA's key, which this process uses for invitations.
 """
 
 import signal
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
+import time
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import chain
 from pathlib import Path
+from typing import cast
 
 import click
 import trio
 
+from api.cli import session
 from api.cli.hosts.exchange import connected
-from api.cli.hosts.join import STATE_FILE, is_admitted
+from api.cli.hosts.invite import prepared_invitation
+from api.cli.hosts.join import STATE_FILE, is_admitted, join_cluster
 from api.cli.hosts.places import hosts_of_disks, read_members
-from api.cli.hosts.protocol import PORTS, Token, encode_token
+from api.cli.hosts.protocol import PORTS, Token
 from api.cli.hosts.shared_secret import read_secret, shared_token
+from api.cli.local.up import create_cluster, stop_cluster, supervisor_command
 from api.cli.options import directory_argument
-from api.cli.output import command, say
-from api.cli.session import operate
+from api.cli.output import command, print_error, say, unwrap_interrupt
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
 from cluster.config import FILE_NAME, load
 from cluster.errors import Refused, TrilithError
-from cluster.exit_codes import CommandExit
 from cluster.local.hosts import is_named, is_this_host
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.ports import HOST_PORT
@@ -44,10 +48,8 @@ RETRY_S_MAX = 30.0
 REACH_S = 2.0
 """Timeout of a connection to another host, before a cluster is created (chosen)."""
 
-EXPIRES = "1h"
-"""An invitation is repeated while hosts are missing."""
-
-_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+EXPIRES_S = 3600
+"""Lifetime of an invitation. Another one follows while hosts are missing."""
 
 
 @click.command()
@@ -87,16 +89,20 @@ def host(
     read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
     read_secret(secret_file)
     folder = directory_of(directory).absolute()
-    options = [
-        *(["--listen", listen] if listen else []),
-        *(["--admin-listen", admin_listen] if admin_listen else []),
-        *(["--insecure-listen"] if insecure_listen else []),
-    ]
-    try:
-        code = trio.run(_run, folder, hosts, secret_file, options)
-    except* (OSError, TrilithError) as errors:
-        raise next(leaves(errors)) from errors
-    sys.exit(code)
+    shape = {"listen": listen or None, "admin_listen": admin_listen or None, "insecure_listen": insecure_listen}
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
+    for number in (signal.SIGTERM, signal.SIGHUP):
+        signal.signal(number, _interrupt)
+    with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this command
+        own = _own(hosts)
+        _become_part(folder, hosts, own, secret_file)
+        invites = partial(_invite_missing, folder, hosts, secret_file) if own == read_hosts(hosts)[0] else None
+        sys.exit(trio.run(_supervise, supervisor_command(folder, shape), invites))
+
+
+def _interrupt(*_: object) -> None:
+    """Handle a signal as Ctrl-C, which trio delivers safely while it runs."""
+    signal.raise_signal(signal.SIGINT)
 
 
 def read_hosts(hosts: str) -> list[str]:
@@ -113,79 +119,75 @@ def read_hosts(hosts: str) -> list[str]:
     return names
 
 
-async def _run(folder: Path, hosts: str, secret_file: Path, options: Sequence[str]) -> int:
-    """Returns the exit code."""
-    code = 0
-    with trio.open_signal_receiver(*_SIGNALS) as signals:
-        async with trio.open_nursery() as nursery:
-
-            async def serve() -> None:
-                nonlocal code
-                own = await _own(hosts)
-                code = await _become_part(folder, hosts, own, secret_file)
-                if code == CommandExit.OK:
-                    if own == read_hosts(hosts)[0]:
-                        nursery.start_soon(_invite_missing, folder, hosts, secret_file)
-                    code = await _call("up", *options, "--", str(folder))
-                nursery.cancel_scope.cancel()
-
-            nursery.start_soon(serve)
-            async for _ in signals:
-                break
-            nursery.cancel_scope.cancel()  # ends the commands, as a signal to each would
+async def _supervise(line: list[str], invites: Callable[[], Awaitable[None]] | None) -> int:
+    """Run the supervisor, and `invites` beside it. Returns its exit code. If cancelled, ends it and waits for it."""
+    async with trio.open_nursery() as nursery:
+        if invites is not None:
+            nursery.start_soon(invites)
+        run = partial(trio.run_process, line, stdin=b"", check=False, deliver_cancel=_end)
+        supervisor: trio.Process = await nursery.start(run)
+        code = await supervisor.wait()
+        nursery.cancel_scope.cancel()
     return code
 
 
-async def _own(hosts: str) -> str:
-    """The name of this host. Raises Refused (BadHosts)."""
+def _own(hosts: str) -> str:
+    """The name of this host in the list. Waits until one of the names is this host. Raises Refused (BadHosts)."""
     said = False
     while True:
         names = read_hosts(hosts)
-        found = next((name for name in names if is_named(name)), None)  # before DNS, which may still have old addresses
-        for name in () if found else names:
-            if await trio.to_thread.run_sync(is_this_host, name):
-                found = name
-                break
-        if found is not None:
+        # The host's own name comes first, because DNS may still have old addresses.
+        if found := next(chain(filter(is_named, names), filter(is_this_host, names)), None):
             return found
         if not said:
             say(f"none of {', '.join(names)} is this host; trying again, because names may not resolve yet")
             said = True
-        await trio.sleep(RETRY_S)
+        time.sleep(RETRY_S)
 
 
-async def _become_part(folder: Path, hosts: str, own: str, secret_file: Path) -> int:
-    """Create the cluster or join it, unless this host is part of it already. Returns the exit code. Raises Refused
-    (ClusterExists, BadSecret)."""
+def _become_part(folder: Path, hosts: str, own: str, secret_file: Path) -> None:
+    """Create the cluster or join it, unless this host is part of it already. Raises Refused (ClusterExists,
+    BadSecret), and as `trilith init`."""
     first, *others = read_hosts(hosts)
     if (folder / FILE_NAME).exists() and not (folder / STATE_FILE).exists():
-        return CommandExit.OK
+        return
     if own == first:
-        await refuse_second_cluster(folder, others)
-        return await _call("init", str(folder), "--listen", own)
+        trio.run(refuse_second_cluster, folder, others)
+        create_cluster(folder, {"listen": own})
+        return
     try:
-        await _join(folder, first, own, secret_file)
+        _join(folder, first, own, secret_file)
     finally:
-        if (folder / RUN_NAME / PID_FILE).exists():  # `join` starts the nodes in the background
-            with trio.CancelScope(shield=True):
-                await _call("down", str(folder))
-    return CommandExit.OK
+        if (folder / RUN_NAME / PID_FILE).exists():  # joining starts the nodes in the background
+            with _printing_errors():
+                stop_cluster(folder)
 
 
-async def _join(folder: Path, first: str, own: str, secret_file: Path) -> None:
-    """Join when the first host lets this one. Refusals are repeated, too: it may not know the name yet."""
+def _join(folder: Path, first: str, own: str, secret_file: Path) -> None:
+    """Join as soon as the first host invites. A refusal is retried too: that host may not know this name yet."""
     pause_s, said = RETRY_S, ""
     while True:
-        token = await trio.to_thread.run_sync(lambda: shared_token(read_secret(secret_file), first)[0])
-        waits = "" if is_admitted(folder) else await _why_not_invited(token)
+        token = shared_token(read_secret(secret_file), first)[0]
+        waits = "" if is_admitted(folder) else trio.run(_why_not_invited, token)
         if not waits:
-            if await _call("join", "-", str(folder), "--listen", own, stdin=encode_token(token).encode()) == 0:
+            with _printing_errors():
+                join_cluster(token, folder, own, None)
                 return
             pause_s = min(2 * pause_s, RETRY_S_MAX)
         elif waits != said:
             say(f"waiting until {first} lets this host join ({waits})")
             said = waits
-        await trio.sleep(pause_s)
+        time.sleep(pause_s)
+
+
+@contextmanager
+def _printing_errors() -> Iterator[None]:
+    """Print the errors of a step that this command survives."""
+    try:
+        yield
+    except* (TrilithError, OSError) as errors:
+        for error in leaves(errors):
+            print_error(cast(TrilithError | OSError, error))
 
 
 async def _why_not_invited(token: Token) -> str:
@@ -211,7 +213,7 @@ async def refuse_second_cluster(folder: Path, others: Sequence[str]) -> None:
 
 
 async def _invite_missing(folder: Path, hosts: str, secret_file: Path) -> None:
-    """Let hosts of the list join that have not."""
+    """Keep an invitation open while hosts of the list have not joined."""
     joined: list[str] = []
     while True:
         with suppress(TrilithError):  # the cluster is starting, or somebody writes the list
@@ -219,8 +221,10 @@ async def _invite_missing(folder: Path, hosts: str, secret_file: Path) -> None:
             if names != joined:
                 missing = await trio.to_thread.run_sync(_missing, folder, names, abandon_on_cancel=True)
                 if missing:
-                    arguments = ("--hosts", str(missing), "--secret-file", str(secret_file), "--expires", EXPIRES)
-                    await _call("node", "invite", *arguments, "--dir", str(folder))
+                    config = load(folder / FILE_NAME)
+                    with _printing_errors(), prepared_invitation(config, missing, EXPIRES_S, secret_file) as serve:
+                        async with session.connected(config) as (meta, nodes):
+                            say(await serve(meta, nodes))
                 else:
                     joined = names
         await trio.sleep(RETRY_S)
@@ -235,14 +239,7 @@ def _missing(folder: Path, names: Sequence[str]) -> int:
         info = await nodes.space.read(since=trio.current_time())
         return {*hosts_of_disks(info).values(), *(member.host for member in members)}
 
-    return len(set(names) - operate(config, known))
-
-
-async def _call(*arguments: str, stdin: bytes = b"") -> int:
-    """Run `trilith ...`; returns its exit code. If cancelled, ends it and waits for it."""
-    line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
-    done = await trio.run_process(line, stdin=stdin, check=False, deliver_cancel=_end)
-    return done.returncode
+    return len(set(names) - session.operate(config, known))
 
 
 async def _end(process: trio.Process) -> None:

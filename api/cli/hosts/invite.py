@@ -1,6 +1,6 @@
 """`trilith node invite`: lets other hosts join the cluster, for a limited time.
 
-It runs on the host that has the CA's key, as a command of its own: no server process has that key.
+It runs on the host that has the CA's key, in the process of the command: no server process has that key.
 """
 
 import os
@@ -8,7 +8,7 @@ import secrets
 import shlex
 import ssl
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -21,13 +21,12 @@ from api.cli.hosts.invitation import Invitation
 from api.cli.hosts.places import describe_survival, find_lost, follow_members, publish_addresses, read_members
 from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
-from api.cli.nodes.movement import DIRECTORY_HELP
-from api.cli.options import Duration
+from api.cli.nodes.node import node
+from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import command, human_seconds, say
 from api.cli.session import operate
-from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
-from cluster.config import FILE_NAME, Config, TcpAddress, address, load
+from cluster.config import Config, TcpAddress, address
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
@@ -40,7 +39,7 @@ from metaraft.protocol.client import MetaClient
 _LOCK_FILE = "invite.lock"
 
 
-@click.command()
+@node.command(short_help="Let another host join the cluster.")
 @click.option("--hosts", type=click.IntRange(1, 64), default=1, help="How many hosts may join (default 1).")
 @click.option("--expires", type=Duration(), default="1h", help="How long they may begin to join (default 1h).")
 @click.option("--replace", metavar="HOST", help="The new host takes the place of this one, which is lost.")
@@ -49,7 +48,7 @@ _LOCK_FILE = "invite.lock"
     type=click.Path(dir_okay=False, path_type=Path),
     help="Print no token; the new hosts run `trilith host` with the secret in this file.",
 )
-@click.option("--dir", "directory", help=DIRECTORY_HELP)
+@dir_option()
 @command
 def invite(hosts: int, expires: int, replace: str | None, secret_file: Path | None, directory: str | None) -> None:
     """Print the command that makes another host part of the cluster, and wait until it has joined.
@@ -58,7 +57,17 @@ def invite(hosts: int, expires: int, replace: str | None, secret_file: Path | No
     """
     if replace is not None and hosts != 1:
         raise click.UsageError("--replace invites one host")
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
+    with prepared_invitation(config, hosts, expires, secret_file, replace) as serve:
+        say(operate(config, serve))
+
+
+@contextmanager
+def prepared_invitation(
+    config: Config, hosts: int, expires: int, secret_file: Path | None, replace: str | None = None
+) -> Iterator[Callable[[MetaClient, Nodes], Awaitable[str]]]:
+    """Check that this host can invite others, and lock out other invitations. Yields the function that serves the
+    invitation. Raises Refused (OneMachine, BadSecret, NoAuthority, InvitationOpen)."""
     host = own_address(config)
     secret = None if secret_file is None else read_secret(secret_file)
     if not (config.path(config.identity.tls) / "ca.key").exists():
@@ -69,8 +78,7 @@ def invite(hosts: int, expires: int, replace: str | None, secret_file: Path | No
         )
     with _only_one(Path(config.base, RUN_NAME)):
         make = partial(_make_token, config, host, hosts, expires) if secret is None else partial(_share, secret, host)
-        left = operate(config, partial(_invite, config, make, hosts=hosts, expires=expires, replace=replace))
-    say(left)
+        yield partial(_invite, config, make, hosts=hosts, expires=expires, replace=replace)
 
 
 @contextmanager
@@ -93,7 +101,7 @@ def _only_one(run: Path) -> Iterator[None]:
 def own_address(config: Config) -> str:
     """The address at which other hosts reach the nodes of this one. Raises Refused (OneMachine)."""
     local = local_nodes_only(config)
-    listens = [node.dial or node.listen for node in local.member] + [node.dial or node.listen for node in local.chunkd]
+    listens = [each.dial or each.listen for each in local.member] + [each.dial or each.listen for each in local.chunkd]
     for listen in listens:
         place = address(listen, config.base)
         if isinstance(place, TcpAddress) and not is_loopback(place.host):

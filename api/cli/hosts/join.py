@@ -16,8 +16,9 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from functools import partial
+from io import StringIO
 from pathlib import Path
 
 import click
@@ -27,6 +28,10 @@ import trio
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.places import MemberPlace, describe_survival, follow_members, read_members
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
+from api.cli.local.up import start_detached
+from api.cli.metadata.member import replace_member
+from api.cli.nodes.add import add_daemon
+from api.cli.nodes.remove import remove_daemon
 from api.cli.options import directory_argument
 from api.cli.output import command, say
 from api.cli.session import operate
@@ -53,7 +58,7 @@ _WRITTEN = ("tls", "credentials.json", "cluster.key")
 _RETRY_S = 2.0
 _STDIN = "-"
 _PASSING = frozenset({"CostsQuorum", "ReplacementUnderWay", "AlreadyRunning"})
-"""Refusals that end when another member has caught up, or a command that an interrupted `join` had started."""
+"""Refusals that are worth a retry: another member is catching up, or another command has not ended yet."""
 
 _ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
 
@@ -85,11 +90,16 @@ def join(token: str, directory: str | None, listen: str | None, name: str | None
     see command lines.
     """
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    folder = directory_of(directory).resolve()
+    join_cluster(known, directory_of(directory), listen, name)
+
+
+def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | None) -> None:
+    """Join the cluster, or resume an interrupted join. The arguments are those of `trilith join`."""
+    folder = folder.resolve()
     require_utf8_path(folder)
     state = _read_state(folder)
     if state.grant is None:
-        state = _ask(known, folder, state, listen, name)
+        state = _ask(token, folder, state, listen, zone)
     assert state.grant is not None
     _write_files(folder, state, state.grant)
     _start(folder, state, state.grant.chunkd)
@@ -102,8 +112,8 @@ def join(token: str, directory: str | None, listen: str | None, name: str | None
     members = _read_members(config)
     follow_members(config, members)
     (folder / STATE_FILE).unlink()
-    with suppress(TrilithError):  # it has ended, and this host has joined all the same
-        trio.run(_report, known, state.address)
+    with suppress(TrilithError):  # the invitation may have ended; this host has joined anyway
+        trio.run(_report, token, state.address)
     names = ", ".join(sorted(state.grant.certificates))
     click.echo(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
     say(f"{describe_survival(members)}\n{status(str(folder))} shows the state of the cluster")
@@ -175,7 +185,7 @@ async def _report(token: Token, address: str) -> None:
 
 
 def _write_files(folder: Path, state: State, grant: Grant) -> None:
-    """Write what is missing. What a person has changed since stays."""
+    """Write the files that are missing. Existing ones stay, because the operator may have changed them."""
     tls = folder / "tls"
     ensure_private_folder(tls)
     files = [(tls / "ca.pem", grant.authority, 0o644)]
@@ -194,24 +204,30 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
 
 def _start(folder: Path, state: State, chunkd: str) -> None:
     """Start the processes of this host, and add its disk."""
-
-    def up() -> None:
-        if read_pid(folder / RUN_NAME / PID_FILE) is None:
-            _run("api.cli.main", "up", "--detach", "--", str(folder))
-
     say("starting the processes of this host")
-    _retried(up)
+    _retried(partial(_start_supervisor, folder))
     say(f"adding its disk, {chunkd}")
     place = TcpAddress(state.address, state.ports[0])
-    arguments = (chunkd, "--listen", str(place), "--zone", state.zone, "--dir", str(folder))
-    _retried(partial(_run, "api.cli.nodes", "add", *arguments))
+    _retried(partial(_run, add_daemon, folder, chunkd, str(place), state.zone))
+
+
+def _start_supervisor(folder: Path) -> None:
+    """Start the supervisor unless it runs. If it exits, raises the error that it printed."""
+    try:
+        if read_pid(folder / RUN_NAME / PID_FILE) is None:
+            start_detached(folder, {})
+    except subprocess.CalledProcessError as exited:
+        found = _ERROR.search(exited.output)
+        code, message = found.groups() if found else ("Failed", exited.output)
+        kind = Refused if exited.returncode <= CommandExit.USAGE else Unavailable
+        raise kind(code, message) from None
 
 
 def _remove(folder: Path, chunkd: str) -> None:
     """Remove the disk of a lost host, unless it has the last replica of something."""
     say(f"removing {chunkd} of the lost host")
     try:
-        _retried(partial(_run, "api.cli.nodes", "remove", chunkd, "--dir", str(folder)))
+        _retried(partial(_run, remove_daemon, folder, chunkd))
     except Refused as error:
         say(f"{chunkd} stays part of the cluster: {error.message}")
 
@@ -235,7 +251,7 @@ def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
         if str(member.address) != node.listen:
             say(f"{name} has moved to {member.address} meanwhile, and stays there")
             return
-    _run("api.cli.metadata.member", "replace", name, "--address", str(place), "--yes", "--dir", str(folder))
+    _run(partial(replace_member, yes=True), folder, name, str(place))
 
 
 def _retried(step: Callable[[], None]) -> None:
@@ -253,14 +269,8 @@ def _retried(step: Callable[[], None]) -> None:
         time.sleep(_RETRY_S)
 
 
-def _run(module: str, *arguments: str) -> None:
-    """Run another command of ours. Raises Refused or Unavailable with its error."""
-    line = [sys.executable, "-P", "-m", module, *arguments]
-    done = subprocess.run(line, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)  # noqa: S603 - ourselves
-    if done.returncode == 0:
-        return
-    output = done.stderr.strip() or done.stdout.strip()
-    found = _ERROR.search(output)
-    code, message = found.groups() if found else ("Failed", output)
-    kind = Refused if done.returncode in (CommandExit.REFUSED, CommandExit.USAGE) else Unavailable
-    raise kind(code, message)
+def _run[*Arguments](step: Callable[[Config, *Arguments], None], folder: Path, *arguments: *Arguments) -> None:
+    """Run the function of another command with the current configuration. Its output is discarded, because it is
+    advice for somebody who typed that command."""
+    with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
+        step(load(folder / FILE_NAME), *arguments)

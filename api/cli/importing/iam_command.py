@@ -25,6 +25,7 @@ from api.cli.importing.iam_export import (
     has_deny,
     read_export,
 )
+from api.cli.options import dir_option, json_option
 from api.cli.output import command, print_json
 from api.cli.users.keys import send
 from api.client.endpoint import Access, find
@@ -43,10 +44,10 @@ _FORM = {"content-type": "application/x-www-form-urlencoded"}
 
 @click.command("iam")
 @click.argument("file")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @click.option("--operator-endpoint", help="With --endpoint: URL of the operator port.")
 @click.option("--endpoint", help="URL of the object port; keys from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY.")
-@click.option("--dir", "directory", help="Folder of a local cluster (or TRILITH_DIR; default ./data).")
+@dir_option("a local cluster")
 @command
 def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str | None, directory: str | None) -> None:
     """Create the users, groups and policies in FILE, from `mc admin cluster iam export`.

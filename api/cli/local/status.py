@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from api.cli.options import json_option
 from api.cli.output import command, human_bytes, human_seconds, print_json
 from api.client.endpoint import directory_of, find
 from api.client.http import Client, decode
@@ -28,7 +29,7 @@ WATCH_S = 2.0
 @click.argument("directory", required=False)
 @click.option("--dir", "dir_option", help="The same as DIRECTORY (or TRILITH_DIR; default ./data).")
 @click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")
 @command
 def status(directory: str | None, dir_option: str | None, endpoint: str | None, as_json: bool, watch: bool) -> None:

@@ -23,6 +23,7 @@ from api.cli.output import command, say
 from api.client.endpoint import directory_of
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.exit_codes import CommandExit
 from cluster.limits import Timings
 from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
@@ -32,7 +33,7 @@ from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, l
 from cluster.local.systemd import unit
 from cluster.log import configure, redirect
 from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
-from cluster.process import opened_process, read_pid, send_signal
+from cluster.process import leaves, opened_process, read_pid, send_signal
 
 
 @click.command()
@@ -45,7 +46,11 @@ def init(directory: str | None, **shape: Any) -> None:
     With --listen and the address at which other hosts reach this one, they can join the cluster: see `trilith node
     invite`. Its object port is on loopback then.
     """
-    folder = directory_of(directory)
+    create_cluster(directory_of(directory), shape)
+
+
+def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
+    """Create a cluster. `shape` has the given options of `trilith init`."""
     for_hosts = _shape_for_hosts(shape)
     with locked(folder / RUN_NAME):
         made = create(folder, for_hosts or shape_of(shape))
@@ -60,7 +65,7 @@ def _shape_for_hosts(given: dict[str, Any]) -> Shape | None:
     address = given["listen"]
     if address in (None, "0.0.0.0", "::") or is_loopback(address):  # noqa: S104 - compared only
         return None
-    if given["insecure_listen"] or given["transport"] == "unix":
+    if given.get("insecure_listen") or given.get("transport") == "unix":
         return None
     require_reachable_name(address)
     return replace(shape_of(given | {"listen": None, "transport": "tcp"}, chunkds=1), address=address)
@@ -80,7 +85,12 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
     if shape["chunkds"] is not None:
         _refuse_if_running(folder)
     if detach:
-        _detach(folder, shape)
+        try:
+            start_detached(folder, shape)
+        except subprocess.CalledProcessError as exited:
+            say(exited.output)
+            sys.exit(max(exited.returncode, CommandExit.REFUSED))
+        _print_ready(folder)
         return
     with locked(folder / RUN_NAME), _supervisor_log(folder):
         whole = _config(folder, shape)
@@ -95,7 +105,7 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
             try:
                 trio.run(foreground.run, supervisor, config, folder)
             except* (OSError, TrilithError) as errors:
-                raise _first(errors) from errors
+                raise next(leaves(errors)) from errors
     say("stopped")
 
 
@@ -123,13 +133,6 @@ def _without_steward(config: Config) -> str:
         f"there is no steward in {FILE_NAME}, so nothing frees disk space; "
         f'add a section [[steward]] with name = "{STEWARD_NAME}"{keys}'
     )
-
-
-def _first(errors: BaseExceptionGroup[Any]) -> BaseException:
-    error: BaseException = errors
-    while isinstance(error, BaseExceptionGroup):
-        error = error.exceptions[0]
-    return error
 
 
 @contextlib.contextmanager
@@ -202,14 +205,22 @@ def _listen(configured: str, host: str | None, port: int | None) -> str:
     return join_listen(old_host if host is None else host, old_port if port is None else port)
 
 
-def _detach(folder: Path, shape: dict[str, Any]) -> None:
-    """Start `up` in a new session, and wait until it is ready or has exited."""
+def supervisor_command(folder: Path, shape: dict[str, Any]) -> list[str]:
+    """The command line that runs `trilith up` with these options in the foreground."""
+    return [sys.executable, "-P", "-m", "api.cli.main", "up", *_options(shape), "--", str(folder)]
+
+
+def start_detached(folder: Path, shape: dict[str, Any]) -> None:
+    """Start the supervisor in a new session, and wait until it is ready. Ctrl-C ends it meanwhile.
+
+    Raises CalledProcessError with its output if it exits; Refused (AlreadyRunning), Unavailable (NotReady).
+    """
     with locked(folder / RUN_NAME):  # refused here, before the output of a running one is overwritten
         pass
     output = folder / RUN_NAME / "supervisor.out"
     with output.open("wb") as sink:
         process = subprocess.Popen(  # noqa: S603 - ourselves
-            [sys.executable, "-P", "-m", "api.cli.main", "up", *_options(shape), "--", str(folder)],
+            supervisor_command(folder, shape),
             stdin=subprocess.DEVNULL,
             stdout=sink,
             stderr=sink,
@@ -219,10 +230,10 @@ def _detach(folder: Path, shape: dict[str, Any]) -> None:
     try:
         while time.monotonic() < deadline:
             if process.poll() is not None:
-                click.echo(output.read_text(errors="replace").strip(), err=True)
-                sys.exit(process.returncode if process.returncode > 0 else 1)
+                raise subprocess.CalledProcessError(
+                    process.returncode, "up", output.read_text(errors="replace").strip()
+                )
             if read_pid(folder / RUN_NAME / PID_FILE) == process.pid and (folder / ENDPOINTS_FILE).exists():
-                _print_ready(folder)
                 return
             time.sleep(0.05)
     except KeyboardInterrupt:
@@ -266,7 +277,11 @@ def _options(shape: dict[str, Any]) -> list[str]:
 @command
 def down(directory: str | None) -> None:
     """Stop the cluster in DIRECTORY (default ./data)."""
-    folder = directory_of(directory)
+    stop_cluster(directory_of(directory))
+
+
+def stop_cluster(folder: Path) -> None:
+    """End the supervisor of a folder, if one runs, and wait for it. Raises Unavailable (StillRunning)."""
     with opened_process(folder / RUN_NAME / PID_FILE) as handle:
         if handle is None:
             say(f"no cluster runs in {folder}")

@@ -1,12 +1,12 @@
-"""`python -P -m api.cli.metadata.level`: shows and raises the feature level. `trilith level` runs it."""
+"""`trilith level`: shows and raises the feature level."""
 
 import click
 import trio
 
-from api.cli.metadata.session import DIR, config_of, operate
+from api.cli.options import config_of, dir_option
 from api.cli.output import command
+from api.cli.session import operate_members
 from cluster.errors import OutcomeUnknown, Unavailable
-from cluster.log import quiet
 from metaraft.members.operator import CHANGE_S, Member, Operator
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
@@ -15,7 +15,7 @@ _NEXT = 0
 """As a wanted level: the one after the present one. The first level is 1."""
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+@click.command()
 @click.option(
     "--raise",
     "wanted",
@@ -25,15 +25,14 @@ _NEXT = 0
     metavar="[LEVEL]",
     help="Raise it by one, or to LEVEL, which does nothing if that is reached.",
 )
-@DIR
+@dir_option()
 @command
-def main(wanted: int | None, directory: str | None) -> None:
+def level(wanted: int | None, directory: str | None) -> None:
     """Show the cluster's feature level, and the version of each member's program.
 
     After an upgrade of all members, raise it with --raise, which is refused unless all of them respond and their
     programs know the next level. If the outcome is unknown, repeat it with the LEVEL.
     """
-    quiet()
 
     async def act(operator: Operator) -> tuple[int, list[Member]]:
         members = await operator.members()
@@ -42,11 +41,11 @@ def main(wanted: int | None, directory: str | None) -> None:
             raise Unavailable("NoQuorum", "no member responds")
         if wanted is None:
             return now, members
-        level = wanted or now + 1
-        await raise_to(operator.client, level)
-        return max(now, level), members
+        target = wanted or now + 1
+        await raise_to(operator.client, target)
+        return max(now, target), members
 
-    now, members = operate(config_of(directory), act)
+    now, members = operate_members(config_of(directory), act)
     click.echo(f"level {now}")
     for member in members:
         click.echo(f"  {member.name:<12} {member.version or 'does not respond'}")
@@ -59,7 +58,3 @@ async def raise_to(client: MetaClient, level: int) -> None:
     except OutcomeUnknown as error:
         message = f"{error.message}. `trilith level --raise {level}` completes it, and does nothing if it was done"
         raise OutcomeUnknown(error.code, message) from error
-
-
-if __name__ == "__main__":
-    main(prog_name="trilith level")

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import click
 
-from api.cli.metadata.session import DIR, config_of, operate
+from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import command, confirm, print_json, say
+from api.cli.session import operate_members
 from api.client.progress import shown
 from cluster.config import FILE_NAME, Config, MemberConfig
 from cluster.errors import Refused, Unavailable
-from cluster.log import quiet
 from metaraft.members.folders import incarnation_of, prepare_successor
 from metaraft.members.operator import Member, Operator, member_of
 from metaraft.members.replace import Replacement
@@ -22,29 +22,23 @@ _FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
 """Hidden aliases of options of `replace`."""
 
 
-@click.group(context_settings={"help_option_names": ["-h", "--help"]})
-def main() -> None:
+@click.group()
+def member() -> None:
     """Manage the metadata members, which form the quorum."""
-    quiet()
 
 
-@main.command(name="list")
-@DIR
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@member.command(name="list")
+@dir_option()
+@json_option
 @command
 def list_members(directory: str | None, as_json: bool) -> None:
     """Show the voters, the leader, and the replication lag of each member."""
-    config = config_of(directory)
-
-    async def act(operator: Operator) -> list[Member]:
-        return await operator.members()
-
-    members = operate(config, act)
+    members = operate_members(config_of(directory), Operator.members)
     if as_json:
         print_json(members)
         return
-    for member in members:
-        _print(member)
+    for one in members:
+        _print(one)
 
 
 def _print(member: Member) -> None:
@@ -56,9 +50,9 @@ def _print(member: Member) -> None:
     )
 
 
-@main.command(name="move-leader")
+@member.command(name="move-leader")
 @click.argument("name")
-@DIR
+@dir_option()
 @command
 def move_leader(name: str, directory: str | None) -> None:
     """Make member NAME the leader."""
@@ -70,17 +64,17 @@ def move_leader(name: str, directory: str | None) -> None:
         if (await operator.leader()).slot != slot:
             raise Unavailable("NotMoved", f"{name} does not lead; another member was elected meanwhile")
 
-    operate(config, act)
+    operate_members(config, act)
     click.echo(f"{name} leads")
 
 
-@main.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
+@member.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
 @click.argument("name")
 @click.option("--address", default="", help="New address of the member (tcp:HOST:PORT).")
 @click.option("--other-host", is_flag=True, help="The successor will run on another host, at --address.")
 @click.option("--new-successor", is_flag=True, help="Abandon the successor of an unfinished replacement for a new one.")
-@DIR
-@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+@dir_option()
+@yes_option
 @command
 def replace(name: str, address: str, other_host: bool, new_successor: bool, directory: str | None, yes: bool) -> None:
     """Replace metadata member NAME with an empty one while the cluster runs: after disk loss or corruption, or to
@@ -88,7 +82,13 @@ def replace(name: str, address: str, other_host: bool, new_successor: bool, dire
 
     To resume an interrupted replacement, repeat the command; with --new-successor it continues with another successor.
     """
-    config = config_of(directory)
+    replace_member(config_of(directory), name, address, other_host=other_host, new_successor=new_successor, yes=yes)
+
+
+def replace_member(
+    config: Config, name: str, address: str, *, other_host: bool = False, new_successor: bool = False, yes: bool
+) -> None:
+    """Replace a member, or resume its replacement. The arguments are those of `trilith member replace`."""
     node = member_of(config, name)
     if address:
         new_address(config, address)
@@ -121,7 +121,7 @@ def _replace(
         _require_quorum_without(leader.in_force, leader, node)
         return leader.in_force
 
-    membership = operate(config, look)
+    membership = operate_members(config, look)
     _print_plan(config, node, plan, plan.address if plan else address, other_host=other_host)
     say(f"  {needed(membership, node)}")
     if new_successor and found is not None:
@@ -129,11 +129,7 @@ def _replace(
     if not yes:
         confirm()
     made = plan or make_note(config, node, address=address, other_host=other_host)
-
-    async def act(operator: Operator) -> None:
-        await Replacement(operator, node, made, say).run()
-
-    operate(config, act)
+    operate_members(config, lambda operator: Replacement(operator, node, made, say).run())
 
 
 def _options(plan: Plan) -> str:
@@ -177,11 +173,11 @@ def needed(membership: Membership, node: MemberConfig) -> str:
     return f"until it has caught up and votes, {membership.majority} of the other {left} voters must be available"
 
 
-@main.command()
+@member.command()
 @click.argument("name")
 @click.argument("incarnation")
 @click.option("--listen", default="", help="Its listen address, if not the one in cluster.toml.")
-@DIR
+@dir_option()
 @command
 def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
     """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
@@ -199,7 +195,7 @@ def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> 
 
     with sole_command(config, node):
         if incarnation_of(config.path(node.directory)) != incarnation:
-            operate(config, act)
+            operate_members(config, act)
         prepare_successor(config, node, incarnation, listen=listen)
     click.echo(
         f"created {config.path(node.directory)}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}"
@@ -216,7 +212,3 @@ def _require_expected(node: MemberConfig, incarnation: str, assigned: SlotAssign
             f"incarnation {incarnation} already votes in slot {node.slot}; if its disk is lost, "
             f"`trilith member replace {node.name}` chooses another",
         )
-
-
-if __name__ == "__main__":
-    main(prog_name="trilith member")

@@ -8,6 +8,7 @@ import click
 
 from api.cli.monitoring.dashboard import dashboard as build_dashboard
 from api.cli.monitoring.targets import Places, find_targets, listens_on_all_addresses, unreachable
+from api.cli.options import dir_option
 from api.cli.output import command, print_json, say
 from api.client.endpoint import directory_of, find
 from api.client.http import Client, decode
@@ -49,7 +50,7 @@ def alerts(docs: str) -> None:
 
 
 @metrics.command("scrape-config")
-@click.option("--dir", "directory", help="Folder of the running cluster (or TRILITH_DIR; default ./data).")
+@dir_option("the running cluster")
 @command
 def scrape_config(directory: str | None) -> None:
     """Print the scrape configuration for Prometheus (YAML), with all hosts. Creates the token for it, if there is

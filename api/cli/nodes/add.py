@@ -15,15 +15,15 @@ import trio
 
 from api.cli.local.new_node import add_node, has_disk, plan_node
 from api.cli.nodes.change import WEIGHT
-from api.cli.nodes.movement import DIRECTORY_HELP, deadline, rebalancing
+from api.cli.nodes.movement import deadline, rebalancing
 from api.cli.nodes.replace import pid_file, wait_started
+from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import command, meter, say
 from api.cli.session import operate
-from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use
 from chunkd.protocol.client import ChunkClient
-from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import operator_identity, speaks_tcp
 from cluster.local.hints import replace_disk
@@ -40,15 +40,15 @@ _LEVEL = 2
 """Feature level at which the metadata knows the addresses of disks."""
 
 
-@click.command()
+@click.command(short_help="Add a chunk daemon on this host.")
 @click.argument("name", required=False)
 @click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
 @click.option("--zone", help="Its failure zone (default: a new one, or that of this host).")
 @click.option("--weight", type=WEIGHT, default=100, help="Its share of the chunks (default 100).")
 @click.option("--listen", metavar="ADDRESS", help="tcp:HOST:PORT or unix:PATH (default: like the other nodes here).")
 @click.option("--remote", metavar="ADDRESS", help="Register NAME, which runs at this address of another host.")
-@click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
-@click.option("--dir", "directory_option", help=DIRECTORY_HELP)
+@plan_option
+@dir_option(name="directory_option")
 @command
 def add(
     name: str | None,
@@ -64,14 +64,28 @@ def add(
 
     If no cluster runs here, the node joins at the next start. If the command was interrupted, run it again.
     """
-    config = load(directory_of(directory_option) / FILE_NAME)
+    config = config_of(directory_option)
     if remote is not None:
         if name is None:
             raise click.UsageError("--remote needs the NAME of the node")
         place = address(remote, config.base)
         zone = zone or (place.host if isinstance(place, TcpAddress) else name)
         _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone, weight=weight))
-        return
+    else:
+        add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan)
+
+
+def add_daemon(
+    config: Config,
+    name: str | None,
+    listen: str | None,
+    zone: str | None,
+    *,
+    directory: str | None = None,
+    weight: int = 100,
+    plan: bool = False,
+) -> None:
+    """Add a chunk daemon on this host. The arguments are those of `trilith node add`."""
     may_register = _may_register(config)
     info = _read_space(config) if may_register else None
     node = None if info is None else find_unfinished(config, info, name, directory)

@@ -6,15 +6,14 @@ import click
 import msgspec
 import trio
 
-from api.cli.nodes.movement import DIRECTORY_HELP, deadline, leaving, rebalancing, why_needed
-from api.cli.options import Size
+from api.cli.nodes.movement import deadline, leaving, rebalancing, why_needed
+from api.cli.options import Size, config_of, dir_option, plan_option
 from api.cli.output import command, human_bytes, meter
 from api.cli.session import operate
-from api.client.endpoint import directory_of
 from api.client.progress import Meter
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use, disks_of_node
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.client import MetaClient
@@ -45,14 +44,14 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
     return found[0]
 
 
-@click.command("set")
+@click.command("set", short_help="Change the weight or the zone of a chunk daemon.")
 @click.argument("name")
 @click.option("--weight", type=WEIGHT, help="Its share of the chunks, relative to other nodes.")
 @click.option("--zone", help="Its failure zone.")
 @click.option("--capacity", type=Size(), help="The most that it stores, such as 500G; 0: all that its disk has.")
 @click.option("--force", is_flag=True, help="Set weight 0 even if the other disks are too few or too full.")
-@click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
-@click.option("--dir", "directory", help=DIRECTORY_HELP)
+@plan_option
+@dir_option()
 @command
 def change(
     name: str,
@@ -70,7 +69,7 @@ def change(
     """
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     with meter(quiet=not plan) as progress:
 
         async def act(meta: MetaClient, nodes: Nodes) -> list[str]:
@@ -118,12 +117,12 @@ async def _set_capacity(nodes: Nodes, config: Config, disk: Disk, capacity: int,
     return f"{disk.node} {'would have' if plan else 'has'} {what}"
 
 
-@click.command()
+@click.command(short_help="Move all chunks of a chunk daemon to others.")
 @click.argument("name")
 @click.option("--cancel", is_flag=True, help="Use the node again; chunks that were moved stay where they are.")
 @click.option("--force", is_flag=True, help="Drain it even if the other disks are too few or too full.")
-@click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
-@click.option("--dir", "directory", help=DIRECTORY_HELP)
+@plan_option
+@dir_option()
 @command
 def drain(name: str, cancel: bool, force: bool, plan: bool, directory: str | None) -> None:
     """Move all chunks of chunk daemon NAME to others, so that it can be removed.
@@ -131,7 +130,7 @@ def drain(name: str, cancel: bool, force: bool, plan: bool, directory: str | Non
     It gets no new chunks, and serves reads until `trilith node remove`. `trilith node list` shows how many chunks are
     left.
     """
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     with meter(quiet=cancel) as progress:
 
         async def act(meta: MetaClient, nodes: Nodes) -> str:

@@ -6,14 +6,12 @@ import click
 import msgspec
 import trio
 
-from api.cli.nodes.movement import DIRECTORY_HELP
+from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import command, human_bytes, human_seconds, print_json
 from api.cli.session import operate
-from api.client.endpoint import directory_of
 from api.client.progress import shown
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use
-from cluster.config import FILE_NAME, load
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Disk, SpaceInfo
 
@@ -38,8 +36,8 @@ class Listed(msgspec.Struct, frozen=True):
 
 
 @click.command("list")
-@click.option("--dir", "directory", help=DIRECTORY_HELP)
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@dir_option()
+@json_option
 @command
 def show(directory: str | None, as_json: bool) -> None:
     """List the chunk daemons with their disks."""
@@ -48,7 +46,7 @@ def show(directory: str | None, as_json: bool) -> None:
         info = await nodes.space.read(since=trio.current_time())
         return list(listed(info, nodes.status(), meta.state_time_ms))
 
-    found = operate(load(directory_of(directory) / FILE_NAME), act)
+    found = operate(config_of(directory), act)
     if as_json:
         print_json(found)
         return

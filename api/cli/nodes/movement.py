@@ -16,8 +16,6 @@ from metaraft.protocol.model import Disk, Replicated
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 
-DIRECTORY_HELP = "Folder of the cluster, on one of its hosts (or TRILITH_DIR; default ./data)."
-
 
 class Movement(msgspec.Struct):
     """Replicas to be made on other disks, and their bytes."""

@@ -7,12 +7,17 @@ from typing import Any
 
 import click
 
-from api.cli.external import external_command
+from api.cli.nodes.add import add
+from api.cli.nodes.change import change, drain
+from api.cli.nodes.listing import show
+from api.cli.nodes.remove import remove
+from api.cli.nodes.replace import replace
+from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
-from api.client.endpoint import directory_of, find
+from api.client.endpoint import find
 from api.client.http import Client, decode
 from cluster import identity
-from cluster.config import CHUNK_DAEMON, FILE_NAME, Config, load, role_of
+from cluster.config import CHUNK_DAEMON, Config, role_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_error
@@ -25,7 +30,7 @@ _SETTLE_S = 10.0  # chunk daemons are asked every second
 _POLL_S = 0.05
 
 
-@click.group()
+@click.group(commands=[show, add, change, drain, remove, replace])
 def node() -> None:
     """Restart single nodes; invite hosts; add and remove chunk daemons.
 
@@ -33,27 +38,15 @@ def node() -> None:
     """
 
 
-for _name, _summary in (
-    ("list", "List the chunk daemons with their disks."),
-    ("add", "Add a chunk daemon on this host."),
-    ("set", "Change the weight or the zone of a chunk daemon."),
-    ("drain", "Move all chunks of a chunk daemon to others."),
-    ("remove", "Remove a chunk daemon that is drained or lost."),
-    ("replace", "Replace the lost disk of a chunk daemon by a new one."),
-):
-    node.add_command(external_command(_name, _summary, "api.cli.nodes", _name))
-node.add_command(external_command("invite", "Let another host join the cluster.", "api.cli.hosts", "invite"))
-
-
 @node.command()
 @click.argument("name")
-@click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
+@dir_option("the cluster")
 @click.option("--new", is_flag=True, help="For a chunk daemon that `trilith node add` will add on another host.")
 @click.option("--renew", is_flag=True, help="Replace them; the running node uses them for new connections.")
 @command
 def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
     """Create the key and certificate of node NAME, signed by the cluster's CA."""
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     role = CHUNK_DAEMON if new else role_of(config.role(name))
     folder = config.path(config.identity.tls)
     if not (folder / "ca.pem").exists():
@@ -67,14 +60,13 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
         click.echo(f"an API needs {config.identity.credentials} and {config.identity.cluster_key} of this cluster too")
 
 
-_directory = click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
 _force = click.option("--force", is_flag=True, help="Even if the cluster cannot accept writes then.")
 
 
 @node.command()
 @click.argument("name")
 @_force
-@_directory
+@dir_option("the cluster")
 @command
 def stop(name: str, force: bool, directory: str | None) -> None:
     """Stop node NAME of this host until `trilith node start` or the next `trilith up`."""
@@ -85,7 +77,7 @@ def stop(name: str, force: bool, directory: str | None) -> None:
 
 @node.command()
 @click.argument("name")
-@_directory
+@dir_option("the cluster")
 @command
 def start(name: str, directory: str | None) -> None:
     """Start node NAME of this host, after `trilith node stop` or a repair."""
@@ -96,7 +88,7 @@ def start(name: str, directory: str | None) -> None:
 @node.command()
 @click.argument("name")
 @_force
-@_directory
+@dir_option("the cluster")
 @command
 def restart(name: str, force: bool, directory: str | None) -> None:
     """Restart node NAME of this host, with the programs that are installed now. Returns when it is ready."""
@@ -108,7 +100,7 @@ def restart(name: str, force: bool, directory: str | None) -> None:
 
 def _config_with(name: str, directory: str | None) -> Config:
     """The configuration. Raises Refused (NoSuchNode) unless the node is one of this host."""
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     here = [node.name for node in local_nodes_only(config).nodes]
     if name not in here:
         raise Refused("NoSuchNode", f"{name!r} is no node of this host; these are: {', '.join(here)}")

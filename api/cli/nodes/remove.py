@@ -17,14 +17,14 @@ import trio
 from api.cli.check.consistency import ConsistencyCheck, Report
 from api.cli.nodes.change import find_disk, first_disk
 from api.cli.nodes.last_replicas import removed_disks, restore_if_needed
-from api.cli.nodes.movement import DIRECTORY_HELP, deadline, leaving, why_needed
+from api.cli.nodes.movement import deadline, leaving, why_needed
 from api.cli.nodes.replace import pid_file
+from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import command, meter, say
 from api.cli.session import operate, silent
-from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
 from api.data.space import disks_of_node
-from cluster.config import FILE_NAME, ChunkdConfig, Config, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config
 from cluster.errors import Refused
 from cluster.local.hints import status
 from cluster.local.hosts import local_nodes_only
@@ -38,18 +38,22 @@ from metaraft.protocol.model import Disk, SpaceInfo
 _POLL_S = 0.05
 
 
-@click.command()
+@click.command(short_help="Remove a chunk daemon that is drained or lost.")
 @click.argument("name")
 @click.option("--lose-chunks", is_flag=True, help="Remove it even if chunks are lost that are on no other disk.")
-@click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
-@click.option("--dir", "directory", help=DIRECTORY_HELP)
+@plan_option
+@dir_option()
 @command
 def remove(name: str, lose_chunks: bool, plan: bool, directory: str | None) -> None:
     """Remove chunk daemon NAME, which is drained or lost.
 
     Its process ends, and its section leaves cluster.toml. The folder of its disk stays.
     """
-    config = load(directory_of(directory) / FILE_NAME)
+    remove_daemon(config_of(directory), name, lose_chunks=lose_chunks, plan=plan)
+
+
+def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan: bool = False) -> None:
+    """Remove a chunk daemon. The arguments are those of `trilith node remove`."""
     node = next((node for node in config.chunkd if node.name == name), None)
     with meter() as progress:
 

@@ -19,14 +19,14 @@ import trio
 
 from api.cli.check.consistency import ConsistencyCheck, Report
 from api.cli.nodes.last_replicas import removed_disks, restore_if_needed
-from api.cli.nodes.movement import DIRECTORY_HELP, Movement, deadline, leaving
+from api.cli.nodes.movement import Movement, deadline, leaving
+from api.cli.options import config_of, dir_option
 from api.cli.output import command, meter, say
 from api.cli.session import operate, silent
-from api.client.endpoint import directory_of
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use, disks_of_node
 from chunkd.prepare import prepare_replacement
-from cluster.config import FILE_NAME, ChunkdConfig, Config, load
+from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, Unavailable
 from cluster.local.hints import make_copies, status
 from cluster.local.hosts import local_nodes_only
@@ -57,9 +57,9 @@ class Plan(msgspec.Struct, frozen=True):
     others: tuple[bytes, ...]
 
 
-@click.command()
+@click.command(short_help="Replace the lost disk of a chunk daemon by a new one.")
 @click.argument("name")
-@click.option("--dir", "directory", help=DIRECTORY_HELP)
+@dir_option()
 @click.option("--disk", "disk_id", help="Id of the disk to replace, if several are registered under NAME.")
 @click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
 @click.option("--plan", "plan_only", is_flag=True, help="Print what would happen, and change nothing.")
@@ -70,7 +70,7 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
     Mount the new disk at the folder of NAME first. An old disk that is mounted there again is taken back in the same
     way, with all its chunks.
     """
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     node = config.role(name)
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")

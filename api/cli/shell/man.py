@@ -19,8 +19,6 @@ WHICH_CLUSTER = (
 """What decides which cluster a command uses, the first one that is given (`api.client.endpoint`)."""
 
 _WIDTH = 72
-_SUMMARY_ONLY = ("chaos",)
-"""For developers: it has pages of options."""
 
 
 @click.command()
@@ -61,12 +59,12 @@ def _commands(context: click.Context) -> Iterator[str]:
     group = context.command
     assert isinstance(group, click.Group)
     for name in group.list_commands(context):
+        if name == "chaos":  # it is for developers, and has pages of options
+            yield ".SS trilith chaos"
+            yield from _wrapped("Fault injection, simulation and benchmarks. See trilith chaos --help.")
+            continue
         command = group.get_command(context, name)
         if command is None or command.hidden:
-            continue
-        if name in _SUMMARY_ONLY:
-            yield f".SS {context.command_path} {name}"
-            yield from _wrapped(f"{command.get_short_help_str()} See {context.command_path} {name} --help.")
             continue
         inner = command.make_context(name, [], parent=context, resilient_parsing=True)
         if isinstance(inner.command, click.Group):

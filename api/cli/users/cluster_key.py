@@ -16,13 +16,12 @@ import click
 import msgspec
 import trio
 
-from api.cli.options import Aliases
+from api.cli.options import Aliases, config_of, dir_option
 from api.cli.output import command, say
 from api.cli.session import operate
-from api.client.endpoint import directory_of
 from api.data.space import disks_in_use
 from api.iam.sts.credentials import USER_SESSION_S_MAX
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import Config
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys
 from cluster.local.hosts import is_this_host, local_nodes_only
@@ -41,20 +40,18 @@ FORMER_MAX = 8
 _BATCH = 1000
 """Secrets in one command, the most that the metadata accepts."""
 
-_directory = click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
 
-
-@click.group(cls=Aliases, context_settings={"help_option_names": ["-h", "--help"]})
-def main() -> None:
+@click.group(cls=Aliases)
+def cluster_key() -> None:
     """Replace the cluster key, which encrypts users' secret keys and temporary credentials."""
 
 
-@main.command("ls")
-@_directory
+@cluster_key.command("ls")
+@dir_option("the cluster")
 @command
 def show(directory: str | None) -> None:
     """List the cluster keys of this host, by a hash of each, once all its API processes use them."""
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     wait_until_loaded(config)
     keys = read_cluster_keys(_file(config))
     click.echo(f"{key_id(keys.current).hex()}  encrypts")
@@ -64,27 +61,27 @@ def show(directory: str | None) -> None:
         click.echo(f"{key_id(former.key).hex()}  former, since {_minute(former.since)}")
 
 
-@main.command()
-@_directory
+@cluster_key.command()
+@dir_option("the cluster")
 @command
 def add(directory: str | None) -> None:
     """Add the next key, on a cluster with API processes on several hosts.
 
     Copy the file to the others, then run `trilith cluster-key rotate` on each.
     """
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         _add(config, read_cluster_keys(file))
     click.echo(f"{file} has the next key; copy it to each host with an API process")
 
 
-@main.command()
-@_directory
+@cluster_key.command()
+@dir_option("the cluster")
 @command
 def rotate(directory: str | None) -> None:
     """Replace the cluster key on this host, and encrypt all secret keys of users with the new one."""
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         _with_metadata(config, lambda meta: _require_level(meta, config))
@@ -110,13 +107,13 @@ def rotate(directory: str | None) -> None:
     click.echo(f"run `trilith cluster-key remove` after {_minute(_needed_until(keys))}, to remove the old key")
 
 
-@main.command("rm")
-@_directory
+@cluster_key.command("rm")
+@dir_option("the cluster")
 @click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them, up to 36 hours old.")
 @command
 def remove(directory: str | None, end_sessions: bool) -> None:
     """Remove the former keys from this host, once nothing needs them."""
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         keys = read_cluster_keys(file)
@@ -212,7 +209,3 @@ def _needed_until(keys: ClusterKeys) -> datetime:
 
 def _minute(time: datetime) -> str:
     return f"{time:%Y-%m-%d %H:%M} UTC"
-
-
-if __name__ == "__main__":
-    main(prog_name="trilith cluster-key")

@@ -18,12 +18,10 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.options import TEXT, Aliases, Duration, operator_client, reaches_operator
+from api.cli.options import TEXT, Aliases, Duration, config_of, dir_option, operator_client, reaches_operator
 from api.cli.output import command, print_json
-from api.client.endpoint import directory_of
 from api.client.http import Client, decode
 from api.client.progress import shown
-from cluster.config import FILE_NAME, load
 from cluster.errors import Refused
 from cluster.identity import random_credentials
 from cluster.local.key_files import replace_root_secret
@@ -138,14 +136,14 @@ def rm(access_key: str, directory: str | None, endpoint: str | None, as_json: bo
 @key.command("rotate-root")
 @click.option("--secret-key-file", help="File with the new secret key, or - for standard input (default: generated).")
 @click.option("--revoke", is_flag=True, help="End the old secret key at once, and all that was made with it.")
-@click.option("--dir", "directory", help="Folder of the cluster (or TRILITH_DIR; default ./data).")
+@dir_option("the cluster")
 @command
 def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None) -> None:
     """Replace the secret key of the root key on this host, while the cluster runs.
 
     The old one works for two more hours. On several hosts, give each the same --secret-key-file.
     """
-    config = load(directory_of(directory) / FILE_NAME)
+    config = config_of(directory)
     secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
     if not _ROOT_SECRET.fullmatch(secret):
         raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")

@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.options import Duration
+from api.cli.options import Duration, dir_option, json_option
 from api.cli.output import command, print_json, say
 from api.cli.shell.names import complete_name
 from api.client import names, objects
@@ -24,13 +24,13 @@ from cluster.config import FILE_NAME, load
 @click.option("--expires", type=Duration(), default="1h", metavar="TIME", help="Default 1h, at most 7d.")
 @click.option("--put", is_flag=True, help="A link to upload the object: curl -T FILE LINK")
 @click.option("--version", metavar="ID", help="This version, not the current one.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @click.option(
     "--endpoint",
     help="URL of the object port for the link, as others reach it (default: s3.public_url of the local cluster). Keys "
     "from AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY if they are set, else of the local cluster.",
 )
-@click.option("--dir", "directory", help="Folder of a local cluster (or TRILITH_DIR; default ./data).")
+@dir_option("a local cluster")
 @command
 def share(
     name: str,

@@ -18,9 +18,9 @@ from tests.polling import PATIENCE_S
 @pytest.mark.parametrize(
     "command",
     [
-        ["api.cli.metadata.snapshot_files", "save", "file"],
-        ["api.cli.metadata.member", "replace", "meta-3"],
-        ["api.cli.metadata.level"],
+        ["snapshot", "save", "file"],
+        ["member", "replace", "meta-3"],
+        ["level"],
     ],
 )
 def test_an_interrupted_command_has_its_own_exit_code_and_leaves_no_file(command: list[str], tmp_path: Path) -> None:
@@ -29,7 +29,7 @@ def test_an_interrupted_command_has_its_own_exit_code_and_leaves_no_file(command
         silent.bind(f"{config.base}/s/1")
         silent.listen()
         process = subprocess.Popen(
-            [sys.executable, "-P", "-m", *command, "--dir", config.base],
+            [sys.executable, "-P", "-m", "api.cli.main", *command, "--dir", config.base],
             cwd=tmp_path,
             stdin=subprocess.DEVNULL,
             stderr=subprocess.PIPE,

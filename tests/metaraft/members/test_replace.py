@@ -315,7 +315,7 @@ def all_answer(found: list[MemberStatus]) -> bool:
 
 
 def _level_command(site: Site, *arguments: str) -> "subprocess.CompletedProcess[str]":
-    command = [sys.executable, "-P", "-m", "api.cli.metadata.level", "--dir", site.config.base, *arguments]
+    command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", site.config.base, *arguments]
     return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
 
 

@@ -222,7 +222,7 @@ def test_an_invalid_address_is_refused(address: str, code: str) -> None:
 
 async def test_on_another_host_only_the_expected_successor_is_created() -> None:
     async with site() as cluster:
-        command = [sys.executable, "-P", "-m", "api.cli.metadata.member", "prepare", "meta-3"]
+        command = [sys.executable, "-P", "-m", "api.cli.main", "member", "prepare", "meta-3"]
         for incarnation, code in ((SECOND, b"NotSeated"), (cluster.node.incarnation, b"MadeBefore")):
             arguments = [incarnation, "--dir", cluster.members.config.base]
             done = await trio.run_process([*command, *arguments], check=False, capture_stderr=True)
@@ -260,7 +260,7 @@ def test_a_completed_replacement_does_not_remove_the_plan_of_another() -> None:
 async def test_the_plan_reports_a_missing_folder_and_nothing_changes_without_confirmation() -> None:
     async with site() as cluster:
         config = cluster.members.config
-        command = [sys.executable, "-P", "-m", "api.cli.metadata.member", "replace", "meta-3", "--dir", config.base]
+        command = [sys.executable, "-P", "-m", "api.cli.main", "member", "replace", "meta-3", "--dir", config.base]
         done = await trio.run_process(command, stdin=b"", check=False, capture_stderr=True)
         assert done.returncode == 1
         assert b"lost, or on another host? Then run this there, or use --other-host" in done.stderr

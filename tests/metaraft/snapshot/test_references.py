@@ -11,12 +11,12 @@ from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import Chunk, Usage
 from metaraft.rows.schema import Kind, bucket_key, chunk_key, owner_key, scheme_bytes
 from metaraft.snapshot import references
-from metaraft.snapshot.references import ChunkCount, Comparison, UsageCount, compare
+from metaraft.snapshot.references import ChunkCount, UsageCount, WrongCounters, compare
 from tests.metaraft.databases import Twin, run
 from tests.metaraft.metadata import COPIES, Metadata, acks, chunk_id, put, put_chunks, with_bucket
 from tests.metaraft.versions import assembled, begin, dereference, put_parts
 
-NOTHING = Comparison(0, [], [])
+NOTHING = WrongCounters(0, [], [])
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from api.cli.check import command, replicas
-from api.cli.check.comparison import Affected, Comparison, Counters, Report, WrongCount, WrongUsage
+from api.cli.check.comparison import Affected, Comparison, Report
 from api.cli.check.lost import delete_lost
 from api.cli.check.orphans import INTERVALS, Orphans, find_old_orphans
 from api.cli.check.replicas import Fault, ReplicaCheck
@@ -23,6 +23,7 @@ from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
+from metaraft.snapshot.references import ChunkCount, UsageCount, WrongCounters
 from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, once, rows, settled, stop_daemon, stored
@@ -54,9 +55,9 @@ async def lose(o: LocalOperations, key: str) -> str:
     return chunk
 
 
-async def compare(o: LocalOperations, counters: Counters | None = None, *, repair: bool = False) -> Comparison:
+async def compare(o: LocalOperations, counters: WrongCounters | None = None, *, repair: bool = False) -> Comparison:
     """Compare the store as it is now."""
-    comparison = Comparison(o.meta, o.disks.nodes, o.disks.config.timings, counters or Counters())
+    comparison = Comparison(o.meta, o.disks.nodes, o.disks.config.timings, counters or WrongCounters())
     await comparison.run(repair=repair)
     return comparison
 
@@ -248,7 +249,7 @@ async def test_a_repair_keeps_a_corrupt_replica_while_no_other_is_verified(tmp_p
 async def test_wrong_counters_are_traced_to_objects(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         await stored(o, "k")
-        counters = Counters(1, [WrongCount(COPIES, await chunk_of(o, "k"), 1, 2)])
+        counters = WrongCounters(1, [ChunkCount(COPIES, await chunk_of(o, "k"), 1, 2)])
         report = (await compare(o, counters)).report
         assert [(one.key, one.chunks, one.lost) for one in report.objects] == [("k", 1, 0)]
         assert (report.faulty, report.equal) == (0, False)
@@ -387,10 +388,10 @@ async def test_nothing_is_deleted_while_a_daemon_does_not_respond(tmp_path: Path
 
 
 def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]) -> None:
-    counters = Counters(
+    counters = WrongCounters(
         2,
-        [WrongCount(COPIES, "aa", 2, 1), WrongCount(COPIES, "bb", 0, 3)],
-        [WrongUsage("b", "", Usage(10, 2), Usage(9, 2)), WrongUsage("", "ann", Usage(), Usage(5, 1))],
+        [ChunkCount(COPIES, "aa", 2, 1), ChunkCount(COPIES, "bb", 0, 3)],
+        [UsageCount("b", "", Usage(10, 2), Usage(9, 2)), UsageCount("", "ann", Usage(), Usage(5, 1))],
         ["the row MEMBER 47 is missing"],
     )
     objects = [

@@ -9,6 +9,7 @@ from api.cli.hosts import join as module
 from api.cli.hosts.invite import invite
 from api.cli.hosts.join import STATE_FILE, _read_state, _retried, _run, join
 from api.cli.hosts.protocol import Token, encode_token
+from api.cli.nodes.remove import remove_daemon
 from cluster.config import FILE_NAME, Config, MemberConfig, dump
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
@@ -52,7 +53,7 @@ def test_a_cluster_on_one_machine_invites_nobody(tmp_path: Path) -> None:
 
 def test_the_error_of_a_step_is_passed_on(tmp_path: Path) -> None:
     with pytest.raises(Refused) as refused:
-        _run("api.cli.nodes", "list", "--dir", str(tmp_path))
+        _run(remove_daemon, tmp_path, "chunk-1")
     assert (refused.value.code, "there is no" in refused.value.message) == ("BadConfig", True)
 
 

@@ -11,7 +11,7 @@ from click.testing import CliRunner
 
 from api.cli import options
 from api.cli.local import foreground, up
-from api.cli.main import _MODULES, main
+from api.cli.main import main
 from cluster.config import ApiConfig, Config, MemberConfig
 from cluster.errors import Refused
 from cluster.identity import make_cluster_key, make_credentials
@@ -92,9 +92,7 @@ def test_every_command_has_a_help_text() -> None:
     runner = CliRunner()
     commands = main.list_commands(click.Context(main))
     assert {"init", "up", "down", "status", "mb", "rb", "put", "get", "cp", "ls", "rm", "stat", "user"} <= set(commands)
-    # These replace this process.
-    external = {"chaos", "import", *(name for name, module in _MODULES.items() if module == "external")}
-    for name in set(commands) - external:
+    for name in commands:
         shown = runner.invoke(main, [name, "--help"])
         assert shown.exit_code == 0
         assert shown.output.startswith("Usage: ")

@@ -36,7 +36,7 @@ async def test_after_an_unknown_outcome_the_level_is_not_raised_twice() -> None:
             await nursery.start(unsure.run)
             with pytest.raises(OutcomeUnknown, match=f"`trilith level --raise {LEVEL}` completes it"):
                 await raise_to(unsure, LEVEL)
-            command = [sys.executable, "-P", "-m", "api.cli.metadata.level", "--dir", config.base]
+            command = [sys.executable, "-P", "-m", "api.cli.main", "level", "--dir", config.base]
             for named in ([str(LEVEL)], []):
                 done = await trio.run_process([*command, "--raise", *named], check=False, capture_stdout=True)
                 assert done.stdout.startswith(f"level {LEVEL}\n".encode()) == bool(named)

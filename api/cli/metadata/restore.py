@@ -1,11 +1,5 @@
-"""`trilith snapshot`: back up the metadata, and restore a cluster from it (docs/backup.md).
+"""`trilith snapshot restore` and `adopt`: create a cluster from a backup, with the old disks (docs/backup.md)."""
 
-Metadata and disks are read by programs of the packages that own their formats, started by module name; this module
-creates the cluster from their output.
-"""
-
-import subprocess
-import sys
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -13,8 +7,8 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.external import external_command
-from api.cli.options import directory_argument, shape_of, shape_options
+from api.cli.metadata.verified import KEYS_SHOWN_MAX, Key, Verified, verify_backup
+from api.cli.options import dir_option, directory_argument, json_option, shape_of, shape_options
 from api.cli.output import command, print_json, say
 from api.client.endpoint import directory_of
 from api.client.progress import shown
@@ -23,54 +17,12 @@ from chunkd.adopt import look
 from cluster import identity
 from cluster.config import FILE_NAME, Config, Identity, TcpAddress, address, load, role_of
 from cluster.errors import Refused
-from cluster.exit_codes import CommandExit
 from cluster.local.create import Origin, create, require_utf8_path, socket_folder
-from cluster.local.restored import OldDisk, Restored, Snapshot, place_disk, read_restored, write_config
+from cluster.local.restored import Restored, Snapshot, place_disk, read_restored, write_config
 from cluster.local.supervisor import RUN_NAME, locked
 
-_SHOWN_MAX = 20
-"""Keys listed in text output; JSON has all."""
 
-
-class _Key(msgspec.Struct):
-    """A user's access key, and whether the cluster key of the restored cluster can decrypt it."""
-
-    access_key: str
-    user: str
-    opens: bool | None
-
-
-class _Found(msgspec.Struct):
-    """The output of `metaraft.snapshot verify`."""
-
-    snapshot: Snapshot
-    disks: tuple[OldDisk, ...]
-    access_keys: list[_Key]
-
-
-@click.group()
-def snapshot() -> None:
-    """Back up the metadata, and restore a cluster from it."""
-
-
-for _command in (
-    external_command(
-        "save", "Save the metadata of a running cluster to a FILE.", "api.cli.metadata.snapshot_files", "save"
-    ),
-    external_command(
-        "verify",
-        "Verify every byte and row of a snapshot FILE, and describe it.",
-        "api.cli.metadata.snapshot_files",
-        "verify",
-    ),
-    external_command(
-        "check", "Check that the disks have all chunks that the metadata refers to.", "api.cli.check.snapshot_check"
-    ),
-):
-    snapshot.add_command(_command)
-
-
-@snapshot.command()
+@click.command()
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False))
 @directory_argument(required=True)
 @click.option(
@@ -84,7 +36,7 @@ for _command in (
     help="The old credentials.json: root keeps its key, and what it owns its owner.",
 )
 @shape_options("Chunk daemons on new, empty disks (default none: the old disks are adopted).")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @command
 def restore(
     file: Path,
@@ -102,26 +54,26 @@ def restore(
             raise Refused("ClusterExists", f"{folder} has a cluster already; a snapshot makes a new one")
         kept_key = folder / Identity().cluster_key
         key_file = cluster_key_file or (kept_key if kept_key.exists() else None)
-        options = [] if key_file is None else ["--cluster-key-file", str(key_file)]
-        found = _run("api.cli.metadata.snapshot_files", "verify", str(file), *options, shape=_Found, as_json=as_json)
-        origin = Origin(file, Restored(found.snapshot, found.disks), cluster_key_file, credentials_file)
+        found = verify_backup(file, key_file)
+        snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
+        origin = Origin(file, Restored(snapshot, found.disks), cluster_key_file, credentials_file)
         made = create(folder, shape_of(shape, chunkds=0), origin)
     lost = [key for key in found.access_keys if not key.opens]
     if as_json:
         keys = [{"access_key": key.access_key, "user": key.user} for key in lost]
-        print_json({"cluster_id": made.cluster_id, "snapshot": found.snapshot, "disks": found.disks, "lost_keys": keys})
+        print_json({"cluster_id": made.cluster_id, "snapshot": snapshot, "disks": found.disks, "lost_keys": keys})
     else:
         _print_restored(made, found, lost, folder)
 
 
-def _print_restored(made: Config, found: _Found, lost: list[_Key], folder: Path) -> None:
+def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path) -> None:
     when = datetime.fromtimestamp(found.snapshot.state_time_ms / 1000, UTC).isoformat(timespec="seconds")
     click.echo(f"made cluster {made.cluster_id} in {folder}")
     click.echo(f"of the metadata of cluster {found.snapshot.cluster_id} at index {found.snapshot.index}, {when}")
-    for key in lost[:_SHOWN_MAX]:
+    for key in lost[:KEYS_SHOWN_MAX]:
         say(f"lost: access key {shown(key.access_key)} of user {shown(key.user)}: it opens under another cluster key")
-    if len(lost) > _SHOWN_MAX:
-        say(f"lost: {len(lost) - _SHOWN_MAX} more access keys; --json names them")
+    if len(lost) > KEYS_SHOWN_MAX:
+        say(f"lost: {len(lost) - KEYS_SHOWN_MAX} more access keys; --json names them")
     if lost:
         say("they work again under the old file (--cluster-key-file); else replace them: trilith user key rm, key add")
     click.echo("its disks are to be adopted, each by: trilith snapshot adopt FOLDER --dir DIRECTORY")
@@ -130,12 +82,12 @@ def _print_restored(made: Config, found: _Found, lost: list[_Key], folder: Path)
     click.echo("then: trilith up DIRECTORY; trilith snapshot check DIRECTORY")
 
 
-@snapshot.command()
+@click.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
-@click.option("--dir", "directory", help="Folder of the restored cluster (or TRILITH_DIR; default ./data).")
+@dir_option("the restored cluster")
 @click.option("--name", help="Name of the chunk daemon (default: its old one).")
 @click.option("--from", "owner", help="Id of the cluster that has it now, if that is not the one of the snapshot.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@json_option
 @command
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:
     """Move the disk in FOLDER from the old cluster to the restored one, permanently."""
@@ -169,19 +121,3 @@ def adopt(folder: Path, directory: str | None, name: str | None, owner: str | No
     click.echo(f"{node.name}: disk {done.disk_id} with {done.chunks} chunks is this cluster's; {was}")
     if done.taken_back:
         click.echo(f"{node.name}: {done.taken_back} of them had been deleted, and were brought back")
-
-
-def _run[T](module: str, *arguments: str, shape: type[T], as_json: bool) -> T:
-    """Run a program of another package, and decode its JSON output. If it fails, exit with its code: it has printed
-    why."""
-    done = subprocess.run(  # noqa: S603 - ourselves
-        [sys.executable, "-P", "-m", module, *arguments, "--json"],
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        check=False,
-    )
-    if done.returncode == 0:
-        return msgspec.json.decode(done.stdout, type=shape)
-    if as_json:
-        click.echo(done.stdout, nl=False)
-    sys.exit(done.returncode if done.returncode > 0 else CommandExit.REFUSED)

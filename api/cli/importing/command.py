@@ -1,0 +1,11 @@
+"""`trilith import`: the group of `s3` and `iam`."""
+
+import click
+
+from api.cli.importing.iam_command import iam
+from api.cli.importing.s3_command import s3
+
+
+@click.group("import", commands=[s3, iam])
+def main() -> None:
+    """Copy buckets and users of another S3 store into this cluster."""

@@ -1,0 +1,78 @@
+"""`trilith snapshot`: the group of commands for backups of the metadata, with `save` and `verify`."""
+
+from datetime import UTC, datetime
+from pathlib import Path
+
+import click
+
+from api.cli.check.saving import save_snapshot
+from api.cli.check.snapshot_check import check_chunks
+from api.cli.metadata.restore import adopt, restore
+from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, verify_backup
+from api.cli.options import config_of, dir_option, json_option
+from api.cli.output import command, human_bytes, meter, print_json
+from api.client.progress import shown
+from metaraft.snapshot.backup_file import Manifest
+
+_FILE = click.Path(path_type=Path, dir_okay=False)
+
+
+@click.group(commands=[restore, adopt, check_chunks])
+def snapshot() -> None:
+    """Back up the metadata, and restore a cluster from it."""
+
+
+@snapshot.command(short_help="Save the metadata of a running cluster to a FILE.")
+@click.argument("file", type=_FILE)
+@dir_option()
+@click.option("--force", is_flag=True, help="Replace FILE if it exists.")
+@json_option
+@command
+def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
+    """Save the metadata of a running cluster to FILE, with all writes acknowledged so far, and verify the file."""
+    config = config_of(directory)
+    with meter() as progress:
+        manifest = save_snapshot(config, file, progress, replace=force)
+    if as_json:
+        print_json(manifest)
+    else:
+        click.echo(f"saved {shown(str(file))}: {human_bytes(manifest.size)}, {manifest.rows} rows, verified")
+        click.echo(f"cluster {manifest.cluster_id} at index {manifest.index}, {_when(manifest)}")
+
+
+@snapshot.command(short_help="Verify every byte and row of a snapshot FILE, and describe it.")
+@click.argument("file", type=_FILE)
+@click.option("--cluster-key-file", type=_FILE, help="Check which users' keys this cluster key decrypts.")
+@json_option
+@command
+def verify(file: Path, cluster_key_file: Path | None, as_json: bool) -> None:
+    """Verify every byte and every row of a snapshot FILE, and show what it contains."""
+    found = verify_backup(file, cluster_key_file)
+    if as_json:
+        print_json(found)
+    else:
+        _print(found)
+
+
+def _print(found: Verified) -> None:
+    manifest = found.snapshot
+    click.echo(f"cluster    {manifest.cluster_id}")
+    click.echo(f"state time {_when(manifest)}")
+    click.echo(f"index      {manifest.index}, term {manifest.term}, level {manifest.level}")
+    click.echo(f"revision   {manifest.revision}")
+    click.echo(f"database   {human_bytes(manifest.size)}, blake3 {manifest.blake3}")
+    click.echo(f"rows       {manifest.rows}, set hash {manifest.set_hash}")
+    for kind, count in found.kinds.items():
+        click.echo(f"  {kind:<16} {count}")
+    for disk in found.disks:
+        click.echo(f"disk       {disk.disk_id} of {shown(disk.node)}, zone {shown(disk.zone)}, {disk.state}")
+    lost = [key for key in found.access_keys if key.opens is False]
+    for key in lost[:KEYS_SHOWN_MAX]:
+        click.echo(f"key        {shown(key.access_key)} of {shown(key.user)} cannot be decrypted by this cluster key")
+    if len(lost) > KEYS_SHOWN_MAX:
+        click.echo(f"key        {len(lost) - KEYS_SHOWN_MAX} more cannot be decrypted; --json names them")
+    click.echo("verified: every byte and every row")
+
+
+def _when(manifest: Manifest) -> str:
+    return datetime.fromtimestamp(manifest.state_time_ms / 1000, UTC).isoformat(timespec="milliseconds")

@@ -1,0 +1,55 @@
+"""Verifies a backup file, and describes its contents for `trilith snapshot verify` and `restore`."""
+
+from pathlib import Path
+
+import msgspec
+
+from api.cli.output import meter
+from cluster.errors import Corrupt
+from cluster.identity import read_cluster_keys
+from cluster.local.restored import OldDisk
+from cluster.sealing import Sealer
+from metaraft.protocol.iam.model import AccessKey
+from metaraft.snapshot.backup_file import Manifest, read_manifest, verify
+
+KEYS_SHOWN_MAX = 20
+"""Access keys that the text output names; JSON has all."""
+
+
+class Key(msgspec.Struct):
+    """A user's access key. `opens` says whether the given cluster key decrypts it; None without one."""
+
+    access_key: str
+    user: str
+    opens: bool | None
+
+
+class Verified(msgspec.Struct):
+    """The contents of a backup file. `kinds` has the number of rows of each kind."""
+
+    snapshot: Manifest
+    kinds: dict[str, int]
+    disks: tuple[OldDisk, ...]
+    access_keys: list[Key]
+
+
+def verify_backup(file: Path, cluster_key_file: Path | None) -> Verified:
+    """Verify every byte and every row of a file. Raises as `metaraft.snapshot.backup_file.verify`."""
+    sealer = None if cluster_key_file is None else Sealer(*read_cluster_keys(cluster_key_file).all)
+    with meter() as progress:
+        progress.start(f"verifying {file.name}", read_manifest(file).size)
+        manifest, contents = verify(file, progress.add)
+    disks = tuple(
+        OldDisk(disk.disk_id.hex(), disk.node, disk.zone, disk.weight, disk.state)
+        for disk in sorted(contents.disks, key=lambda disk: disk.node)
+    )
+    keys = [Key(key.access_key, key.user, _opens(sealer, key) if sealer else None) for key in contents.access_keys]
+    return Verified(manifest, contents.kinds, disks, keys)
+
+
+def _opens(sealer: Sealer, key: AccessKey) -> bool:
+    try:
+        sealer.unseal(key.sealed_secret, key.access_key)
+    except Corrupt:
+        return False
+    return True
