@@ -6,13 +6,13 @@ import pytest
 from click.testing import CliRunner
 
 from api.cli.main import main
-from tests.test_public_interface import accepts, parsers
+from tests.stored import interface
 
 
-def test_each_command_with_a_directory_accepts_the_option(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_command_with_a_directory_accepts_the_option() -> None:
     found = {
-        name: accepts(command, "--dir")
-        for name, command in parsers(main, "", monkeypatch)
+        name: "--dir" in interface.flags(command)
+        for name, command in interface.commands()
         if any(parameter.human_readable_name == "DIRECTORY" for parameter in command.params)
     }
     assert found.keys() >= {"up", "down", "check", "join", "snapshot check", "snapshot restore"}
