@@ -11,7 +11,9 @@ from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.buckets import BucketHandlers
+from api.s3.buckets.configurations import ConfigurationHandlers
 from api.s3.buckets.listings import ListingHandlers
+from api.s3.cross_origin import CorsHandlers
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
 from api.s3.objects.attributes import AttributesHandler
@@ -21,16 +23,15 @@ from api.s3.objects.get import DownloadHandlers
 from api.s3.objects.parts import PartHandlers
 from api.s3.objects.post import FormPosts
 from api.s3.objects.put import ObjectHandlers
-from api.s3.objects.tagging import ObjectSettingHandlers
+from api.s3.objects.tagging import TaggingHandlers
 from api.s3.objects.uploads import UploadHandlers
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.permissions.new_objects import NewObjects
+from api.s3.permissions.object_acls import ObjectAclHandlers
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.request import Handler
-from api.s3.settings.configurations import ConfigurationHandlers
-from api.s3.settings.cors import CorsHandlers
 from cluster.config import Config
 from cluster.limits import Limits
 
@@ -72,7 +73,6 @@ def s3_components(
     """The components of the dialect. `long_responses` must be running."""
     buckets, section, authorizer, acls = operations.buckets, config.s3, access.authorizer, Acls(access)
     regions = Regions(section.region)
-    cors = CorsHandlers(buckets)
     posts = FormPosts(
         keyring,
         authorizer,
@@ -88,14 +88,13 @@ def s3_components(
         authentication=SignatureAuthentication(keyring, v2=section.sigv2, now=now),
         authorizer=authorizer,
         buckets=buckets,
-        cors=cors,
+        cors=CorsHandlers(buckets),
         posts=posts,
         handlers={
             **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, operations.listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
-            **cors.table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),
         },
         domains=section.domains,
@@ -116,7 +115,8 @@ def object_handlers(
     authorizer, new_objects = acls.access.authorizer, NewObjects(acls)
     objects = ObjectHandlers(operations.objects, new_objects, limits)
     downloads = DownloadHandlers(operations.objects)
-    settings = ObjectSettingHandlers(operations.objects, acls)
+    tagging = TaggingHandlers(operations.objects, authorizer)
+    object_acls = ObjectAclHandlers(operations.objects, acls)
     uploads = UploadHandlers(operations.uploads, operations.upload_reads, new_objects, limits, long_responses, domains)
     parts = PartHandlers(operations.upload_parts, operations.buckets, authorizer, limits, long_responses)
     return {
@@ -129,11 +129,11 @@ def object_handlers(
         "DeleteObject": objects.delete,
         "DeleteObjects": DeleteObjectsHandler(operations.objects, authorizer).post,
         "GetObjectAttributes": AttributesHandler(operations.objects).get,
-        "GetObjectTagging": settings.get_tagging,
-        "PutObjectTagging": settings.put_tagging,
-        "DeleteObjectTagging": settings.delete_tagging,
-        "GetObjectAcl": settings.get_acl,
-        "PutObjectAcl": settings.put_acl,
+        "GetObjectTagging": tagging.get,
+        "PutObjectTagging": tagging.put,
+        "DeleteObjectTagging": tagging.delete,
+        "GetObjectAcl": object_acls.get,
+        "PutObjectAcl": object_acls.put,
         "CreateMultipartUpload": uploads.create,
         "UploadPart": parts.put,
         "UploadPartCopy": parts.copy,

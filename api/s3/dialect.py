@@ -20,6 +20,7 @@ from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
 from api.s3.auth.authentication import SignatureAuthentication
+from api.s3.cross_origin import CorsHandlers
 from api.s3.formats.multipart_form import is_form
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.regions import Regions
@@ -32,7 +33,6 @@ from api.s3.protocol.operation import Operation, Target
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.routing import methods, route, unknown_parameter
 from api.s3.protocol.unsupported_headers import not_implemented, refuse_unsupported
-from api.s3.settings.cors import CorsHandlers
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.model import Which
 

@@ -1,4 +1,4 @@
-"""Handlers for buckets and their settings, except for CORS.
+"""Handlers that list, create and delete buckets, and for their region and versioning.
 
 An owner can create an existing bucket again in `us-east-1`; in other regions that is a conflict, as in S3. Source: S3
 API reference, the page of each operation.
@@ -10,12 +10,10 @@ from api.access.call import Call
 from api.http.messages import Response
 from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
-from api.operations.settings.setting import Setting
 from api.s3.formats.continuation_tokens import decode_token, encode_token
 from api.s3.formats.listing_parameters import parse_integer, parse_text
 from api.s3.formats.owners import owner_element
 from api.s3.formats.regions import US_EAST_1, Regions
-from api.s3.formats.tagging import BUCKET_TAGS_MAX, parse_tagging, write_tagging
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
@@ -28,9 +26,6 @@ from metaraft.protocol.model import Bucket
 
 BUCKETS_LISTED_MAX = 10_000
 """In one response (S3: ListBuckets, max-buckets)."""
-
-_TAGS: Setting[dict[str, str]] = Setting("tagging", dict[str, str])
-_PAYER: Setting[str] = Setting("request-payment", str)
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,11 +45,6 @@ class BucketHandlers:
             "GetBucketLocation": self.location,
             "GetBucketVersioning": self.versioning,
             "PutBucketVersioning": self.set_versioning,
-            "GetBucketTagging": self.tags,
-            "PutBucketTagging": self.set_tags,
-            "DeleteBucketTagging": self.delete_tags,
-            "GetBucketRequestPayment": self.payment,
-            "PutBucketRequestPayment": self.set_payment,
         }
 
     async def list(self, request: S3Request) -> Response:
@@ -165,43 +155,6 @@ class BucketHandlers:
         await self.buckets.set_versioning(
             request.bucket, "enabled" if status.text == "Enabled" else "suspended", request.call
         )
-        return empty_response()
-
-    # ---- tags
-
-    async def tags(self, request: S3Request) -> Response:
-        """The tags. Raises Refused (NoSuchTagSet)."""
-        found = await _TAGS.get(self.buckets, request.bucket, request.call)
-        if not found:
-            raise Refused("NoSuchTagSet", "The TagSet does not exist", detail={"bucket": request.bucket})
-        return xml_response(write_tagging(found))
-
-    async def set_tags(self, request: S3Request) -> Response:
-        """Replace the tags. Raises Refused (InvalidTag)."""
-        tags = parse_tagging(await read_document(request, "Tagging"), most=BUCKET_TAGS_MAX)
-        await _TAGS.put(self.buckets, request.bucket, tags, request.call)
-        return no_content()
-
-    async def delete_tags(self, request: S3Request) -> Response:
-        """Delete the tags."""
-        await _TAGS.put(self.buckets, request.bucket, None, request.call)
-        return no_content()
-
-    # ---- requester pays
-
-    async def payment(self, request: S3Request) -> Response:
-        """Who pays for requests: BucketOwner or Requester."""
-        payer = await _PAYER.get(self.buckets, request.bucket, request.call)
-        return xml_response(xml.document("RequestPaymentConfiguration", [xml.element("Payer", payer or "BucketOwner")]))
-
-    async def set_payment(self, request: S3Request) -> Response:
-        """Set who pays for requests. The value is only stored: nobody is charged."""
-        document = await read_document(request, "RequestPaymentConfiguration")
-        xml.check_children(document, "Payer")
-        payer = xml.required_child(document, "Payer").text
-        if payer not in ("BucketOwner", "Requester"):
-            raise xml.malformed(f"Payer is BucketOwner or Requester, not {payer[:40]!r}")
-        await _PAYER.put(self.buckets, request.bucket, payer, request.call)
         return empty_response()
 
 

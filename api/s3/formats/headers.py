@@ -12,12 +12,11 @@ from collections.abc import Mapping
 
 from api.access.principal import Principal
 from api.http.conditions import parse_shown_ms
-from api.http.version_ids import parse_version
 from api.operations.values import Description
 from api.s3.protocol.errors import invalid_argument
 from cluster.errors import Refused
 from cluster.limits import Limits
-from metaraft.protocol.model import Version, Which
+from metaraft.protocol.model import Version
 
 DEFAULT_CONTENT_TYPE = "binary/octet-stream"
 METADATA = "x-amz-meta-"
@@ -124,16 +123,6 @@ def override_headers(
     if caller.kind == "anonymous":
         raise Refused("InvalidRequest", "Request specific response headers cannot be used for anonymous GET requests.")
     return [(name, value) for name, value in headers if name not in overrides] + list(overrides.items())
-
-
-def requested_version(query: Mapping[str, str]) -> Which | None:
-    """The version in `versionId`, None for the current one. Raises Refused (InvalidArgument)."""
-    text = query.get("versionId")
-    if text is None:
-        return None
-    if not text:
-        raise invalid_argument("versionId", text, "Version id cannot be the empty string")
-    return parse_version(text)
 
 
 def refuse_version_id(query: Mapping[str, str]) -> None:

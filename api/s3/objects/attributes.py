@@ -15,10 +15,10 @@ from api.operations.values import shown_version
 from api.s3.formats.headers import version_headers
 from api.s3.formats.listing_parameters import parse_integer, parse_limit
 from api.s3.formats.listing_xml import part_elements
-from api.s3.objects.lookup import find_version
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import elements_of
 from api.s3.protocol.errors import invalid_argument
+from api.s3.protocol.lookup import find_version
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
 from api.s3.protocol.unsupported_headers import STORAGE_CLASS

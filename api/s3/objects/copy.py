@@ -20,12 +20,12 @@ from api.operations.values import Changes, NewObject, Source
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
 from api.s3.formats.headers import REDIRECT, parse_description, redirect_location, refuse_version_id, version_headers
 from api.s3.formats.tagging import parse_tagging_header
-from api.s3.objects.lookup import no_such_key
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import elements_of, parse_algorithm
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.long_responses import LongResponses
+from api.s3.protocol.lookup import no_such_key
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused

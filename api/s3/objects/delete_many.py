@@ -18,10 +18,10 @@ from api.operations.names import decode_key
 from api.operations.objects import Objects
 from api.operations.values import Deleted
 from api.s3.formats.headers import parse_byte_count, parse_time_ms
-from api.s3.objects.lookup import delete_version
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
 from api.s3.protocol.errors import s3_code, s3_message
+from api.s3.protocol.lookup import delete_version
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused, TrilithError

@@ -20,9 +20,9 @@ from api.http.ranges import Span, begins_at, content_range, parse_range
 from api.operations.objects import Objects
 from api.operations.values import shown_version
 from api.s3.formats.headers import object_headers, override_headers, version_headers
-from api.s3.objects.lookup import find_version
 from api.s3.protocol.checksums import headers_of
 from api.s3.protocol.errors import invalid_argument
+from api.s3.protocol.lookup import find_version
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX

@@ -14,13 +14,12 @@ from api.s3.formats.headers import (
     parse_description,
     parse_time_ms,
     refuse_version_id,
-    requested_version,
     version_headers,
 )
 from api.s3.formats.tagging import parse_tagging_header
-from api.s3.objects.lookup import delete_version, no_such_key
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of
+from api.s3.protocol.lookup import delete_version, no_such_key, requested_version
 from api.s3.protocol.request import Payload, S3Request
 from api.s3.protocol.responses import empty_response, no_content
 from cluster.errors import Refused

@@ -17,7 +17,6 @@ from api.s3.formats.headers import parse_byte_count, parse_time_ms, version_head
 from api.s3.formats.listing_parameters import parse_integer, parse_parameters
 from api.s3.formats.listing_xml import part_elements
 from api.s3.formats.owners import owner_element
-from api.s3.objects.lookup import no_such_key
 from api.s3.objects.put import describe
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import xml
@@ -25,6 +24,7 @@ from api.s3.protocol.address import object_url
 from api.s3.protocol.checksums import ALGORITHMS, ELEMENTS, decode, elements_of, parse_algorithm, stated_for_upload
 from api.s3.protocol.documents import read_document
 from api.s3.protocol.long_responses import LongResponses
+from api.s3.protocol.lookup import no_such_key
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import no_content, xml_response
 from api.s3.protocol.unsupported_headers import STORAGE_CLASS

@@ -1,1 +1,1 @@
-"""Bucket settings in S3's XML, one file for each setting."""
+"""Bucket settings in S3's XML. Each file declares one `SETTING`, which `api.s3.buckets.configurations` serves."""

@@ -1,106 +1,107 @@
-"""CORS: the configuration of a bucket, preflight requests, and CORS headers of other responses.
+"""The CORS configuration of a bucket in XML. `api.s3.cross_origin` applies its rules to requests.
 
-Preflight requests are anonymous, so they must not disclose which buckets exist: a missing bucket looks like one without
-a configuration. Source: S3 API reference, PutBucketCors and 'OPTIONS object'.
+Source: S3, 'Elements of a CORS configuration', and the API reference of PutBucketCors.
 """
 
-from dataclasses import dataclass
+import re
 
-from api.access.call import Call
-from api.http.messages import Request, Response
-from api.operations.buckets import Buckets
-from api.operations.settings.setting import Setting
-from api.s3.formats.cors import (
-    CONFIGURATION_BYTES_MAX,
-    METHODS,
-    VARY,
-    CorsRequest,
-    CorsRule,
-    CorsRules,
-    cors_headers,
-    parse_configuration,
-    requested_headers,
-    write_configuration,
-)
-from api.s3.protocol.documents import read_document
-from api.s3.protocol.request import Handler, S3Request
-from api.s3.protocol.responses import empty_response, no_content, xml_response
+from api.operations.settings.cors import CORS, CorsRule, CorsRules
+from api.s3.protocol import xml
+from api.s3.protocol.xml_setting import XmlSetting
 from cluster.errors import Refused
+from cluster.limits import KIB
 
-_RULES: Setting[CorsRules] = Setting("cors", tuple[CorsRule, ...])
+RULES_MAX = 100
+CONFIGURATION_BYTES_MAX = 64 * KIB
+"""Size of the XML (S3: 64 KB)."""
 
-_METHOD = "access-control-request-method"
-_HEADERS = "access-control-request-headers"
+METHODS = ("GET", "PUT", "POST", "DELETE", "HEAD")
+ID_CHARACTERS_MAX = 255
 
-_NOT_ALLOWED = (
-    "CORSResponse: This CORS request is not allowed. This is usually because the evalution of Origin, request method /"
-    " Access-Control-Request-Method or Access-Control-Request-Headers are not whitelisted by the resource's CORS spec."
-)
+HEADER_NAME = re.compile(r"[A-Za-z0-9!#$%&'*+.^_`|~-]+")
+
+_ROOT = "CORSConfiguration"
+_AGE = re.compile(r"[0-9]{1,9}")
+_ELEMENTS = ("ID", "AllowedMethod", "AllowedOrigin", "AllowedHeader", "ExposeHeader", "MaxAgeSeconds")
 
 
-@dataclass(frozen=True, slots=True)
-class CorsHandlers:
-    """Handlers for CORS configurations, and the rules applied to other requests."""
+def parse_configuration(document: xml.Node) -> CorsRules:
+    """The rules of a `CORSConfiguration`. Raises Refused (MalformedXML, InvalidRequest)."""
+    xml.check_children(document, "CORSRule")
+    if not 1 <= len(document.children) <= RULES_MAX:
+        raise xml.malformed(f"there must be 1 to {RULES_MAX} rules, there are {len(document.children)}")
+    return tuple(_rule(node) for node in document.children)
 
-    buckets: Buckets
 
-    def table(self) -> dict[str, Handler]:
-        return {"GetBucketCors": self.get, "PutBucketCors": self.put, "DeleteBucketCors": self.delete}
-
-    async def get(self, request: S3Request) -> Response:
-        """The configuration. Raises Refused (NoSuchCORSConfiguration)."""
-        rules = await _RULES.get(self.buckets, request.bucket, request.call)
-        if rules is None:
-            message = "The CORS configuration does not exist"
-            raise Refused("NoSuchCORSConfiguration", message, detail={"bucket": request.bucket})
-        return xml_response(write_configuration(rules))
-
-    async def put(self, request: S3Request) -> Response:
-        """Replace the configuration. Raises Refused (MalformedXML, InvalidRequest)."""
-        document = await read_document(request, "CORSConfiguration", most=CONFIGURATION_BYTES_MAX)
-        await _RULES.put(self.buckets, request.bucket, parse_configuration(document), request.call)
-        return empty_response()
-
-    async def delete(self, request: S3Request) -> Response:
-        """Delete the configuration."""
-        await _RULES.put(self.buckets, request.bucket, None, request.call)
-        return no_content()
-
-    # ---- other requests
-
-    async def preflight(self, request: Request, bucket: str, call: Call) -> Response:
-        """The response to an OPTIONS request; `bucket` can be ''. Raises Refused (BadRequest, AccessForbidden)."""
-        origin, method = request.headers.get("origin"), request.headers.get(_METHOD)
-        if not origin:
-            raise Refused("BadRequest", "Insufficient information. Origin request header needed.")
+def _rule(node: xml.Node) -> CorsRule:
+    xml.check_children(node, *_ELEMENTS)
+    named = {name: tuple(child.text for child in node.all(name)) for name in _ELEMENTS}
+    if not named["AllowedMethod"] or not named["AllowedOrigin"]:
+        raise xml.malformed("a CORSRule must have an AllowedMethod and an AllowedOrigin")
+    for method in named["AllowedMethod"]:
         if method not in METHODS:
-            shown = "null" if method is None else method[:40]
-            raise Refused("BadRequest", f"Invalid Access-Control-Request-Method: {shown}")
-        rules = await self._rules(bucket, call)
-        detail = {"Method": method}
-        if not rules:
-            message = "CORSResponse: CORS is not enabled for this bucket."
-            raise Refused("AccessForbidden", message, detail=detail)
-        headers = cors_headers(rules, CorsRequest(origin, method, requested_headers(request.headers.get(_HEADERS))))
-        if headers is None:
-            raise Refused("AccessForbidden", _NOT_ALLOWED, detail=detail)
-        return empty_response(*headers)
+            raise _invalid(
+                f"Found unsupported HTTP method in CORS config. Unsupported method is {method[:40]!r};"
+                f" {', '.join(METHODS)} are supported"
+            )
+    for name in ("AllowedOrigin", "AllowedHeader", "ExposeHeader"):
+        for text in named[name]:
+            _check_text(name, text)
+    identifier, age = xml.optional_child(node, "ID"), xml.optional_child(node, "MaxAgeSeconds")
+    if identifier is not None and len(identifier.text) > ID_CHARACTERS_MAX:
+        raise xml.malformed(f"an ID has at most {ID_CHARACTERS_MAX} characters")
+    if age is not None and _AGE.fullmatch(age.text.strip()) is None:
+        raise xml.malformed(f"MaxAgeSeconds is a number of seconds, not {age.text[:40]!r}")
+    return CorsRule(
+        methods=named["AllowedMethod"],
+        origins=named["AllowedOrigin"],
+        headers=named["AllowedHeader"],
+        exposed=named["ExposeHeader"],
+        max_age_s=None if age is None else int(age.text),
+        id=None if identifier is None else identifier.text,
+    )
 
-    async def headers(self, request: Request, bucket: str, call: Call) -> tuple[tuple[str, str], ...]:
-        """The headers to add to the response to a request with an Origin. If the bucket has rules, they include Vary
-        for caches, even if no rule allows this origin."""
-        rules = await self._rules(bucket, call)
-        if not rules:
-            return ()
-        method = request.headers.get(_METHOD, request.method)  # as in S3; browsers do not send it here
-        return cors_headers(rules, CorsRequest(request.headers["origin"], method)) or (VARY,)
 
-    async def _rules(self, bucket: str, call: Call) -> CorsRules | None:
-        if not bucket:
-            return None
-        try:
-            return await _RULES.get(self.buckets, bucket, call)
-        except Refused as error:
-            if error.code != "NoSuchBucket":
-                raise
-            return None
+def _check_text(element: str, text: str) -> None:
+    if element == "ExposeHeader" and "*" in text:
+        reason = "contains wildcard. We currently do not support wildcard for ExposeHeader."
+        raise _invalid(f'ExposeHeader "{text[:80]}" {reason}')
+    if text.count("*") > 1:
+        raise _invalid(f'{element} "{text[:80]}" can not have more than one wildcard.')
+    if element == "AllowedOrigin" and not text:
+        raise _invalid("AllowedOrigin can not be empty.")
+    if element != "AllowedOrigin" and HEADER_NAME.fullmatch(text) is None:
+        raise _invalid(f'{element} "{text[:80]}" contains invalid character.')
+
+
+def write_configuration(rules: CorsRules) -> bytes:
+    """The `CORSConfiguration` document of these rules."""
+    return xml.document(_ROOT, [_rule_element(rule) for rule in rules])
+
+
+def _rule_element(rule: CorsRule) -> str:
+    return xml.group(
+        "CORSRule",
+        xml.optional("ID", rule.id),
+        *[xml.element("AllowedMethod", method) for method in rule.methods],
+        *[xml.element("AllowedOrigin", origin) for origin in rule.origins],
+        *[xml.element("AllowedHeader", header) for header in rule.headers],
+        xml.optional("MaxAgeSeconds", rule.max_age_s),
+        *[xml.element("ExposeHeader", header) for header in rule.exposed],
+    )
+
+
+def _invalid(message: str) -> Refused:
+    return Refused("InvalidRequest", message)
+
+
+SETTING = XmlSetting(
+    CORS,
+    query="cors",
+    root=_ROOT,
+    parse=parse_configuration,
+    write=write_configuration,
+    bytes_max=CONFIGURATION_BYTES_MAX,
+    absent_code="NoSuchCORSConfiguration",
+    absent_message="The CORS configuration does not exist",
+)

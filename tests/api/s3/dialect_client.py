@@ -12,15 +12,15 @@ from api.s3.auth.authentication import SignedPayload
 from api.s3.auth.payload import payload_of
 from api.s3.auth.signed_body import open_body
 from api.s3.buckets.buckets import BucketHandlers
+from api.s3.buckets.configurations import ConfigurationHandlers
 from api.s3.buckets.listings import ListingHandlers
+from api.s3.cross_origin import CorsHandlers
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol.request import Authenticated, Handler
-from api.s3.settings.configurations import ConfigurationHandlers
-from api.s3.settings.cors import CorsHandlers
 from metaraft.protocol.base import Command
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -90,7 +90,6 @@ class Dialect:
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
-            **cors.table(),
         }
         parts = Components(
             self._authentication,

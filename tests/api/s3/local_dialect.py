@@ -14,15 +14,16 @@ from api.access.principal import Principal
 from api.http.messages import Request, parse_headers
 from api.operations.operations import Operations
 from api.s3.buckets.buckets import BucketHandlers
+from api.s3.buckets.configurations import ConfigurationHandlers
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.composition import object_handlers
+from api.s3.cross_origin import CorsHandlers
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_rules import BucketRuleHandlers
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol.long_responses import LongResponses
-from api.s3.settings.cors import CorsHandlers
 from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
 from tests.api.local_metadata import access_over
@@ -45,7 +46,7 @@ class Caller:
             **BucketHandlers(buckets, NewBuckets(acls), Regions()).table(),
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, operations.listing, Regions()).table(),
-            **cors.table(),
+            **ConfigurationHandlers(buckets).table(),
             **object_handlers(operations, acls, limits, answers, DOMAINS),
         }
         self._authentication = FixedPrincipal()

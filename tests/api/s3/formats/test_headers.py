@@ -14,8 +14,8 @@ from api.s3.formats.headers import (
     override_headers,
     parse_description,
     refuse_version_id,
-    requested_version,
 )
+from api.s3.protocol.lookup import requested_version
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.model import Inline, Version, Which

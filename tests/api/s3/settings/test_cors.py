@@ -5,19 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from api.access.principal import ANONYMOUS
-from api.s3.formats.cors import (
-    CONFIGURATION_BYTES_MAX,
-    REQUESTED_HEADERS_MAX,
-    RULES_MAX,
-    CorsRequest,
-    CorsRule,
-    cors_headers,
-    matches,
-    parse_configuration,
-    requested_headers,
-    write_configuration,
-)
+from api.operations.settings.cors import CorsRule
+from api.s3.cross_origin import REQUESTED_HEADERS_MAX, CorsRequest, cors_headers, matches, requested_headers
 from api.s3.protocol import xml
+from api.s3.settings.cors import CONFIGURATION_BYTES_MAX, RULES_MAX, parse_configuration, write_configuration
 from cluster.errors import Refused
 from tests.api.s3.dialect_client import ALICE, ROOT, MemoryDialect
 

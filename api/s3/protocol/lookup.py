@@ -1,10 +1,13 @@
 """Reads and deletes the version that a request names, and gives errors S3's messages."""
 
+from collections.abc import Mapping
+
 from api.http.conditions import http_date
+from api.http.version_ids import parse_version
 from api.operations.object_reads import Reads
 from api.operations.objects import Objects
 from api.operations.values import Deleted
-from api.s3.formats.headers import requested_version
+from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
@@ -12,6 +15,16 @@ from metaraft.protocol.model import Which
 from metaraft.protocol.queries.objects import ObjectFound
 
 _MISSING = {"NoSuchKey": "The specified key does not exist.", "NoSuchVersion": "The specified version does not exist."}
+
+
+def requested_version(query: Mapping[str, str]) -> Which | None:
+    """The version in `versionId`, None for the current one. Raises Refused (InvalidArgument)."""
+    text = query.get("versionId")
+    if text is None:
+        return None
+    if not text:
+        raise invalid_argument("versionId", text, "Version id cannot be the empty string")
+    return parse_version(text)
 
 
 async def find_version(

@@ -1,0 +1,18 @@
+"""The tags of a bucket in XML. Source: S3 API reference, PutBucketTagging."""
+
+from functools import partial
+
+from api.operations.settings.tags import TAGS
+from api.s3.formats.tagging import BUCKET_TAGS_MAX, parse_tagging, write_tagging
+from api.s3.protocol.xml_setting import XmlSetting
+
+SETTING = XmlSetting(
+    TAGS,
+    query="tagging",
+    root="Tagging",
+    parse=partial(parse_tagging, most=BUCKET_TAGS_MAX),
+    write=write_tagging,
+    put_status=204,
+    absent_code="NoSuchTagSet",
+    absent_message="The TagSet does not exist",
+)
