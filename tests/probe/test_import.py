@@ -1,4 +1,4 @@
-"""`trilith import s3` between two clusters of real processes, killed in the middle."""
+"""`trilith import s3` between two clusters of real processes, interrupted and killed in the middle."""
 
 import json
 import os
@@ -14,6 +14,7 @@ from api.cli.importing.s3_command import JOBS_DEFAULT
 from api.cli.importing.settings import set_versioning
 from api.client.s3 import S3Client
 from chaos.harness.local_cluster import LocalCluster
+from cluster.exit_codes import CommandExit
 from tests import folders
 from tests.api.cli.importing.buckets import content, put, put_parts
 from tests.polling import block_until
@@ -69,11 +70,16 @@ def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:
             def copied() -> int:
                 return sum(1 for _ in keys(theirs, "plain")) if b"<Name>plain<" in theirs.call("GET", "/").body() else 0
 
-            for part in (OBJECTS // 5, OBJECTS // 2):
-                running = subprocess.Popen(line, env=environment, stdout=subprocess.DEVNULL)
+            for part, number, code in (
+                (OBJECTS // 10, signal.SIGINT, CommandExit.INTERRUPTED),
+                (OBJECTS // 5, signal.SIGKILL, -signal.SIGKILL),
+                (OBJECTS // 2, signal.SIGKILL, -signal.SIGKILL),
+            ):
+                running = subprocess.Popen(line, env=environment, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
                 block_until(lambda part=part: copied() >= part, logs=two.logs)
-                running.kill()
-                assert running.wait() == -9, "it was done before it was killed"
+                running.send_signal(number)
+                assert b"Traceback" not in running.communicate()[1]
+                assert running.returncode == code, "it was done before the signal"
             done = subprocess.run(line, env=environment, capture_output=True, text=True, check=False)
             assert done.returncode == 0, (done.stdout, done.stderr)
             found = json.loads(done.stdout)

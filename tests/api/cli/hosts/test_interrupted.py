@@ -1,0 +1,72 @@
+"""Signals during `trilith join` and `trilith host`, on real processes."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from api.cli.hosts.join import STATE_FILE, State, _store
+from api.cli.hosts.protocol import Grant, Token, encode_token
+from cluster.config import FILE_NAME
+from cluster.exit_codes import CommandExit
+from cluster.local.supervisor import PID_FILE, RUN_NAME
+from cluster.process import read_pid
+
+pytestmark = pytest.mark.probe
+
+TIMEOUT_S = 120
+
+
+@contextmanager
+def started(*arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+    line = [sys.executable, "-P", "-m", "api.cli.main", *arguments]
+    with subprocess.Popen(line, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def exit_code_after(process: subprocess.Popen[bytes], number: signal.Signals) -> int:
+    process.send_signal(number)
+    assert b"Traceback" not in process.communicate(timeout=TIMEOUT_S)[1]
+    return process.returncode
+
+
+def token_for(port: int) -> str:
+    return encode_token(Token("127.0.0.1", port, b"c" * 32, b"s" * 16, 0))
+
+
+def test_ctrl_c_while_join_waits_for_the_invitation_leaves_only_the_file_to_resume_from(tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(TIMEOUT_S)
+        with started("join", token_for(silent.getsockname()[1]), str(tmp_path)) as join, silent.accept()[0]:
+            assert exit_code_after(join, signal.SIGINT) == CommandExit.INTERRUPTED
+    assert [path.name for path in tmp_path.iterdir()] == [STATE_FILE]
+
+
+def test_ctrl_c_while_join_starts_the_supervisor_ends_the_supervisor(tmp_path: Path) -> None:
+    _store(tmp_path, State({}, "127.0.0.1", "zone", (1,), Grant("", "", {}, "", "", "chunk-2", (), ())))
+    os.mkfifo(tmp_path / FILE_NAME)  # the supervisor blocks while it reads its configuration
+    with started("join", token_for(1), str(tmp_path)) as join, (tmp_path / FILE_NAME).open("wb"):
+        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is not None
+        assert exit_code_after(join, signal.SIGINT) == CommandExit.INTERRUPTED
+        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is None
+    assert (tmp_path / STATE_FILE).exists()
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
+def test_a_signal_ends_host_and_its_supervisor_without_an_error(tmp_path: Path, number: signal.Signals) -> None:
+    (tmp_path / "secret").write_text("0123456789abcdef" * 2)
+    os.mkfifo(tmp_path / FILE_NAME)  # as above
+    options = ("--hosts", f"first,{socket.gethostname()}", "--secret-file", str(tmp_path / "secret"))
+    with started("host", str(tmp_path), *options) as host, (tmp_path / FILE_NAME).open("wb"):
+        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is not None
+        assert exit_code_after(host, number) == CommandExit.OK
+        assert read_pid(tmp_path / RUN_NAME / PID_FILE) is None
