@@ -1,7 +1,6 @@
 """A blocking S3 client: the client of the commands with Signature Version 4 and S3's XML errors.
 
-All `x-amz-` headers are signed, and the body by its Content-MD5 or its SHA-256. Source: S3 API Reference, 'Signature
-Calculations for the Authorization Header'.
+All `x-amz-` headers are signed, and the body by its Content-MD5 or its SHA-256.
 """
 
 import contextlib
@@ -13,12 +12,9 @@ from urllib.parse import quote, unquote, urlsplit
 
 from api.client.endpoint import Access
 from api.client.http import Client, Response
-from api.s3.auth.canonical_request import canonical_headers, canonical_queries
-from api.s3.auth.signing_key import ALGORITHM, Scope, format_timestamp, signature, signing_key, string_to_sign
+from api.s3.auth.signer import DEFAULT_REGION, sign_headers
 from api.s3.protocol import xml
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
-
-DEFAULT_REGION = "us-east-1"
 
 _ERROR_BYTES_MAX = 64 * 1024
 _DEFAULT_PORTS = {"http": 80, "https": 443}
@@ -37,7 +33,6 @@ class S3Client(Client):
         is_default = url.port in (None, _DEFAULT_PORTS[url.scheme])
         host = f"[{url.hostname}]" if ":" in (url.hostname or "") else url.hostname or ""
         self._host = host if is_default else f"{host}:{url.port}"  # as http.client writes the header
-        self._keys = access
         self._region = region
         self._service = service
 
@@ -46,22 +41,13 @@ class S3Client(Client):
         sent = {name.lower(): value for name, value in headers.items()}
         for name in [name for name in sent if name.startswith(_QUOTED)]:
             sent[name.removeprefix(_QUOTED)] = unquote(sent.pop(name))
-        sent.pop("authorization", None)  # that of other clients has the secret key itself
+        sent.pop("authorization", None)  # `Client` has put the secret key itself there
         if (key := sent.pop("idempotency-key", None)) is not None:
             sent["amz-sdk-invocation-id"] = key
-        timestamp = format_timestamp(time.time())
-        sent["x-amz-date"] = timestamp
-        payload = sent.setdefault("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
-        covered = {"host": self._host, **sent}
-        names = sorted(name for name in covered if name.startswith(("host", "x-amz-", "content-md5")))
-        signed = ";".join(names)
-        path, _, query = target.partition("?")
-        query = canonical_queries(query.encode())[0]
-        request = f"{method}\n{path}\n{query}\n{canonical_headers(covered, names)}\n{signed}\n{payload}"
-        scope = Scope(timestamp[:8], self._region, self._service)
-        made = signature(signing_key(self._keys.secret_key, scope), string_to_sign(timestamp, scope, request))
-        credential = f"Credential={self._keys.access_key}/{scope}"
-        sent["authorization"] = f"{ALGORITHM} {credential}, SignedHeaders={signed}, Signature={made}"
+        sent.setdefault("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
+        covered = {name: value for name, value in sent.items() if name.startswith(("host", "x-amz-", "content-md5"))}
+        covered.setdefault("host", self._host)
+        sent |= sign_headers(self._access, method, target, covered, time.time(), self._service, self._region)
         return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:

@@ -10,9 +10,10 @@ import msgspec
 
 from api.client.endpoint import Access
 from api.client.names import Name
-from api.client.presigned import EXPIRES_S_MAX, presign
+from api.client.presigned import presigned_link
 from api.http.messages import Request, Response
 from api.native.bodies import json_response, read_json
+from api.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.limits import KIB
@@ -70,4 +71,5 @@ class Links:
             more["response-content-type"] = given.content_type
         access = Access(self.origin(request), key.access_key, key.secret_key)
         name = Name(given.bucket, given.key, given.version)
-        return json_response(200, {"url": presign(access, given.method, name, given.expires_s, self._now(), more=more)})
+        url = presigned_link(access, given.method, name, given.expires_s, self._now(), more=more)
+        return json_response(200, {"url": url})

@@ -2,34 +2,24 @@
 
 import base64
 import hashlib
-from collections.abc import AsyncIterator, Mapping
+from collections.abc import AsyncIterator
 from dataclasses import replace
 
 from api.http.messages import Request
-from api.s3.auth.canonical_request import canonical_requests
+from api.s3.auth.canonical_request import as_sent, canonical_paths
 from api.s3.auth.payload import HEADER
-from api.s3.auth.signing_key import ALGORITHM, Scope, format_timestamp, signature, signing_key, string_to_sign
+from api.s3.auth.signer import sign_headers
 from cluster.identity import Credentials
 
-_REGION = "us-east-1"  # any is accepted
 
-
-def signed(
-    request: Request, key: Credentials, service: str, body: bytes, now: float, headers: Mapping[str, str] | None = None
-) -> Request:
-    """The request with another body and a signature for a service. Of its headers, only the browser's name remains."""
-    timestamp = format_timestamp(now)
-    scope = Scope(timestamp[:8], _REGION, service)
-    digest = hashlib.sha256(body).hexdigest()
+def signed(request: Request, key: Credentials, service: str, body: bytes, now: float) -> Request:
+    """The request with another body and a signature for a service. Of its headers, only User-Agent remains."""
     md5 = base64.b64encode(hashlib.md5(body, usedforsecurity=False).digest()).decode()
-    to_sign = {"content-md5": md5, "host": "localhost", HEADER: digest, "x-amz-date": timestamp, **(headers or {})}
-    names = sorted(to_sign)
-    unsigned = replace(request, headers=to_sign, body=_Whole(body), length=len(body))
-    text = string_to_sign(timestamp, scope, canonical_requests(unsigned, names, digest)[0])
-    made = signature(signing_key(key.secret_key, scope), text)
-    credential = f"Credential={key.access_key}/{scope}, SignedHeaders={';'.join(names)}, Signature={made}"
+    headers = {"content-md5": md5, "host": "localhost", HEADER: hashlib.sha256(body).hexdigest()}
+    target = f"{canonical_paths(request.path)[0]}?{as_sent(request.query)}"
+    headers |= sign_headers(key, request.method, target, headers, now, service)
     agent = {name: value for name, value in request.headers.items() if name == "user-agent"}
-    return replace(unsigned, headers={**agent, **to_sign, "authorization": f"{ALGORITHM} {credential}"})
+    return replace(request, headers=agent | headers, body=_Whole(body), length=len(body))
 
 
 class _Whole:

@@ -21,7 +21,8 @@ from api.cli.options import BUCKET, reaches_cluster
 from api.cli.output import command, human_bytes, print_json, say
 from api.client.endpoint import Access, find, require_endpoint
 from api.client.progress import shown
-from api.client.s3 import DEFAULT_REGION, S3Client
+from api.client.s3 import S3Client
+from api.s3.auth.signer import DEFAULT_REGION
 from cluster.errors import Refused, Unavailable
 from cluster.exit_codes import CommandExit
 

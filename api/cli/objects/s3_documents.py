@@ -8,7 +8,7 @@ from xml.etree import ElementTree as ET
 from api.client.endpoint import Access
 from api.client.http import Client
 from api.client.names import Name
-from api.client.presigned import presign
+from api.client.presigned import presigned_link
 from cluster.errors import Corrupt
 
 _EXPIRES_S = 900  # also for a client whose clock is some minutes behind
@@ -16,7 +16,7 @@ _EXPIRES_S = 900  # also for a client whose clock is some minutes behind
 
 def request(access: Access, method: str, name: Name, setting: str, document: bytes | None = None) -> bytes:
     """Send a request for a setting (`cors`, `tagging`) of a bucket or an object. Returns the body of the response."""
-    link = urlsplit(presign(access, method, name, _EXPIRES_S, time.time(), setting=setting))
+    link = urlsplit(presigned_link(access, method, name, _EXPIRES_S, time.time(), setting=setting))
     with Client(access) as client:
         return client.call(
             method,

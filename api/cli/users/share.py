@@ -15,7 +15,8 @@ from api.cli.shell.names import complete_name
 from api.client import names, objects
 from api.client.endpoint import Access, find, require_endpoint
 from api.client.http import Client
-from api.client.presigned import EXPIRES_S_MAX, presign
+from api.client.presigned import presigned_link
+from api.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.config import FILE_NAME, load
 
 
@@ -55,7 +56,7 @@ def share(
         with Client(access) as client:
             objects.stat(client, target)  # a link to nothing would be noticed by others
     method, now = "PUT" if put else "GET", time.time()
-    link = presign(replace(access, endpoint=shown_endpoint), method, target, expires, now)
+    link = presigned_link(replace(access, endpoint=shown_endpoint), method, target, expires, now)
     if as_json:
         until = datetime.fromtimestamp(now + expires, UTC).isoformat(timespec="seconds")
         print_json({"url": link, "method": method, "expires": until})

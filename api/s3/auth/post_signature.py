@@ -10,9 +10,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from api.s3.auth import signature_v2
-from api.s3.auth.presigned import EXPIRES_S_MAX
 from api.s3.auth.signing_key import (
     ALGORITHM,
+    EXPIRES_S_MAX,
     SKEW_S_MAX,
     Scope,
     does_not_match,

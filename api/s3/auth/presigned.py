@@ -15,6 +15,7 @@ from api.s3.auth.claims import ClaimV4
 from api.s3.auth.payload import HEADER, UNSIGNED_PAYLOAD, Chunked, parse_payload
 from api.s3.auth.signing_key import (
     ALGORITHM,
+    EXPIRES_S_MAX,
     S3_ALONE,
     SKEW_S_MAX,
     check_scope_date,
@@ -25,9 +26,6 @@ from api.s3.auth.signing_key import (
 )
 from api.s3.protocol.checksums import is_value_header
 from cluster.errors import Refused
-
-EXPIRES_S_MAX = 604_800
-"""Seven days, the lifetime of a signing key (S3)."""
 
 _CODE = "AuthorizationQueryParametersError"
 _CREDENTIAL = "Error parsing the X-Amz-Credential parameter; "

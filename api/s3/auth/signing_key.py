@@ -22,6 +22,9 @@ ALGORITHM = "AWS4-HMAC-SHA256"
 SKEW_S_MAX = 900
 """Largest difference between the clocks of client and server (S3: 15 minutes)."""
 
+EXPIRES_S_MAX = 604_800
+"""Seven days, the lifetime of a signing key (S3)."""
+
 new_sha256 = hashlib.sha256().copy
 """Takes half as long as the constructor, which looks the algorithm up."""
 
