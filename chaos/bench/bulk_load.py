@@ -20,9 +20,10 @@ from chaos.harness.processes import Roles
 from cluster.config import Config, MemberConfig
 from metaraft.journal.journal import Journal
 from metaraft.protocol.model import Bucket
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbRows, open_environment
 from metaraft.rows.schema import version_key, versions_key
-from metaraft.state.counters import Counters, encode, encode_with_acl
+from metaraft.state.counters import Counters
 from metaraft.state.versions import Place, newest_version, place_of
 from metaraft.storage.database import Store
 from metaraft.storage.inspect import APPLIED_KEY, Applied, hash_bytes, read_applied
@@ -77,7 +78,7 @@ class BulkLoad:
             journals = [stack.enter_context(closing(self._journal(member))) for member in self._config.member]
             index, term = 1 + max(one.last_index for one in journals), 1 + max(one.term for one in journals)
             with self._transaction() as rows:
-                rows.note(APPLIED_KEY, encode(Applied(index, hash_bytes(rows.set_hash), term)))
+                rows.note(APPLIED_KEY, encode_row(Applied(index, hash_bytes(rows.set_hash), term)))
             for member, journal in zip(self._config.member, journals, strict=True):
                 file = store_directory(self._config, member) / DATA_FILE
                 shutil.copyfile(self._directory / DATA_FILE, file)
@@ -105,7 +106,7 @@ class BulkLoad:
             rows = LmdbRows(txn, int.from_bytes(read_applied(LmdbRows(txn, 0)).set_hash, "big"))
             yield rows
             applied = msgspec.structs.replace(read_applied(rows), set_hash=hash_bytes(rows.set_hash))
-            rows.note(APPLIED_KEY, encode(applied))
+            rows.note(APPLIED_KEY, encode_row(applied))
 
     def _journal(self, member: MemberConfig) -> Journal:
         config = self._config
@@ -129,6 +130,6 @@ def _clone_first(counters: Counters, numbers: tuple[int, ...]) -> None:
     for number in numbers:
         version = msgspec.structs.replace(first.version, revision=counters.revise(bucket.space))
         versions = versions_key(bucket.space, bucket.bucket_id, loaded_key(number).encode())
-        counters.rows.insert(version_key(versions, version.revision), encode_with_acl(version))
+        counters.rows.insert(version_key(versions, version.revision), encode_row(version))
     counters.add_usage(bucket, first.version.owner, first.version.size * len(numbers), len(numbers))
     counters.flush()

@@ -1,7 +1,7 @@
-"""The keys whose reads may be changed by entries that a leader has proposed and its database lacks. No I/O.
+"""Tracks the object keys that a leader's proposed entries may change, until the leader has applied them. No I/O.
 
-They count from the proposal on, not from the answer: once an entry is committed, a follower may apply it before the
-leader does, and show it in a backup or in a read that it had confirmed as the previous leader.
+A key counts from the proposal on, and not only from the response to the client. A follower may apply a committed entry
+before the leader does, and show its effect in a backup, or in a read that it confirmed when it was the leader itself.
 """
 
 from functools import reduce
@@ -10,10 +10,6 @@ from operator import or_
 import msgspec
 
 from metaraft.direct.notices import ALL_KEYS, key_bit
-from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.chunks import AddHolders
-from metaraft.protocol.commands.objects import DeleteObject, PutObject
-from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.envelope import Batch, Envelope
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
@@ -21,29 +17,22 @@ _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 
 
 class UnappliedKeys:
-    """`keys` is their set of hashes (`metaraft.direct.notices`)."""
+    """The keys of all unapplied entries. `keys` has one bit for the hash of each key (`metaraft.direct.notices`)."""
 
     def __init__(self) -> None:
         self.keys = 0
         self._by_index: dict[int, int] = {}
 
     def note_proposed(self, index: int, batch: bytes) -> None:
-        """An encoded batch has got this place in the log; a batch of an earlier term may have had it before."""
-        commands = [_decode_envelope(raw).command for raw in _decode_batch(batch).envelopes]
-        self._by_index[index] = keys = reduce(or_, map(_keys_of, commands), 0)
+        """Add the keys of the encoded batch at this index. It may replace a batch of an earlier term."""
+        keys = 0
+        for raw in _decode_batch(batch).envelopes:
+            changed = _decode_envelope(raw).command.changed_keys
+            keys |= ALL_KEYS if changed is None else reduce(or_, map(key_bit, changed), 0)
+        self._by_index[index] = keys
         self.keys |= keys
 
     def note_applied(self, applied: int) -> None:
-        """The transactions of all entries up to this index have ended."""
+        """Remove the keys of all entries up to this index, whose transactions have ended."""
         self._by_index = {index: keys for index, keys in self._by_index.items() if index > applied}
         self.keys = reduce(or_, self._by_index.values(), 0)
-
-
-def _keys_of(command: AnyCommand) -> int:
-    match command:
-        case PutObject(key=key) | DeleteObject(key=key):
-            return key_bit(key)
-        case PutPart() | AddHolders():  # they may add holders to an object's chunks, which a read need not name
-            return 0
-        case _:
-            return ALL_KEYS

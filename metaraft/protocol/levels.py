@@ -1,139 +1,92 @@
-"""The version of each command: the feature level that the cluster must be at to accept it. Pure.
+"""Computes the feature level that the cluster must be at to accept a command. Pure.
 
-A program drops the fields of a command that it does not know, so it would apply a newer command in the older way, and
-its rows would differ from those of other members. Therefore every addition, a field or a value, raises the version of
-the commands that carry it, and these enter the log only at that level. All other commands stay at version 1, and work
-at every level.
+A program drops the fields of a command that it does not know. It would apply a newer command in the older way, and its
+rows would differ from those of the other members. So every addition declares the level that introduced it, and a
+command that uses the addition enters the log only at that level.
+
+| addition | declaration |
+|---|---|
+| a command | `level_min = 2` in its class |
+| a field of a command, a result, a row, or a struct inside one | `added: ClassVar = {"acl": 2}` in its class |
+| a checksum algorithm | an entry in `ADDED_ALGORITHMS` |
+
+An added field follows all older fields, and its default means what the program did before. While the field has its
+default it needs no level, and `metaraft.rows.encoding` leaves it out of the row.
 """
 
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from collections.abc import Callable
+from functools import cache
+from typing import Any, TypeAliasType, get_args
 
-import msgspec
+from msgspec import NODEFAULT, Struct
+from msgspec.structs import fields, replace
 
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetScheme
-from metaraft.protocol.commands.chunks import Convert, DropSurplus
-from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk, RemoveDisk, ReplaceDisk
-from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
-from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
-from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
-from metaraft.protocol.iam.commands import (
-    AddAccessKey,
-    AddUser,
-    AttachPolicy,
-    ChangeAccessKey,
-    ChangePolicyVersion,
-    ChangeRole,
-    CreateGroup,
-    CreatePolicy,
-    CreatePolicyVersion,
-    CreateRole,
-    CreateUser,
-    DeleteEntity,
-    RenameEntity,
-    ReplaceSealedSecrets,
-    ReportKeyUse,
-    SetBoundary,
-    SetInlinePolicy,
-    SetMembership,
-    TagEntity,
-)
-from metaraft.protocol.iam.model import AccessKey, User
-from metaraft.protocol.model import Parts
-
-_COMMANDS_OF_2 = (
-    ReplaceDisk,
-    ChangeDisk,
-    RemoveDisk,
-    NoteDown,
-    ReportRepair,
-    CountUnderReplicated,
-    DropSurplus,
-    SetScheme,
-    Convert,
-    SetAcl,
-    AttachPolicy,
-    ChangeAccessKey,
-    ChangePolicyVersion,
-    ChangeRole,
-    CreateGroup,
-    CreatePolicy,
-    CreatePolicyVersion,
-    CreateRole,
-    CreateUser,
-    DeleteEntity,
-    RenameEntity,
-    ReplaceSealedSecrets,
-    ReportKeyUse,
-    SetBoundary,
-    SetInlinePolicy,
-    SetMembership,
-    TagEntity,
-)
-"""Commands added in version 2."""
-
-_FIELDS_OF_2: dict[type[Any], tuple[str, ...]] = {
-    CreateBucket: ("region",),
-    DeleteBucket: ("with_uploads",),
-    PutObject: ("acl",),
-    CopyObject: ("acl",),
-    CreateUpload: ("acl",),
-    AddAccessKey: ("account",),
-    User: ("account", "path", "attached", "groups", "boundary", "tags"),
-    AccessKey: ("active", "expires_ms", "description", "policy", "used"),
-}
-"""Fields added in version 2. Their defaults mean what version 1 did."""
-
-_ALGORITHMS_OF_1 = frozenset({"MD5", "SHA256", "BLAKE3", "CRC64NVME", "CRC32", "CRC32C", "SHA1"})
-"""Checksum algorithms of version 1; all others were added in version 2."""
-
-
-def _of_put_object(command: PutObject) -> Iterator[str]:
-    yield from command.checksums
-    if isinstance(command.body, Parts):
-        for part in command.body.parts:
-            yield from part.checksums
-
-
-_ALGORITHMS: dict[type[Any], Callable[[Any], Iterable[str]]] = {
-    PutObject: _of_put_object,
-    CopyObject: lambda command: command.checksums,
-    CreateUpload: lambda command: () if command.checksum is None else command.checksum[:1],
-    PutPart: lambda command: command.part.checksums,
-    CopyPart: lambda command: command.checksums,
-    CompleteUpload: lambda command: command.checksums,
-}
-"""The checksum algorithms in a command."""
-
-
-def _default(field: msgspec.structs.FieldInfo) -> Any:
-    return field.default if field.default_factory is msgspec.NODEFAULT else field.default_factory()
-
-
-_ADDED = {
-    kind: tuple((field.name, _default(field)) for field in msgspec.structs.fields(kind) if field.name in names)
-    for kind, names in _FIELDS_OF_2.items()
-}
-
-
-def _has_additions(value: Any) -> bool:
-    """Whether a command, or a value in one, has fields of version 2 that are not as their defaults."""
-    return any(getattr(value, name) != default for name, default in _ADDED.get(type(value), ()))
+from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.model import ADDED_ALGORITHMS, ChecksumAlgorithm
 
 
 def version_needed(command: AnyCommand) -> int:
-    """The lowest version that covers everything in the command."""
-    kind = type(command)
-    if kind in _COMMANDS_OF_2 or _has_additions(command):
-        return 2
-    if isinstance(command, RegisterDisk) and command.disk.address:
-        return 2
-    if isinstance(command, AddUser | AddAccessKey) and _has_additions(command.key):
-        return 2
-    if isinstance(command, AddUser) and _has_additions(command.user):
-        return 2
-    algorithms = _ALGORITHMS.get(kind)
-    if algorithms is not None and not _ALGORITHMS_OF_1.issuperset(algorithms(command)):
-        return 2
-    return 1
+    """The lowest feature level that covers everything in the command."""
+    if type(command) is RegisterDisk:
+        # The state machine ignores these two fields here, and released programs send them at level 1.
+        command = RegisterDisk(replace(command.disk, down_since_ms=None, seat=b""))
+    level = command.level_min
+    values: list[Any] = [command]
+    for value in values:  # the list grows as the loop runs: recursion took twice as long (measured)
+        kind: type = type(value)
+        if kind is str:
+            if value in ADDED_ALGORITHMS:
+                level = max(level, ADDED_ALGORITHMS[value])
+        elif kind is dict:
+            values += value
+            values += value.values()
+        elif kind is tuple:
+            values += value
+        elif (to_check := _fields_to_check(kind)) is not None:
+            added, nested = to_check
+            for name, default, since in added:
+                if getattr(value, name) != default:
+                    level = max(level, since)
+            for name in nested:
+                values.append(getattr(value, name))
+    return level
+
+
+def added_fields(kind: type[Struct]) -> list[tuple[str, object, int]]:
+    """The name, default and level of each field that was added to a struct, in the order of the fields."""
+    added = getattr(kind, "added", {})
+    return [
+        (
+            field.name,
+            field.default if field.default_factory is NODEFAULT else field.default_factory(),
+            added[field.name],
+        )
+        for field in fields(kind)
+        if field.name in added
+    ]
+
+
+def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> list[str]:
+    """The fields of a struct whose type is a wanted type, or contains one at any depth."""
+
+    def contains(annotation: object) -> bool:
+        if wanted(annotation):
+            return True
+        if isinstance(annotation, type) and issubclass(annotation, Struct):
+            return bool(fields_containing(annotation, wanted))
+        return any(
+            map(contains, [annotation.__value__] if isinstance(annotation, TypeAliasType) else get_args(annotation))
+        )
+
+    return [field.name for field in fields(kind) if contains(field.type)]
+
+
+@cache
+def _fields_to_check(kind: type) -> tuple[list[tuple[str, object, int]], list[str]] | None:
+    """The added fields of a struct, and the fields whose values may contain additions; None if it has neither. All
+    other fields are skipped, so the cost does not grow with the number of chunks in a command."""
+    if not issubclass(kind, Struct):
+        return None
+    found = added_fields(kind), fields_containing(kind, lambda one: one is ChecksumAlgorithm or hasattr(one, "added"))
+    return found if any(found) else None

@@ -1,11 +1,11 @@
 """Values that the metadata stores and returns: buckets, versions, parts, chunks, disks.
 
-All are frozen msgspec structs. Rows contain them and queries return them, so a field is only ever added at the end,
-with a default, and a row with the default is written without it: members that run different versions must store the
-same bytes. Times are state time, in milliseconds since the epoch (UTC).
+All are frozen msgspec structs. Rows contain them and queries return them, so a new field goes at the end, has a
+default, and is named in the struct's `added` (`metaraft.protocol.levels`). Times are state time, in milliseconds since
+the epoch (UTC).
 """
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
@@ -24,6 +24,9 @@ type ChecksumType = Literal["FULL_OBJECT", "COMPOSITE"]
 type ChecksumAlgorithm = Literal[
     "MD5", "SHA256", "BLAKE3", "CRC64NVME", "CRC32", "CRC32C", "SHA1", "SHA512", "XXHASH64", "XXHASH3", "XXHASH128"
 ]
+
+ADDED_ALGORITHMS = {"SHA512": 2, "XXHASH64": 2, "XXHASH3": 2, "XXHASH128": 2}
+"""The checksum algorithms that came after level 1, each with the feature level that introduced it."""
 
 
 COPIES_MAX = 15
@@ -137,6 +140,8 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     tags: dict[str, str] = {}
     acl: Acl | None = None
 
+    added: ClassVar = {"acl": 2}
+
 
 class Which(msgspec.Struct, frozen=True, array_like=True):
     """One version of a key: by its revision, or (None) its null version."""
@@ -159,6 +164,8 @@ class Upload(msgspec.Struct, frozen=True, array_like=True):
     tags: dict[str, str] = {}
     checksum: tuple[ChecksumAlgorithm, ChecksumType] | None = None
     acl: Acl | None = None
+
+    added: ClassVar = {"acl": 2}
 
 
 class PartHead(msgspec.Struct, frozen=True, array_like=True):
@@ -197,6 +204,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     versioning: Versioning = "off"
     region: str = ""
 
+    added: ClassVar = {"region": 2}
+
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):
     """Exact counters, updated in the same transaction as the objects."""
@@ -222,6 +231,8 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
     address: str = ""
     down_since_ms: int | None = None
     seat: bytes = b""
+
+    added: ClassVar = {"address": 2, "down_since_ms": 2, "seat": 2}
 
 
 class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):

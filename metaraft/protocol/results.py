@@ -1,7 +1,7 @@
 """Results of commands: a closed set of tagged msgspec unions.
 
-They are stored, encoded, under their command's idempotency key, so a field is only ever added at the end, with a
-default.
+Results are stored in rows, under their command's idempotency key. So a new field goes at the end, has a default, and is
+named in the struct's `added` (`metaraft.protocol.levels`).
 """
 
 from typing import Literal

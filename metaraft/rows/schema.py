@@ -52,7 +52,7 @@ Rules:
 import enum
 import struct
 from collections.abc import Iterator
-from typing import Protocol
+from typing import ClassVar, Protocol
 
 import blake3
 import msgspec
@@ -131,6 +131,8 @@ class State(msgspec.Struct, array_like=True):
     users: int = 0
     access_revision: int = 0
 
+    added: ClassVar = {"access_revision": 2}
+
 
 class Space(msgspec.Struct, array_like=True):
     revision: int = 0
@@ -180,6 +182,8 @@ class Assembly(msgspec.Struct, frozen=True, array_like=True):
     existed: bool
     versioning: Versioning
     bucket_id: int = 0
+
+    added: ClassVar = {"bucket_id": 2}
 
 
 class Conversion(msgspec.Struct, frozen=True, array_like=True):

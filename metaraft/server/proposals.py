@@ -19,40 +19,11 @@ import msgspec
 
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Limits
-from metaraft.protocol import commands
-from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.commands.buckets import SetBucketSetting
 from metaraft.protocol.commands.steward import RaiseLevel
 from metaraft.protocol.envelope import Batch, Envelope
-from metaraft.protocol.iam import commands as access
-from metaraft.protocol.iam.commands import AddAccessKey, AddUser
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
 from metaraft.storage.applier import Executed
-
-GROWING = (
-    commands.objects.PutObject,
-    commands.objects.CopyObject,
-    commands.objects.SetTags,
-    commands.uploads.CreateUpload,
-    commands.uploads.PutPart,
-    commands.uploads.CopyPart,
-    commands.uploads.CompleteUpload,
-    commands.buckets.CreateBucket,
-    commands.buckets.SetBucketSetting,
-    AddUser,
-    AddAccessKey,
-    commands.chunks.AddHolders,
-    access.CreateUser,
-    access.CreateGroup,
-    access.CreateRole,
-    access.CreatePolicy,
-    access.CreatePolicyVersion,
-    access.TagEntity,
-    access.ReportKeyUse,
-)
-"""Refused while log or disk are short of space. Deletes, aborts and garbage collection are not, nor is what takes
-access away."""
 
 SHORT_COMMANDS_MAX = 64
 """Commands in one entry while space is short. If each changes ten pages of 4 KiB in the database, the two entries that
@@ -246,21 +217,9 @@ class ProposalQueue:
         if isinstance(envelope.command, RaiseLevel) and envelope.command.level > max(level, level_max or 0):
             message = f"level {envelope.command.level} is unknown to some member, or not all members report"
             return Refused("UnknownLevel", message)
-        if refusal is not None and _grows(envelope.command):
+        if refusal is not None and envelope.command.grows:
             return refusal
         return None
-
-
-def _grows(command: AnyCommand) -> bool:
-    match command:
-        case SetBucketSetting(value=value) | access.SetInlinePolicy(document=value):
-            return value is not None
-        case commands.objects.SetAcl(acl=acl):
-            return bool(acl)
-        case access.AttachPolicy(attached=added) | access.SetMembership(member=added):
-            return added
-        case _:
-            return isinstance(command, GROWING)
 
 
 def overloaded(limit: str, value: int) -> Unavailable:

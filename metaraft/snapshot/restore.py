@@ -23,6 +23,7 @@ import msgspec
 from cluster.config import Config, MemberConfig
 from cluster.errors import Refused
 from metaraft.journal.journal import Journal
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEASE_KEY, Kind, Rows, Space, prefix, successor
 from metaraft.snapshot.backup_file import check_bytes, read_manifest
 from metaraft.storage.database import ORIGIN_INDEX, Origin
@@ -31,7 +32,6 @@ from metaraft.storage.member_folder import journal_directory, prepare
 REVISIONS_AHEAD = 1 << 40
 """How far revisions jump: at 30,000 mutations a second the old cluster would need a year to reach that (chosen)."""
 
-_encode = msgspec.msgpack.Encoder().encode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 
 
@@ -68,6 +68,6 @@ def reset(rows: Rows) -> None:
     for key, value in list(rows.scan(start, successor(start))):
         space = _decode_space(value)
         space.revision += REVISIONS_AHEAD
-        rows.put(key, _encode(space))
+        rows.put(key, encode_row(space))
     if rows.get(LEASE_KEY) is not None:
         rows.delete(LEASE_KEY)

@@ -8,8 +8,9 @@ from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBu
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX, Conversion, Kind, bucket_key, conversion_key, setting_key, successor
-from metaraft.state.counters import Counters, encode
+from metaraft.state.counters import Counters
 from metaraft.state.parts import open_uploads
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
@@ -117,7 +118,7 @@ def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result
     for number, kind in ((REVISION_MAX - 1, Kind.VERSION), (REVISION_MAX, Kind.UPLOAD)):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
         row_key = conversion_key(bucket.space, bucket.bucket_id, number)
-        counters.rows.put(row_key, encode(Conversion(start, successor(start))))  # an earlier one begins again
+        counters.rows.put(row_key, encode_row(Conversion(start, successor(start))))  # an earlier one begins again
     return Done(counters.revise(bucket.space))
 
 

@@ -34,6 +34,7 @@ from metaraft.protocol.base import Done
 from metaraft.protocol.commands.chunks import AddHolders, DropHolder, DropSurplus, MarkGarbage, StoredChunk
 from metaraft.protocol.model import COPIES_MAX, Chunk, Part, Replicated, Scheme
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import chunk_schemes
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
@@ -45,7 +46,7 @@ from metaraft.rows.schema import (
     space_key,
     zero_key,
 )
-from metaraft.state.counters import Counters, encode
+from metaraft.state.counters import Counters
 
 ROWS_MAX = 1000
 """References, holders or garbage chunks that one command may change, which bounds the time to apply it."""
@@ -155,9 +156,9 @@ def write_references(counters: Counters, space: int, changes: Iterable[ChunkChan
     for change in changes:
         before = change.before
         if before is None:
-            rows.insert(change.key, encode(change.after))
+            rows.insert(change.key, encode_row(change.after))
             continue
-        rows.put(change.key, encode(change.after))
+        rows.put(change.key, encode_row(change.after))
         if before.zero_since is not None:
             rows.delete(zero_key(space, before.zero_since, change.scheme, change.chunk_id))
 
@@ -181,9 +182,9 @@ def remove_references(counters: Counters, space: int, revision: int, counts: Map
         assert chunk is not None, "a chunk in the trash has a row"
         assert chunk.count >= count, "a reference is removed once"
         if chunk.count > count:
-            counters.rows.put(key, encode(msgspec.structs.replace(chunk, count=chunk.count - count)))
+            counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=chunk.count - count)))
         else:
-            counters.rows.put(key, encode(msgspec.structs.replace(chunk, count=0, zero_since=revision)))
+            counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=0, zero_since=revision)))
             counters.rows.insert(zero_key(space, revision, scheme, chunk_id), b"")
 
 
@@ -250,7 +251,7 @@ def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
             if ack.seen >= horizon and ack.disk_id not in holders and counters.registered(ack.disk_id):
                 holders.append(ack.disk_id)
         if tuple(holders) != chunk.holders:
-            counters.rows.put(key, encode(msgspec.structs.replace(chunk, holders=tuple(holders))))
+            counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=tuple(holders))))
             changed = True
     return Done(counters.revise(space) if changed else counters.revision(space))
 
@@ -272,7 +273,7 @@ def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result
         if replica.disk_id in replica.kept or not {*replica.kept} <= {*_registered(counters, chunk.holders)}:
             continue
         holders = tuple(disk for disk in chunk.holders if disk != replica.disk_id)
-        counters.rows.put(key, encode(msgspec.structs.replace(chunk, holders=holders)))
+        counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))
         changed = True
     return Done(counters.revise(space) if changed else counters.revision(space))
 
@@ -294,7 +295,7 @@ def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
     if not holders and not chunk.garbage:
         return unchanged
     if holders:
-        counters.rows.put(key, encode(msgspec.structs.replace(chunk, holders=holders)))
+        counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))
     else:
         _remove(counters, space, scheme, command.chunk_id, chunk)
     return Done(counters.revise(space))
@@ -357,5 +358,5 @@ def _mark_one(
     if not holders:
         _remove(counters, space, scheme, chunk_id, chunk)
     elif not chunk.garbage or holders != chunk.holders:
-        counters.rows.put(key, encode(msgspec.structs.replace(chunk, holders=holders, garbage=True)))
+        counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders, garbage=True)))
     return holders

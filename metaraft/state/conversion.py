@@ -19,6 +19,7 @@ import msgspec
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Part, Parts, Scheme, Version
 from metaraft.protocol.results import Converted, Result
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
@@ -33,7 +34,7 @@ from metaraft.rows.schema import (
     successor,
 )
 from metaraft.state.chunks import ROWS_MAX, count_references, move_references
-from metaraft.state.counters import Counters, encode, encode_with_acl
+from metaraft.state.counters import Counters
 from metaraft.state.disks import note_grown
 from metaraft.state.trash import find_assembly
 
@@ -57,7 +58,7 @@ def convert(counters: Counters, space: int, command: Convert) -> Result:
         if rest is None:
             counters.rows.delete(key)
         else:
-            counters.rows.put(key, encode(rest))
+            counters.rows.put(key, encode_row(rest))
         row = counters.rows.first(start, stop)
     if step.lacking:
         note_grown(counters, space, step.revision)
@@ -118,7 +119,7 @@ class _ConversionStep:
         if others:
             self._move(count_references(others), bucket.scheme)
             converted = tuple(msgspec.structs.replace(part, scheme=bucket.scheme) for part in parts)
-            self._counters.rows.put(key, encode_with_acl(msgspec.structs.replace(version, body=Parts(converted))))
+            self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=Parts(converted))))
 
     def _convert_parts(self, bucket: Bucket, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
         """Convert parts that are rows; `shared` ones only to more replicas. Returns as `_convert_row`."""
@@ -137,7 +138,7 @@ class _ConversionStep:
             refs = rows.get(part_key(self._space, upload_id, number, Kind.PART_CHUNKS))
             assert refs is not None, "a part has a row of references, though it may be empty"
             self._move(_count(head.scheme, decode_part_chunks(refs)), bucket.scheme)
-            rows.put(row_key, encode(msgspec.structs.replace(head, scheme=bucket.scheme)))
+            rows.put(row_key, encode_row(msgspec.structs.replace(head, scheme=bucket.scheme)))
         return None
 
     def _move(self, counts: Counter[tuple[bytes, bytes]], scheme: Scheme) -> None:

@@ -6,8 +6,9 @@ consistent only after it. The cache stays valid because only the state machine w
 
 import msgspec
 
-from metaraft.protocol.model import Bucket, Disk, Upload, Usage, Version
-from metaraft.protocol.results import BucketDone, Failed, Result, UploadDone, refused
+from metaraft.protocol.model import Bucket, Disk, Usage
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import bucket_row, decode_bucket, disks_of
 from metaraft.rows.schema import (
     DISK_ID_BYTES,
@@ -31,56 +32,10 @@ OWNER_BYTES_MAX = 255
 
 _BUCKETS_CACHED_MAX = 4096
 
-encode = msgspec.msgpack.Encoder().encode
 _decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
 _NO_USAGE = Usage()
-
-
-class _BucketDone(msgspec.Struct, frozen=True, tag=BucketDone.__struct_config__.tag):
-    """`BucketDone` with an encoded bucket."""
-
-    bucket: msgspec.Raw
-
-
-class _UploadDone(msgspec.Struct, frozen=True, tag=UploadDone.__struct_config__.tag):
-    """`UploadDone` with an encoded upload."""
-
-    upload: msgspec.Raw
-
-
-def encode_bucket(bucket: Bucket) -> bytes:
-    """A bucket as stored. Without a region it has the format of level 1: members that do not know regions may hold the
-    same rows, and rows must be equal byte for byte on all members."""
-    return encode(bucket if bucket.region else msgspec.structs.astuple(bucket)[:-1])
-
-
-def encode_disk(disk: Disk) -> bytes:
-    """A disk as stored: without the fields of level 2 while they are not used, as `encode_bucket`."""
-    used = 8 if disk.seat else 7 if disk.down_since_ms is not None else 6 if disk.address else 5
-    return encode(msgspec.structs.astuple(disk)[:used])
-
-
-def encode_state(state: State) -> bytes:
-    """The state as stored: without an access revision in the format of level 1, as `encode_bucket`."""
-    return encode(state if state.access_revision else msgspec.structs.astuple(state)[:-1])
-
-
-def encode_with_acl(value: Version | Upload) -> bytes:
-    """A version or upload as stored: without an ACL in the format of level 1, as `encode_bucket`."""
-    return encode(value if value.acl is not None else msgspec.structs.astuple(value)[:-1])
-
-
-def encode_result(result: Result) -> bytes:
-    """A result as it is stored and sent."""
-    match result:
-        case BucketDone(bucket):
-            return encode(_BucketDone(msgspec.Raw(encode_bucket(bucket))))
-        case UploadDone(upload):
-            return encode(_UploadDone(msgspec.Raw(encode_with_acl(upload))))
-        case _:
-            return encode(result)
 
 
 def no_such_bucket(name: str) -> Failed:
@@ -147,8 +102,8 @@ class Counters:
 
     def add_bucket(self, bucket: Bucket) -> None:
         """Insert a new bucket and its name."""
-        self.rows.insert(name_key(bucket.name), encode(Name(bucket.space, bucket.bucket_id)))
-        self.rows.insert(bucket_key(bucket.space, bucket.bucket_id), encode_bucket(bucket))
+        self.rows.insert(name_key(bucket.name), encode_row(Name(bucket.space, bucket.bucket_id)))
+        self.rows.insert(bucket_key(bucket.space, bucket.bucket_id), encode_row(bucket))
         self.state.next_bucket_id += 1
         self.state.buckets += 1
         self.revise_access()
@@ -156,7 +111,7 @@ class Counters:
 
     def put_bucket(self, bucket: Bucket) -> None:
         """Overwrite a bucket that exists."""
-        self.rows.put(bucket_key(bucket.space, bucket.bucket_id), encode_bucket(bucket))
+        self.rows.put(bucket_key(bucket.space, bucket.bucket_id), encode_row(bucket))
         self._buckets.pop(bucket.name, None)
 
     def drop_bucket(self, bucket: Bucket) -> None:
@@ -170,7 +125,7 @@ class Counters:
     def put_disk(self, disk: Disk) -> None:
         """Insert or overwrite a disk."""
         assert len(disk.disk_id) == DISK_ID_BYTES, "the command checks it"
-        self.rows.put(disk_key(disk.disk_id), encode_disk(disk))
+        self.rows.put(disk_key(disk.disk_id), encode_row(disk))
         self.disks[disk.disk_id] = disk
 
     def registered(self, disk_id: bytes) -> bool:
@@ -188,13 +143,13 @@ class Counters:
         """Write the counters that changed since the last flush."""
         rows = self.rows
         for space in sorted(self._changed_spaces):
-            rows.put(space_key(space), encode(self.spaces[space]))
+            rows.put(space_key(space), encode_row(self.spaces[space]))
         self._changed_spaces.clear()
         for (space, bucket_id, owner), (size, objects) in self._usage.items():
             self._write_usage(bucket_key(space, bucket_id, Kind.BUCKET_USAGE), size, objects)
             self._write_usage(owner_key(space, owner), size, objects)
         self._usage.clear()
-        rows.put(STATE_KEY, encode_state(self.state))
+        rows.put(STATE_KEY, encode_row(self.state))
 
     def _write_usage(self, key: bytes, size: int, objects: int) -> None:
         row = self.rows.get(key)
@@ -202,6 +157,6 @@ class Counters:
         after = Usage(before.bytes + size, before.objects + objects)
         assert min(after.bytes, after.objects) >= 0, "only what was added is removed"
         if after != _NO_USAGE:
-            self.rows.put(key, encode(after))
+            self.rows.put(key, encode_row(after))
         elif row is not None:
             self.rows.delete(key)

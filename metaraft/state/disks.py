@@ -16,8 +16,9 @@ from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, RegisterDisk,
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
 from metaraft.protocol.model import Disk, UnderReplicated
 from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import DISK_ID_BYTES, Kind, space_key
-from metaraft.state.counters import Counters, encode
+from metaraft.state.counters import Counters
 
 DISKS_MAX = 1024
 """Registered disks. Bounded because `SpaceFound` lists all of them."""
@@ -108,7 +109,7 @@ def note_down(counters: Counters, space: int, command: NoteDown) -> Result:
 
 def report_repair(counters: Counters, space: int, command: ReportRepair) -> Result:
     """Store the progress of the repair."""
-    counters.rows.put(space_key(space, Kind.REPAIR), encode(command.progress))
+    counters.rows.put(space_key(space, Kind.REPAIR), encode_row(command.progress))
     return Done(counters.revise(space))
 
 
@@ -127,7 +128,7 @@ def _others_changed(counters: Counters, others: tuple[bytes, ...]) -> Failed | N
 def _recount(counters: Counters, space: int) -> Done:
     """Note that a disk's replicas no longer count, so the under-replicated chunks must be counted."""
     revision = counters.revise(space)
-    counters.rows.put(space_key(space, Kind.UNDER_REPLICATED), encode(UnderReplicated(revision)))
+    counters.rows.put(space_key(space, Kind.UNDER_REPLICATED), encode_row(UnderReplicated(revision)))
     return Done(revision)
 
 
@@ -137,7 +138,7 @@ def note_grown(counters: Counters, space: int, revision: int) -> None:
     key = space_key(space, Kind.UNDER_REPLICATED)
     row = counters.rows.get(key)
     before = UnderReplicated(revision) if row is None else _decode_under_replicated(row)
-    counters.rows.put(key, encode(msgspec.structs.replace(before, grown=revision)))
+    counters.rows.put(key, encode_row(msgspec.structs.replace(before, grown=revision)))
 
 
 def count_under_replicated(counters: Counters, space: int, command: CountUnderReplicated) -> Result:
@@ -158,7 +159,7 @@ def count_under_replicated(counters: Counters, space: int, command: CountUnderRe
     if after.chunks == 0:
         counters.rows.delete(key)
     elif after != before:
-        counters.rows.put(key, encode(after))
+        counters.rows.put(key, encode_row(after))
     else:
         return Done(counters.revision(space))
     return Done(counters.revise(space))

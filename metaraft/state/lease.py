@@ -16,8 +16,9 @@ from metaraft.protocol.commands.steward import AcquireLease, CountUnderReplicate
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import Failed, LeaseGranted, Result, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEASE_KEY, LeaseRow
-from metaraft.state.counters import Counters, encode
+from metaraft.state.counters import Counters
 
 HOLDER_BYTES_MAX = 255
 """Limit of a holder's name in UTF-8 (chosen): far longer than the name of a node."""
@@ -42,7 +43,7 @@ def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Res
         epoch = lease.epoch
     else:
         return _refuse_lease(lease, now_ms)
-    counters.rows.put(LEASE_KEY, encode(LeaseRow(epoch, command.holder, now_ms)))
+    counters.rows.put(LEASE_KEY, encode_row(LeaseRow(epoch, command.holder, now_ms)))
     return LeaseGranted(epoch)
 
 

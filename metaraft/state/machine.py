@@ -31,6 +31,7 @@ from metaraft.protocol.model import DEFAULT_SPACE, Bucket
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import (
     LEVEL,
     MEMBERSHIP_KEY,
@@ -46,7 +47,7 @@ from metaraft.rows.schema import (
     successor,
 )
 from metaraft.state import buckets, chunks, conversion, disks, lease, objects, parts, trash, uploads
-from metaraft.state.counters import Counters, encode, encode_result, encode_state, no_such_bucket
+from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.lease import fenced
 
@@ -69,6 +70,7 @@ _RESULTS_END = successor(_RESULTS)
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
 _decode_envelope = msgspec.msgpack.Decoder(Envelope).decode
 _decode_membership = msgspec.msgpack.Decoder(Membership).decode
+_encode_kept = msgspec.msgpack.Encoder().encode  # the results in it are encoded already
 _decode_kept = msgspec.msgpack.Decoder(list[tuple[bytes, bytes]]).decode
 
 
@@ -162,8 +164,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
 
 def initialize(rows: Rows, level: int) -> None:
     """Write the first rows of a new cluster with this feature level."""
-    rows.insert(STATE_KEY, encode_state(State(level=level, access_revision=int(level >= 2))))
-    rows.insert(space_key(DEFAULT_SPACE), encode(Space()))
+    rows.insert(STATE_KEY, encode_row(State(level=level, access_revision=int(level >= 2))))
+    rows.insert(space_key(DEFAULT_SPACE), encode_row(Space()))
 
 
 def membership(rows: Reader) -> Membership | None:
@@ -225,7 +227,7 @@ class Machine:
             encoded = kept.get(envelope.key) or self._recall(envelope.key)
             if encoded is None:
                 result, keep = self._execute(envelope)
-                encoded = encode_result(result)
+                encoded = encode_row(result)
                 if keep:
                     kept[envelope.key] = encoded
                     expiry_ms = max(expiry_ms, envelope.not_after_ms)
@@ -244,7 +246,7 @@ class Machine:
         except BrokenInvariant as error:
             raise UnknownMeaning(str(error)) from error
         members = membership(self._rows) or initial
-        self._rows.put(MEMBERSHIP_KEY, encode(members.changed(change, index)))
+        self._rows.put(MEMBERSHIP_KEY, encode_row(members.changed(change, index)))
 
     def flush(self) -> None:
         """Write the counters. Must be the last step of a transaction."""
@@ -294,7 +296,7 @@ class Machine:
     def _keep(self, kept: dict[bytes, bytes], expiry_ms: int) -> None:
         state = self._counters.state
         state.turn += 1
-        row_key, row = results_key(-(-expiry_ms // _MINUTE_MS), state.turn), encode(list(kept.items()))
+        row_key, row = results_key(-(-expiry_ms // _MINUTE_MS), state.turn), _encode_kept(list(kept.items()))
         self._rows.insert(row_key, row)
         for key in kept:
             self._kept[key] = row_key

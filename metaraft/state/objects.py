@@ -10,20 +10,12 @@ import msgspec
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject, SetAcl, SetTags
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.envelope import ObjectAccess, ObjectName, access_of
-from metaraft.protocol.model import (
-    Assembled,
-    Body,
-    Bucket,
-    DeleteMarker,
-    Inline,
-    Part,
-    Parts,
-    Version,
-)
+from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import is_converting
 from metaraft.state.chunks import ChunkChange, check_copy, check_new, write_references
-from metaraft.state.counters import Counters, encode_with_acl
+from metaraft.state.counters import Counters
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
     Found,
@@ -129,11 +121,14 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         return failed
     changes = check_copy(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
     replaced = command.replace or (source.content_type, source.headers, source.user_metadata)
-    version = msgspec.structs.replace(
-        source,
+    # Every field is named, so that a copy never inherits a field that is added to `Version` later.
+    version = Version(
         revision=counters.revise(space),
         created_ms=counters.state.state_time_ms,
+        size=source.size,
+        etag=source.etag,
         content_type=replaced[0],
+        body=source.body,
         headers=replaced[1],
         user_metadata=replaced[2],
         # Requested checksums come first, because responses show the first one.
@@ -236,5 +231,5 @@ def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
 
 def _change(counters: Counters, bucket: Bucket, found: Found, version: Version) -> Result:
     counters.revise(bucket.space)
-    counters.rows.put(found.row_key, encode_with_acl(version))
+    counters.rows.put(found.row_key, encode_row(version))
     return object_done(version, bucket.versioning, existed=True)

@@ -30,6 +30,7 @@ from metaraft.protocol.model import (
     Upload,
 )
 from metaraft.protocol.results import Failed, PartDone, Result, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_chunks, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
@@ -43,7 +44,7 @@ from metaraft.rows.schema import (
     upload_key,
 )
 from metaraft.state.chunks import ChunkChange, check_copy, check_new, write_references
-from metaraft.state.counters import Counters, encode, encode_with_acl, no_such_bucket
+from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.objects import invalid_part, source_changed
 from metaraft.state.trash import add_trash
 from metaraft.state.versions import readable_version
@@ -227,7 +228,7 @@ def _store(
         references=len(part.chunks),
         checksums=part.checksums,
     )
-    rows.put(part_key(space, upload.upload_id, number), encode(head))
-    rows.put(part_key(space, upload.upload_id, number, Kind.PART_CHUNKS), encode(part.chunks))
-    rows.put(into.row_key, encode_with_acl(msgspec.structs.replace(upload, generation=upload.generation + 1)))
+    rows.put(part_key(space, upload.upload_id, number), encode_row(head))
+    rows.put(part_key(space, upload.upload_id, number, Kind.PART_CHUNKS), encode_row(part.chunks))
+    rows.put(into.row_key, encode_row(msgspec.structs.replace(upload, generation=upload.generation + 1)))
     return PartDone(number, head.created_ms, etag)

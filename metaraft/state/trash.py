@@ -18,6 +18,7 @@ import msgspec
 from metaraft.protocol.commands.chunks import Dereference
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts
 from metaraft.protocol.results import Dereferenced, Result
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_chunks, decode_part_head
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
@@ -35,7 +36,7 @@ from metaraft.rows.schema import (
     trash_key,
 )
 from metaraft.state.chunks import ROWS_MAX, count_references, remove_references
-from metaraft.state.counters import Counters, encode
+from metaraft.state.counters import Counters
 
 _decode_trash = msgspec.msgpack.Decoder(Trash).decode
 _decode_assembly = msgspec.msgpack.Decoder(Assembly).decode
@@ -90,21 +91,13 @@ def release_body(counters: Counters, space: int, body: Body) -> Released:
 
 
 def _set_count(counters: Counters, space: int, upload_id: bytes, assembly: Assembly, count: int) -> None:
-    counters.rows.put(assembly_key(space, upload_id), encode_assembly(msgspec.structs.replace(assembly, count=count)))
-
-
-def encode_assembly(assembly: Assembly) -> bytes:
-    """An ASSEMBLY row as stored: without the field of level 2 while it is not used, as `encode_bucket`."""
-    return encode(assembly if assembly.bucket_id else msgspec.structs.astuple(assembly)[:-1])
-
-
-# ---- trash
+    counters.rows.put(assembly_key(space, upload_id), encode_row(msgspec.structs.replace(assembly, count=count)))
 
 
 def add_trash(counters: Counters, space: int, revision: int, trash: Trash) -> None:
     """Write the trash row of the mutation `revision`, if it has anything. Call it once for each mutation."""
     if trash.rows or any(part.chunks for part in trash.parts):
-        counters.rows.insert(trash_key(space, revision), encode(trash))
+        counters.rows.insert(trash_key(space, revision), encode_row(trash))
 
 
 def dereference(counters: Counters, space: int, command: Dereference) -> Result:
@@ -123,7 +116,7 @@ def dereference(counters: Counters, space: int, command: Dereference) -> Result:
         if rest is None:
             counters.rows.delete(key)
         else:
-            counters.rows.put(key, encode(rest))
+            counters.rows.put(key, encode_row(rest))
         row = counters.rows.first(start, stop)
     remove_references(counters, space, revision, counts)
     return Dereferenced(counts.total(), more=row is not None)
@@ -195,7 +188,7 @@ def _take_part(
     for ref in refs[:left]:
         counts[scheme, ref.chunk_id] += 1
     if len(refs) > left:
-        counters.rows.put(chunks_row, encode(refs[left:]))
+        counters.rows.put(chunks_row, encode_row(refs[left:]))
         return 0, True
     counters.rows.delete(head_row)
     counters.rows.delete(chunks_row)

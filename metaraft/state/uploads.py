@@ -17,10 +17,11 @@ from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, Crea
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.model import Assembled, Bucket, Upload, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
-from metaraft.state.counters import Counters, encode_with_acl
+from metaraft.state.counters import Counters
 from metaraft.state.parts import OpenUpload, find_upload, part_heads
-from metaraft.state.trash import add_trash, encode_assembly, find_assembly
+from metaraft.state.trash import add_trash, find_assembly
 from metaraft.state.versions import (
     Place,
     add_version,
@@ -59,7 +60,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         acl=command.acl,
     )
     row_key = upload_key(space, place.bucket.bucket_id, command.key.encode(), upload.upload_id)
-    counters.rows.insert(row_key, encode_with_acl(upload))
+    counters.rows.insert(row_key, encode_row(upload))
     return UploadDone(upload)
 
 
@@ -101,7 +102,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     )
     assembly = Assembly(1, version.revision, present(newest) is not None, bucket.versioning)
     counters.rows.delete(found.row_key)
-    counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_assembly(assembly))
+    counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
     unlisted = tuple(sorted(heads.keys() - command.parts))
     rows = (PartRows(upload.upload_id, unlisted),) if unlisted else ()
     converted = all(heads[number].scheme == bucket.scheme for number in command.parts)

@@ -22,6 +22,7 @@ from metaraft.protocol.conditions import Present
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.results import Failed, ObjectDone, refused
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import (
     REVISION_MAX,
     Conversion,
@@ -34,7 +35,7 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
-from metaraft.state.counters import OWNER_BYTES_MAX, Counters, encode, encode_with_acl
+from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.trash import Released, add_trash, release_body
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -199,14 +200,14 @@ def add_version(
         if replaced is not newest:
             rows.delete(place.null_row)
     elif not version.null and newest is not None and newest.version.null:
-        rows.insert(place.null_row, encode(newest.version.revision))
+        rows.insert(place.null_row, encode_row(newest.version.revision))
     row_key = version_key(place.versions, version.revision)
-    rows.insert(row_key, encode_with_acl(version))
+    rows.insert(row_key, encode_row(version))
     if isinstance(version.body, Parts):
         converted = all(part.scheme == place.bucket.scheme for part in version.body.parts)
     if isinstance(version.body, Parts | Assembled) and not converted and counters.state.level >= 2:
         number = conversion_key(place.bucket.space, place.bucket.bucket_id, version.revision)
-        rows.insert(number, encode(Conversion(row_key, row_key + b"\x00")))
+        rows.insert(number, encode_row(Conversion(row_key, row_key + b"\x00")))
     _add_usage(counters, place.bucket, version, 1)
     revision = 0 if replaced is None else replaced.version.revision
     trash = Trash(place.bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)

@@ -25,7 +25,6 @@ from cluster.disk import FULL
 from cluster.errors import UNDECODABLE, Corrupt
 from cluster.log import get_logger
 from metaraft.journal.journal import Journal
-from metaraft.protocol.commands import HEAVY
 from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.objects import DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import PutPart
@@ -121,7 +120,7 @@ def _work_of(entries: Sequence[Entry], size: int) -> _Work:
     kinds = set(map(type, commands))
     if len(batches) == len(entries) and kinds.issubset(_OBJECT_WRITES):
         return _Work.OBJECT_WRITES
-    return _Work.LIGHT if kinds.isdisjoint(HEAVY) else _Work.HEAVY
+    return _Work.HEAVY if any(one.heavy for one in commands) else _Work.LIGHT
 
 
 class Applier:

@@ -31,6 +31,7 @@ from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
 from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.lmdb import DATA_FILE, LmdbReader, LmdbRows, errors, open_environment, translated
 from metaraft.rows.schema import MEMBERSHIP_KEY, SCHEMA, Reader, Rows
 from metaraft.state import machine
@@ -176,7 +177,7 @@ class Store:
             with errors(new), env.begin(write=True) as txn:
                 rows = _first_rows(txn, new, origin, founding_level)
                 if initial_membership != NO_MEMBERS:
-                    rows.put(MEMBERSHIP_KEY, _encode(initial_membership))
+                    rows.put(MEMBERSHIP_KEY, encode_row(initial_membership))
                 rows.note(inspect.FORMAT_KEY, _encode(inspect.Format(SCHEMA, cluster_id)))
                 _note_applied(rows, 0 if origin is None else ORIGIN_INDEX, 0)
             env.sync(True)

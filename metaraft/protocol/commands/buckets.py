@@ -1,6 +1,6 @@
 """Commands on buckets and their settings."""
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 from metaraft.protocol.base import Command, Done
 from metaraft.protocol.model import Scheme
@@ -16,6 +16,9 @@ class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
     scheme: Scheme
     region: str = ""
 
+    added: ClassVar = {"region": 2}
+    level_min, heavy, grows = 1, False, True
+
 
 class DeleteBucket(Command[Done], frozen=True, tag="delete_bucket"):
     """Delete an empty bucket with its settings. Versions and delete markers make it non-empty, and so do uploads in
@@ -25,6 +28,9 @@ class DeleteBucket(Command[Done], frozen=True, tag="delete_bucket"):
     name: str
     with_uploads: bool = False
 
+    added: ClassVar = {"with_uploads": 2}
+    level_min, heavy, grows = 1, True, False
+
 
 class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
     """Enable or suspend versioning of a bucket; it never returns to `off`. Refused: NoSuchBucket."""
@@ -32,12 +38,16 @@ class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
     bucket: str
     versioning: Literal["enabled", "suspended"]
 
+    level_min, heavy, grows = 1, False, False
+
 
 class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
     """Change how a bucket stores chunks; `Convert` does it for those it has. Refused: NoSuchBucket, InvalidScheme."""
 
     bucket: str
     scheme: Scheme
+
+    level_min, heavy, grows = 2, False, False
 
 
 class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
@@ -47,6 +57,12 @@ class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
     bucket: str
     name: str
     value: bytes | None
+
+    level_min, heavy = 1, False
+
+    @property
+    def grows(self) -> bool:
+        return self.value is not None
 
 
 type BucketCommand = CreateBucket | DeleteBucket | SetVersioning | SetScheme | SetBucketSetting

@@ -30,6 +30,9 @@ class AddHolders(Command[Done], frozen=True, tag="add_holders"):
     scheme: Scheme
     chunks: tuple[StoredChunk, ...]
 
+    level_min, heavy, grows = 1, False, True
+    changed_keys = ()  # it may add holders to an object's chunks, but a read need not return all holders
+
 
 class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
     """A holder that a chunk does not need, because the disks `kept` have it."""
@@ -47,6 +50,8 @@ class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
     replicas: tuple[SurplusReplica, ...]
     epoch: int = 0
 
+    level_min, heavy, grows = 2, False, False
+
 
 class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
     """Remove a disk from a chunk's holders. The last holder stays in the row, unless the chunk is marked as garbage:
@@ -60,6 +65,8 @@ class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
     horizon: int | None = None
     epoch: int = 0
 
+    level_min, heavy, grows = 1, False, False
+
 
 class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
     """Remove up to `limit` (at most 1,000) references of trash rows. Refused: StaleSteward."""
@@ -67,12 +74,16 @@ class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
     limit: int
     epoch: int = 0
 
+    level_min, heavy, grows = 1, True, False
+
 
 class Convert(Command[Converted], frozen=True, tag="convert"):
     """Move up to `limit` references (at most 1,000) to the scheme that their bucket has now. Refused: StaleSteward."""
 
     limit: int
     epoch: int = 0
+
+    level_min, heavy, grows = 2, True, False
 
 
 class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
@@ -85,6 +96,8 @@ class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
     limit: int
     after: bytes = b""
     epoch: int = 0
+
+    level_min, heavy, grows = 1, True, False
 
 
 type ChunkCommand = AddHolders | DropSurplus | DropHolder | Dereference | Convert | MarkGarbage

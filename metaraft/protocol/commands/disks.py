@@ -12,6 +12,8 @@ class RegisterDisk(Command[Done], frozen=True, tag="register_disk"):
 
     disk: Disk
 
+    level_min, heavy, grows = 1, False, False
+
 
 class ReplaceDisk(Command[Done], frozen=True, tag="replace_disk"):
     """Register `disk` in place of the disk `disk_id`, whose replicas no longer count. It may have been replaced before.
@@ -21,6 +23,8 @@ class ReplaceDisk(Command[Done], frozen=True, tag="replace_disk"):
     disk_id: bytes
     disk: Disk
     others: tuple[bytes, ...]
+
+    level_min, heavy, grows = 2, False, False
 
 
 class ChangeDisk(Command[Done], frozen=True, tag="change_disk"):
@@ -32,6 +36,8 @@ class ChangeDisk(Command[Done], frozen=True, tag="change_disk"):
     zone: str | None = None
     state: Literal["active", "draining"] | None = None
 
+    level_min, heavy, grows = 2, False, False
+
 
 class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
     """Remove a disk: its replicas and acknowledgements no longer count. `others` as in ReplaceDisk. `restore`: undo
@@ -42,6 +48,8 @@ class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
     restore: bool = False
     active: bool = False
 
+    level_min, heavy, grows = 2, False, False
+
 
 class NoteDown(Command[Done], frozen=True, tag="note_down"):
     """A disk's daemon does not respond since a state time, or responds again (None). Refused: NoSuchDisk,
@@ -50,6 +58,8 @@ class NoteDown(Command[Done], frozen=True, tag="note_down"):
     disk_id: bytes
     since_ms: int | None
     epoch: int = 0
+
+    level_min, heavy, grows = 2, False, False
 
 
 type DiskCommand = RegisterDisk | ReplaceDisk | ChangeDisk | RemoveDisk | NoteDown

@@ -1,5 +1,7 @@
 """Commands on objects and their versions."""
 
+from typing import ClassVar
+
 import msgspec
 
 from metaraft.protocol.base import Command
@@ -44,6 +46,13 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     tags: dict[str, str] = {}
     acl: Acl | None = None
 
+    added: ClassVar = {"acl": 2}
+    level_min, heavy, grows = 1, False, True
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
 
 class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     """Create a new version of a key that references another version's chunks, as of this position in the log.
@@ -69,6 +78,9 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     acl: Acl | None = None
 
+    added: ClassVar = {"acl": 2}
+    level_min, heavy, grows = 1, True, True
+
 
 class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     """Delete a key's current version, or (`which`) one version permanently. A missing version is no error.
@@ -85,6 +97,12 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     which: Which | None = None
     owner: str = ""
 
+    level_min, heavy, grows = 1, False, False
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
 
 class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     """Replace the tags of the current version, or of `which`. The result is that of the version, whose revision does
@@ -95,6 +113,8 @@ class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     tags: dict[str, str]
     which: Which | None = None
 
+    level_min, heavy, grows = 1, False, True
+
 
 class SetAcl(Command[ObjectDone], frozen=True, tag="set_acl"):
     """Replace the ACL of the current version, or of `which`; None: only the owner has access. Result and refusals as
@@ -104,6 +124,12 @@ class SetAcl(Command[ObjectDone], frozen=True, tag="set_acl"):
     key: str
     acl: Acl | None
     which: Which | None = None
+
+    level_min, heavy = 2, False
+
+    @property
+    def grows(self) -> bool:
+        return bool(self.acl)
 
 
 type ObjectCommand = PutObject | CopyObject | DeleteObject | SetTags | SetAcl

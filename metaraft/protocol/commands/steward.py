@@ -13,12 +13,16 @@ class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
     holder: str
     epoch: int
 
+    level_min, heavy, grows = 1, False, False
+
 
 class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
     """Store the steward's progress, for the next steward and the operator. Refused: StaleSteward."""
 
     progress: RepairProgress
     epoch: int = 0
+
+    level_min, heavy, grows = 2, False, False
 
 
 class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
@@ -30,6 +34,8 @@ class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicat
     lost: int
     epoch: int = 0
 
+    level_min, heavy, grows = 2, False, False
+
 
 class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
     """Raise the replicated feature level, by one at a time. Refused: UnknownLevel, by the leader too if a member does
@@ -37,11 +43,15 @@ class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
 
     level: int
 
+    level_min, heavy, grows = 1, False, False
+
 
 class Touch(Command[Done], frozen=True, tag="touch"):
     """Changes nothing, through the log: advances state time and proves that a majority commits."""
 
     padding: bytes = b""
+
+    level_min, heavy, grows = 1, False, False
 
 
 type StewardCommand = AcquireLease | ReportRepair | CountUnderReplicated | RaiseLevel | Touch

@@ -1,5 +1,7 @@
 """Commands on multipart uploads."""
 
+from typing import ClassVar
+
 from metaraft.protocol.base import Command, Done
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.commands.objects import Condition
@@ -23,6 +25,9 @@ class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
     owner: str = ""
     acl: Acl | None = None
 
+    added: ClassVar = {"acl": 2}
+    level_min, heavy, grows = 1, False, True
+
 
 class PutPart(Command[PartDone], frozen=True, tag="put_part"):
     """Create or replace a part of an upload from newly written `chunks`, acknowledged as for PutObject. Refused:
@@ -36,6 +41,9 @@ class PutPart(Command[PartDone], frozen=True, tag="put_part"):
     etag: str
     part: Part
     chunks: tuple[StoredChunk, ...] = ()
+
+    level_min, heavy, grows = 1, False, True
+    changed_keys = ()  # it may add holders to an object's chunks, but a read need not return all holders
 
 
 class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
@@ -61,6 +69,8 @@ class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
     stop: int
     source_which: Which | None = None
 
+    level_min, heavy, grows = 1, True, True
+
 
 class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     """Create the object of an upload from its parts, in the given order (ascending numbers), as of `generation`.
@@ -80,6 +90,8 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     condition: Condition = Condition()
 
+    level_min, heavy, grows = 1, True, True
+
 
 class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
     """Abort an upload and discard its parts. `made_before_ms`: only if it was created before that state time, else
@@ -91,6 +103,8 @@ class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
     upload_id: bytes
     made_before_ms: int | None = None
     epoch: int = 0
+
+    level_min, heavy, grows = 1, False, False
 
 
 type UploadCommand = CreateUpload | PutPart | CopyPart | CompleteUpload | AbortUpload

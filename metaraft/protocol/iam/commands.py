@@ -11,6 +11,8 @@ One command serves several calls of IAM. The state machine sets all `created_ms`
 | BadEntity | a value is too long, is empty or contains a NUL, or does not apply to this kind of entity |
 """
 
+from typing import ClassVar
+
 from metaraft.protocol.base import Command, Done
 from metaraft.protocol.iam.model import AccessKey, Entity, Group, KeyUse, ManagedPolicy, Role, User
 
@@ -23,6 +25,8 @@ class AddUser(Command[Done], frozen=True, tag="add_user"):
     user: User
     key: AccessKey
 
+    level_min, heavy, grows = 1, False, True
+
 
 class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
     """Delete a user with its keys and policies; its buckets and objects stay, and root can manage them. Its name and
@@ -30,6 +34,8 @@ class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
     user whose account has IAM users, groups, roles or policies."""
 
     name: str
+
+    level_min, heavy, grows = 1, False, False
 
 
 class AddAccessKey(Command[Done], frozen=True, tag="add_access_key"):
@@ -39,11 +45,16 @@ class AddAccessKey(Command[Done], frozen=True, tag="add_access_key"):
     key: AccessKey
     account: str = ""
 
+    added: ClassVar = {"account": 2}
+    level_min, heavy, grows = 1, False, True
+
 
 class RemoveAccessKey(Command[Done], frozen=True, tag="remove_access_key"):
     """Refused: NoSuchAccessKey."""
 
     access_key: str
+
+    level_min, heavy, grows = 1, False, False
 
 
 class CreateUser(Command[Done], frozen=True, tag="create_user"):
@@ -52,17 +63,23 @@ class CreateUser(Command[Done], frozen=True, tag="create_user"):
 
     user: User
 
+    level_min, heavy, grows = 2, False, True
+
 
 class CreateGroup(Command[Done], frozen=True, tag="create_group"):
     """Create a group. Refused as CreateUser."""
 
     group: Group
 
+    level_min, heavy, grows = 2, False, True
+
 
 class CreateRole(Command[Done], frozen=True, tag="create_role"):
     """Create a role. Refused as CreateUser."""
 
     role: Role
+
+    level_min, heavy, grows = 2, False, True
 
 
 class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
@@ -71,6 +88,8 @@ class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
 
     policy: ManagedPolicy
     document: str
+
+    level_min, heavy, grows = 2, False, True
 
 
 class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
@@ -81,6 +100,8 @@ class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
 
     entity: Entity
 
+    level_min, heavy, grows = 2, False, False
+
 
 class RenameEntity(Command[Done], frozen=True, tag="rename_entity"):
     """Change the name or path of a user or group (IAM: UpdateUser, UpdateGroup); None: as before. Access keys, groups
@@ -89,6 +110,8 @@ class RenameEntity(Command[Done], frozen=True, tag="rename_entity"):
     entity: Entity
     name: str | None = None
     path: str | None = None
+
+    level_min, heavy, grows = 2, False, False
 
 
 class ChangeRole(Command[Done], frozen=True, tag="change_role"):
@@ -101,6 +124,8 @@ class ChangeRole(Command[Done], frozen=True, tag="change_role"):
     description: str | None = None
     session_s_max: int | None = None
 
+    level_min, heavy, grows = 2, False, False
+
 
 class TagEntity(Command[Done], frozen=True, tag="tag_entity"):
     """Remove tags, then add or replace others, of a user, role or policy (IAM: TagUser, UntagUser, ...). Refused:
@@ -109,6 +134,8 @@ class TagEntity(Command[Done], frozen=True, tag="tag_entity"):
     entity: Entity
     tags: dict[str, str] = {}
     removed: tuple[str, ...] = ()
+
+    level_min, heavy, grows = 2, False, True
 
 
 class SetMembership(Command[Done], frozen=True, tag="set_membership"):
@@ -120,6 +147,12 @@ class SetMembership(Command[Done], frozen=True, tag="set_membership"):
     user: str
     member: bool = True
 
+    level_min, heavy = 2, False
+
+    @property
+    def grows(self) -> bool:
+        return self.member
+
 
 class SetInlinePolicy(Command[Done], frozen=True, tag="set_inline_policy"):
     """Write an inline policy of a user, group or role, or delete it (None) (IAM: PutUserPolicy, DeleteUserPolicy, ...).
@@ -128,6 +161,12 @@ class SetInlinePolicy(Command[Done], frozen=True, tag="set_inline_policy"):
     entity: Entity
     name: str
     document: str | None
+
+    level_min, heavy = 2, False
+
+    @property
+    def grows(self) -> bool:
+        return self.document is not None
 
 
 class AttachPolicy(Command[Done], frozen=True, tag="attach_policy"):
@@ -139,6 +178,12 @@ class AttachPolicy(Command[Done], frozen=True, tag="attach_policy"):
     policy: Entity
     attached: bool = True
 
+    level_min, heavy = 2, False
+
+    @property
+    def grows(self) -> bool:
+        return self.attached
+
 
 class SetBoundary(Command[Done], frozen=True, tag="set_boundary"):
     """Make a managed policy the permissions boundary of a user or role, or remove that (None). Refused: NoSuchEntity,
@@ -146,6 +191,8 @@ class SetBoundary(Command[Done], frozen=True, tag="set_boundary"):
 
     entity: Entity
     policy: Entity | None
+
+    level_min, heavy, grows = 2, False, False
 
 
 class CreatePolicyVersion(Command[Done], frozen=True, tag="create_policy_version"):
@@ -156,6 +203,8 @@ class CreatePolicyVersion(Command[Done], frozen=True, tag="create_policy_version
     document: str
     default: bool = False
 
+    level_min, heavy, grows = 2, False, True
+
 
 class ChangePolicyVersion(Command[Done], frozen=True, tag="change_policy_version"):
     """Make a version of a managed policy the default one, or `delete` it (IAM: SetDefaultPolicyVersion,
@@ -164,6 +213,8 @@ class ChangePolicyVersion(Command[Done], frozen=True, tag="change_policy_version
     policy: Entity
     number: int
     delete: bool = False
+
+    level_min, heavy, grows = 2, False, False
 
 
 class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
@@ -176,12 +227,16 @@ class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
     description: str | None = None
     policy: str | None = None
 
+    level_min, heavy, grows = 2, False, False
+
 
 class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
     """Store when access keys were last used, at most 1,000 of them. Keys that do not exist, or were used later, are
     ignored. No change of access: the access revision stays. Refused: BadCommand."""
 
     uses: dict[str, KeyUse]
+
+    level_min, heavy, grows = 2, True, True
 
 
 class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secrets"):
@@ -190,6 +245,8 @@ class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secre
     BadCommand."""
 
     secrets: dict[str, tuple[bytes, bytes]]
+
+    level_min, heavy, grows = 2, True, False
 
 
 type AccessCommand = (

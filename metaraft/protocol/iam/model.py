@@ -9,7 +9,7 @@ canonical ids, and groups, roles and managed policies by unique ids that never c
 so a rename changes no reference.
 """
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
@@ -134,6 +134,8 @@ class User(msgspec.Struct, frozen=True, array_like=True):
     boundary: str = ""
     tags: dict[str, str] = {}
 
+    added: ClassVar = {"account": 2, "path": 2, "attached": 2, "groups": 2, "boundary": 2, "tags": 2}
+
     @property
     def owner(self) -> str:
         """Canonical id of the user's account, which owns what the user creates."""
@@ -154,6 +156,8 @@ class AccessKey(msgspec.Struct, frozen=True, array_like=True):
     description: str = ""
     policy: str = ""
     used: KeyUse | None = None
+
+    added: ClassVar = {"active": 2, "expires_ms": 2, "description": 2, "policy": 2, "used": 2}
 
 
 class Group(msgspec.Struct, frozen=True, array_like=True):

@@ -49,6 +49,7 @@ from metaraft.rows.access import (
     members_key,
     name_key,
 )
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import successor, user_key
 from metaraft.state.iam.access_keys import keys_of
 from metaraft.state.iam.documents import invalid_document
@@ -58,7 +59,6 @@ from metaraft.state.iam.writer import (
     Writer,
     changed,
     count_entity,
-    encode,
     invalid_account,
     invalid_name,
     invalid_path,
@@ -97,7 +97,7 @@ def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy) -> Failed
 
 
 def _insert(writer: Writer, entity: Group | Role | ManagedPolicy) -> None:
-    writer.rows.insert(name_key(entity_of(entity)), encode(id_of(entity)))
+    writer.rows.insert(name_key(entity_of(entity)), encode_row(id_of(entity)))
     count_entity(writer, kind_of(entity), entity.account, 1)
     put_entity(writer, entity)
 
@@ -239,7 +239,7 @@ def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
         return changed(writer, space)
     if name != entity.name:
         writer.rows.delete(name_key(entity_of(entity)))
-        writer.rows.insert(place, encode(entity.group_id))
+        writer.rows.insert(place, encode_row(entity.group_id))
     put_entity(writer, renamed)
     return changed(writer, space)
 

@@ -18,6 +18,7 @@ from metaraft.rows.access import (
     members_key,
     name_key,
 )
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import user_email_key, user_id_key, user_key
 from metaraft.state.iam.access_keys import drop_keys, insert_key, invalid_key, move_keys, taken_key
 from metaraft.state.iam.policies import release_policies
@@ -25,7 +26,6 @@ from metaraft.state.iam.writer import (
     Writer,
     changed,
     count_entity,
-    encode,
     invalid_account,
     invalid_name,
     invalid_path,
@@ -103,11 +103,11 @@ def _too_many(writer: Writer) -> Failed | None:
 
 def _insert_user(writer: Writer, user: User) -> None:
     put_entity(writer, msgspec.structs.replace(user, created_ms=writer.state.state_time_ms))
-    writer.rows.insert(user_id_key(user.canonical_id), encode(user.name))
+    writer.rows.insert(user_id_key(user.canonical_id), encode_row(user.name))
     if user.email:
-        writer.rows.insert(user_email_key(user.email), encode(user.name))
+        writer.rows.insert(user_email_key(user.email), encode_row(user.name))
     if user.account:
-        writer.rows.insert(name_key(entity_of(user)), encode(user.canonical_id))
+        writer.rows.insert(name_key(entity_of(user)), encode_row(user.canonical_id))
         count_entity(writer, "user", user.account, 1)
     writer.state.users += 1
 
@@ -147,7 +147,7 @@ def drop_user(writer: Writer, user: User) -> None:
         rows.delete(name_key(entity_of(user)))
         count_entity(writer, "user", user.account, -1)
     else:
-        rows.put(user_id_key(user.canonical_id), encode(""))
+        rows.put(user_id_key(user.canonical_id), encode_row(""))
     rows.delete(user_key(user.name))
     writer.state.users -= 1
 
@@ -158,11 +158,11 @@ def rename_user(writer: Writer, user: User, name: str, path: str) -> None:
     renamed = msgspec.structs.replace(user, name=name, path=path)
     if user.name != renamed.name:
         rows.delete(user_key(user.name))
-        rows.put(user_id_key(user.canonical_id), encode(renamed.name))
+        rows.put(user_id_key(user.canonical_id), encode_row(renamed.name))
         if user.email:
-            rows.put(user_email_key(user.email), encode(renamed.name))
+            rows.put(user_email_key(user.email), encode_row(renamed.name))
         if user.account:
             rows.delete(name_key(entity_of(user)))
-            rows.insert(name_key(entity_of(renamed)), encode(user.canonical_id))
+            rows.insert(name_key(entity_of(renamed)), encode_row(user.canonical_id))
         move_keys(writer, user.name, renamed.name)
     put_entity(writer, renamed)

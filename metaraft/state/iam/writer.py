@@ -32,9 +32,8 @@ from metaraft.rows.access import (
     id_of,
     kind_of,
 )
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Rows, State, access_key_key, user_id_key, user_key
-
-encode = msgspec.msgpack.Encoder().encode
 
 
 class Writer(Protocol):
@@ -66,31 +65,16 @@ def unchanged(writer: Writer, space: int) -> Done:
 
 # ---- rows
 
-_USER_OF_1, _USER_DEFAULTS = 5, msgspec.structs.astuple(User("", "", "", ""))
-_KEY_OF_1, _KEY_DEFAULTS = 4, msgspec.structs.astuple(AccessKey("", "", b""))
-
-
-def _encode_used(value: msgspec.Struct, defaults: tuple[object, ...], least: int) -> bytes:
-    """A value as stored: without the fields of level 2 at its end that have their defaults. Members that do not know
-    these may hold the same rows."""
-    fields = msgspec.structs.astuple(value)
-    used = len(fields)
-    while used > least and fields[used - 1] == defaults[used - 1]:
-        used -= 1
-    return encode(fields[:used])
-
 
 def put_entity(writer: Writer, entity: AnyEntity) -> None:
     """Write the row of a user, group, role or policy."""
-    if isinstance(entity, User):
-        writer.rows.put(user_key(entity.name), _encode_used(entity, _USER_DEFAULTS, _USER_OF_1))
-    else:
-        writer.rows.put(entity_key(kind_of(entity), id_of(entity)), encode(entity))
+    key = user_key(entity.name) if isinstance(entity, User) else entity_key(kind_of(entity), id_of(entity))
+    writer.rows.put(key, encode_row(entity))
 
 
 def put_access_key(writer: Writer, key: AccessKey) -> None:
     """Write the row of an access key."""
-    writer.rows.put(access_key_key(key.access_key), _encode_used(key, _KEY_DEFAULTS, _KEY_OF_1))
+    writer.rows.put(access_key_key(key.access_key), encode_row(key))
 
 
 def count_entity(writer: Writer, kind: EntityKind, account: str, change: int) -> None:
@@ -100,7 +84,7 @@ def count_entity(writer: Writer, kind: EntityKind, account: str, change: int) ->
     if counts == AccountCounts():
         writer.rows.delete(account_key(account))
     else:
-        writer.rows.put(account_key(account), encode(counts))
+        writer.rows.put(account_key(account), encode_row(counts))
 
 
 # ---- refusals

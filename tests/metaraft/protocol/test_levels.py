@@ -1,17 +1,18 @@
 """The version that each command needs, and a check that no field was added without one."""
 
+import random
 import typing
-from typing import Any
+from typing import Any, ClassVar
 
 import msgspec
 import pytest
 
 from cluster.local.create import FOUNDING_LEVEL
-from metaraft.protocol.base import Command
+from metaraft.protocol.base import Command, Done
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
-from metaraft.protocol.commands.objects import CopyObject, SetAcl
+from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
 from metaraft.protocol.commands.steward import CountUnderReplicated, Touch
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import AccessCommand, AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
@@ -26,10 +27,11 @@ from metaraft.protocol.iam.model import (
     Role,
     User,
 )
-from metaraft.protocol.levels import _COMMANDS_OF_2, version_needed
+from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import Checksum, Disk, Part, Parts, RepairProgress, Replicated
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
+from tests.metaraft.structs import drawn, structs_in
 
 FIELDS_OF_1 = """
 AbortUpload bucket key upload_id made_before_ms epoch
@@ -75,6 +77,8 @@ User name canonical_id display_name email created_ms
 Which revision
 """  # noqa: E501 - a struct a line
 """All structs in commands, with their fields in version 1."""
+
+FIELD_NAMES_OF_1 = {name: fields for name, *fields in map(str.split, FIELDS_OF_1.strip().splitlines())}
 
 ACCESS_COMMANDS = set(typing.get_args(AccessCommand.__value__)) - {AddUser, RemoveUser, AddAccessKey, RemoveAccessKey}
 
@@ -156,27 +160,69 @@ def test_additions_to_users_and_keys_need_version_2() -> None:
     inactive = msgspec.structs.replace(key, active=False)
     assert version_needed(AddUser(user, inactive)) == version_needed(AddAccessKey(inactive)) == 2
     assert version_needed(AddAccessKey(key, account="1")) == 2
-    assert {kind for kind in ACCESS_COMMANDS if kind not in _COMMANDS_OF_2} == set()
-
-
-def structs_in(kind: Any, found: dict[str, list[str]]) -> dict[str, list[str]]:
-    """The fields of all structs in a type."""
-    if isinstance(kind, typing.TypeAliasType):
-        return structs_in(kind.__value__, found)
-    for inner in typing.get_args(kind):
-        structs_in(inner, found)
-    if isinstance(kind, type) and issubclass(kind, msgspec.Struct) and kind.__name__ not in found:
-        found[kind.__name__] = list(kind.__struct_fields__)
-        for inner in typing.get_type_hints(kind).values():
-            structs_in(inner, found)
-    return found
+    assert {kind for kind in ACCESS_COMMANDS if kind.level_min != 2} == set()
 
 
 def test_every_field_of_a_command_has_a_version() -> None:
-    known = {name: fields for name, *fields in map(str.split, FIELDS_OF_1.strip().splitlines())}
+    known = dict(FIELD_NAMES_OF_1)
     for name, fields in FIELDS_OF_2.items():
         known[name] = known.get(name, []) + fields
-    assert structs_in(AnyCommand, {}) == known
+    assert {kind.__name__: list(kind.__struct_fields__) for kind in structs_in(AnyCommand)} == known
+
+
+def level_in_bb3c8c7(command: Any) -> int:
+    """The rules of that release, written out."""
+    if type(command).__name__ not in FIELD_NAMES_OF_1:
+        return 2
+    if isinstance(command, RegisterDisk):
+        return 2 if command.disk.address else 1
+    values = [command]
+    values += [command.key] if isinstance(command, AddUser | AddAccessKey) else []
+    values += [command.user] if isinstance(command, AddUser) else []
+    for value in values:
+        old = FIELD_NAMES_OF_1[type(value).__name__]
+        if value != type(value)(**{name: getattr(value, name) for name in old}):
+            return 2
+    algorithms = [*getattr(command, "checksums", ())]
+    match command:
+        case PutObject(body=Parts(parts)):
+            algorithms += [algorithm for one in parts for algorithm in one.checksums]
+        case PutPart(part=one):
+            algorithms += one.checksums
+        case CreateUpload(checksum=(algorithm, _)):
+            algorithms.append(algorithm)
+    return 1 if {"MD5", "SHA256", "BLAKE3", "CRC64NVME", "CRC32", "CRC32C", "SHA1"}.issuperset(algorithms) else 2
+
+
+def test_random_commands_need_the_level_that_the_last_release_computed() -> None:
+    draw = random.Random(1)
+    for _ in range(10_000):
+        command = drawn(AnyCommand, draw)
+        assert version_needed(command) == level_in_bb3c8c7(command), command
+
+
+def test_the_level_follows_from_the_declarations_of_nested_structs() -> None:
+    class Sealed(msgspec.Struct, frozen=True):
+        size: int
+        key: bytes = b""
+        nonce: bytes = b""
+
+        added: ClassVar = {"key": 4, "nonce": 3}
+
+    class Seal(Command[Done], frozen=True):
+        parts: dict[int, tuple[Sealed, ...]] | None
+
+        level_min, heavy, grows = 2, False, True
+
+    assert version_needed(Seal(None)) == version_needed(Seal({1: (Sealed(5),)})) == 2
+    assert version_needed(Seal({1: (Sealed(5), Sealed(5, nonce=b"n"))})) == 3
+    assert version_needed(Seal({1: (Sealed(5, key=b"k"),), 2: (Sealed(5, nonce=b"n"),)})) == 4
+
+
+def test_each_later_field_of_a_struct_of_level_1_is_declared_as_added() -> None:
+    for kind in structs_in(AnyCommand):
+        if (old := FIELD_NAMES_OF_1.get(kind.__name__)) is not None:
+            assert [*old, *getattr(kind, "added", ())] == list(kind.__struct_fields__), kind
 
 
 def test_new_clusters_start_at_the_highest_level() -> None:

@@ -1,0 +1,99 @@
+"""What each command declares about itself. The table has what the release bb3c8c7 computed."""
+
+import random
+
+import pytest
+
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.commands import AnyCommand
+from tests.metaraft.structs import drawn, structs_in
+
+DECLARED = """
+CreateBucket          1  light  always     all
+DeleteBucket          1  heavy  never      all
+SetVersioning         1  light  never      all
+SetScheme             2  light  never      all
+SetBucketSetting      1  light  sometimes  all
+PutObject             1  light  always     one
+CopyObject            1  heavy  always     all
+DeleteObject          1  light  never      one
+SetTags               1  light  always     all
+SetAcl                2  light  sometimes  all
+CreateUpload          1  light  always     all
+PutPart               1  light  always     none
+CopyPart              1  heavy  always     all
+CompleteUpload        1  heavy  always     all
+AbortUpload           1  light  never      all
+RegisterDisk          1  light  never      all
+ReplaceDisk           2  light  never      all
+ChangeDisk            2  light  never      all
+RemoveDisk            2  light  never      all
+NoteDown              2  light  never      all
+AddHolders            1  light  always     none
+DropSurplus           2  light  never      all
+DropHolder            1  light  never      all
+Dereference           1  heavy  never      all
+Convert               2  heavy  never      all
+MarkGarbage           1  heavy  never      all
+AcquireLease          1  light  never      all
+ReportRepair          2  light  never      all
+CountUnderReplicated  2  light  never      all
+RaiseLevel            1  light  never      all
+Touch                 1  light  never      all
+AddUser               1  light  always     all
+RemoveUser            1  light  never      all
+AddAccessKey          1  light  always     all
+RemoveAccessKey       1  light  never      all
+CreateUser            2  light  always     all
+CreateGroup           2  light  always     all
+CreateRole            2  light  always     all
+CreatePolicy          2  light  always     all
+DeleteEntity          2  light  never      all
+RenameEntity          2  light  never      all
+ChangeRole            2  light  never      all
+TagEntity             2  light  always     all
+SetMembership         2  light  sometimes  all
+SetInlinePolicy       2  light  sometimes  all
+AttachPolicy          2  light  sometimes  all
+SetBoundary           2  light  never      all
+CreatePolicyVersion   2  light  always     all
+ChangePolicyVersion   2  light  never      all
+ChangeAccessKey       2  light  never      all
+ReportKeyUse          2  heavy  always     all
+ReplaceSealedSecrets  2  heavy  never      all
+"""
+"""Name, lowest level, weight, when it grows the metadata, and the keys that it changes."""
+
+GROWS_IF = {
+    "SetBucketSetting": lambda command: command.value is not None,
+    "SetInlinePolicy": lambda command: command.document is not None,
+    "SetAcl": lambda command: command.acl not in (None, ()),
+    "AttachPolicy": lambda command: command.attached,
+    "SetMembership": lambda command: command.member,
+}
+
+ROWS = {name: rest for name, *rest in map(str.split, DECLARED.strip().splitlines())}
+COMMANDS = {kind.__name__: kind for kind in structs_in(AnyCommand) if issubclass(kind, Command)}
+
+
+def test_the_table_has_every_command() -> None:
+    assert ROWS.keys() == COMMANDS.keys()
+
+
+@pytest.mark.parametrize("name", ROWS)
+def test_a_command_declares_what_the_table_says(name: str) -> None:
+    level, weight, grows, keys = ROWS[name]
+    draw = random.Random(name)
+    commands = [drawn(COMMANDS[name], draw) for _ in range(50)]
+    for command in commands:
+        assert (command.level_min, command.heavy) == (int(level), weight == "heavy")
+        assert command.grows is (GROWS_IF[name](command) if grows == "sometimes" else grows == "always")
+        assert command.changed_keys == ((command.key,) if keys == "one" else {"none": (), "all": None}[keys])
+    assert len({command.grows for command in commands}) == (2 if grows == "sometimes" else 1)
+
+
+def test_a_command_that_lacks_a_declaration_cannot_be_defined() -> None:
+    with pytest.raises(TypeError, match="the command Forgetful must declare grows, heavy"):
+
+        class Forgetful(Command[Done], frozen=True):
+            level_min = 2

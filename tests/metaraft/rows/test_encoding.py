@@ -1,0 +1,142 @@
+"""Rows have the bytes that earlier releases wrote, and no added field is lost."""
+
+import random
+from typing import Any, ClassVar
+
+import msgspec
+import pytest
+from msgspec.msgpack import decode, encode
+from msgspec.structs import astuple
+
+from metaraft.protocol.iam.model import AccessKey, Group, ManagedPolicy, Role, User
+from metaraft.protocol.model import (
+    Bucket,
+    Chunk,
+    ChunkRef,
+    Disk,
+    Inline,
+    PartHead,
+    RepairProgress,
+    UnderReplicated,
+    Upload,
+    Usage,
+    Version,
+)
+from metaraft.protocol.results import BucketDone, Result, UploadDone
+from metaraft.raft.membership import Membership
+from metaraft.rows.access import AccountCounts
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, State, Trash
+from tests.metaraft.structs import drawn, structs_in
+
+STORED = (
+    *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
+    *(User, AccessKey, Group, Role, ManagedPolicy, AccountCounts, str, int),
+    *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk),
+)
+"""The types of the values of all rows."""
+
+FIRST_FIELDS = """
+AccessKey=4 AccountCounts=4 Assembled=2 Assembly=4 Bucket=7 BucketDone=1 Checksum=2 Chunk=5 ChunkRef=4 Coded=2
+Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 GarbageChunk=3 GarbageMarked=3 Grant=2
+Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
+PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
+Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12
+"""
+"""How many fields each stored struct had when it was first released."""
+
+
+def encoded_by_bb3c8c7(value: Any) -> bytes:
+    """The encoders that this release had for each struct."""
+    match value:
+        case Bucket():
+            return encode(value if value.region else astuple(value)[:-1])
+        case Disk():
+            used = 8 if value.seat else 7 if value.down_since_ms is not None else 6 if value.address else 5
+            return encode(astuple(value)[:used])
+        case State():
+            return encode(value if value.access_revision else astuple(value)[:-1])
+        case Version() | Upload():
+            return encode(value if value.acl is not None else astuple(value)[:-1])
+        case Assembly():
+            return encode(value if value.bucket_id else astuple(value)[:-1])
+        case User() | AccessKey():
+            least, empty = (5, User("", "", "", "")) if isinstance(value, User) else (4, AccessKey("", "", b""))
+            fields, defaults = astuple(value), astuple(empty)
+            used = len(fields)
+            while used > least and fields[used - 1] == defaults[used - 1]:
+                used -= 1
+            return encode(fields[:used])
+        case BucketDone(bucket):
+            return encode({"type": "bucket_done", "bucket": msgspec.Raw(encoded_by_bb3c8c7(bucket))})
+        case UploadDone(upload):
+            return encode({"type": "upload_done", "upload": msgspec.Raw(encoded_by_bb3c8c7(upload))})
+        case _:
+            return encode(value)
+
+
+@pytest.mark.parametrize("kind", STORED, ids=lambda kind: kind.__name__)
+def test_random_rows_have_the_bytes_of_the_last_release_and_decode_to_themselves(kind: Any) -> None:
+    draw, decoder = random.Random(kind.__name__), msgspec.msgpack.Decoder(kind)
+    for _ in range(300):
+        value = drawn(kind, draw)
+        assert encode_row(value) == encoded_by_bb3c8c7(value), value
+        assert decoder.decode(encode_row(value)) == value
+
+
+def test_each_later_field_of_a_stored_struct_is_declared_as_added() -> None:
+    first = {name: int(count) for name, count in (entry.split("=") for entry in FIRST_FIELDS.split())}
+    stored = set().union(*map(structs_in, STORED))
+    assert {kind.__name__ for kind in stored} == first.keys()
+    for kind in stored:
+        assert list(getattr(kind, "added", ())) == list(kind.__struct_fields__[first[kind.__name__] :]), kind
+
+
+class LaterVersion(Version, frozen=True):
+    """A version as a later release may define it."""
+
+    retain_until_ms: int = 0
+    storage_class: str = "STANDARD"
+
+    added: ClassVar = Version.added | {"retain_until_ms": 3, "storage_class": 4}
+
+
+def test_a_field_that_is_added_after_the_acl_is_stored_only_when_it_is_used() -> None:
+    draw = random.Random(1)
+    for _ in range(300):
+        later = drawn(LaterVersion, draw)
+        assert decode(encode_row(later), type=LaterVersion) == later
+        old = astuple(later)[:-2]
+        assert encode_row(LaterVersion(*old)) == encoded_by_bb3c8c7(Version(*old))
+    retained = LaterVersion(1, 2, 0, "etag", "text/plain", Inline(b""), retain_until_ms=7)
+    assert decode(encode_row(retained))[-2:] == [None, 7]
+
+
+class Piece(msgspec.Struct, array_like=True):
+    size: int
+    key: bytes = b""
+
+    added: ClassVar = {"key": 3}
+
+
+class Pieces(msgspec.Struct, array_like=True, tag="pieces"):
+    pieces: tuple[Piece, ...]
+
+
+class Stored(msgspec.Struct, tag="stored"):
+    body: Inline | Pieces
+    named: dict[str, Piece] = msgspec.field(name="by_name")
+    note: str = ""
+
+    added: ClassVar = {"note": 3}
+
+
+def test_unused_added_fields_are_left_out_at_any_depth() -> None:
+    pieces = (Piece(1), Piece(2, b"k"))
+    assert encode_row(pieces) == encode([[1], [2, b"k"]])
+    expected = {"type": "stored", "body": ["pieces", [[1], [2, b"k"]]], "by_name": {"a": [3]}}
+    assert encode_row(Stored(Pieces(pieces), {"a": Piece(3)})) == encode(expected)
+    draw = random.Random(1)
+    for _ in range(300):
+        value = drawn(Stored, draw)
+        assert decode(encode_row(value), type=Stored) == value

@@ -1,0 +1,47 @@
+"""Finds the structs in a type, and draws seeded values of a type."""
+
+import random
+import typing
+from functools import cache
+from types import NoneType, UnionType
+from typing import Any
+
+import msgspec
+
+fields = cache(msgspec.structs.fields)
+
+
+def structs_in(kind: Any) -> set[type[msgspec.Struct]]:
+    """All structs in a type, at any depth."""
+    if isinstance(kind, typing.TypeAliasType):
+        return structs_in(kind.__value__)
+    if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
+        return {kind}.union(*(structs_in(field.type) for field in fields(kind)))
+    return set().union(*map(structs_in, typing.get_args(kind)))
+
+
+def drawn(kind: Any, draw: random.Random) -> Any:
+    """A random value of the type. Defaults, zeros and empty values are frequent, because encoders treat them apart."""
+    if isinstance(kind, typing.TypeAliasType):
+        return drawn(kind.__value__, draw)
+    origin, inner = typing.get_origin(kind), typing.get_args(kind)
+    if origin in (UnionType, typing.Union):
+        return drawn(draw.choice(inner), draw)
+    if origin is typing.Literal:
+        return draw.choice(inner)
+    if origin is dict:
+        return {drawn(inner[0], draw): drawn(inner[1], draw) for _ in range(draw.randrange(3))}
+    if origin is tuple:
+        return tuple(drawn(item, draw) for item in (inner[:1] * draw.randrange(3) if inner[-1] is ... else inner))
+    if issubclass(kind, msgspec.Struct):
+        share = draw.choice((0.0, 0.2, 0.8))
+        chosen = [field for field in fields(kind) if field.required or draw.random() < share]
+        return kind(**{field.name: drawn(field.type, draw) for field in chosen})
+    samples = {
+        NoneType: [None],
+        bool: [False, True],
+        int: [0, 1, 300, 1 << 40],
+        str: ["", "/", "ü", "SHA512"],
+        bytes: [b"", b"\0", b"x" * 16],
+    }
+    return draw.choice(samples[kind])
