@@ -1,4 +1,4 @@
-"""A cluster on three hosts is upgraded from the first release, one host after the other, and its feature level is
+"""A cluster on three hosts is upgraded from each earlier release, one host after the other, and its feature level is
 raised, while clients use it.
 
 The hosts are groups of processes with loopback TCP between them, or (as root) network namespaces, with one more for the
@@ -29,10 +29,16 @@ from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
+from tests.stored.make import IN_EUROPE
 
 pytestmark = pytest.mark.probe
 
-FIRST_RELEASE = "4288a60"
+RELEASES = {"4288a60": 1, "bb3c8c7": 2}
+"""The commit of each earlier release, and the feature level at which it creates a cluster."""
+
+RECORD_IMPORT = "\nimport os; open(f'{__path__[0]}/imported-by-{os.getpid()}', 'w').close()\n"
+"""Appended to `cluster/__init__.py` of a release, to prove that a process runs that source."""
+
 HERE = Path(__file__).resolve().parents[2]
 HOSTS = (1, 2, 3)
 CLIENT_HOST = 4
@@ -110,25 +116,28 @@ class Clients:
         return 0, b""
 
 
-@pytest.fixture
-def first_release(folder: Path) -> Path:
-    """The source of the first release. Skips the test in a clone without history."""
-    if subprocess.run(["git", "cat-file", "-e", FIRST_RELEASE], cwd=HERE, capture_output=True, check=False).returncode:
-        pytest.skip(f"this clone does not have {FIRST_RELEASE}")
-    source = folder.with_name("first-release")
-    with subprocess.Popen(["git", "archive", FIRST_RELEASE], cwd=HERE, stdout=subprocess.PIPE) as archive:
+@pytest.fixture(params=RELEASES)
+def release(request: pytest.FixtureRequest, folder: Path) -> Path:
+    """The source of a release, in a folder named after its commit. Skips the test in a clone without history."""
+    commit = request.param
+    if subprocess.run(["git", "cat-file", "-e", commit], cwd=HERE, capture_output=True, check=False).returncode:
+        pytest.skip(f"this clone does not have {commit}")
+    source = folder.with_name(commit)
+    with subprocess.Popen(["git", "archive", commit], cwd=HERE, stdout=subprocess.PIPE) as archive:
         assert archive.stdout is not None
         with tarfile.open(fileobj=archive.stdout, mode="r|") as files:
             files.extractall(source, filter="data")
+    with (source / "cluster/__init__.py").open("a") as module:
+        module.write(RECORD_IMPORT)
     return source
 
 
 @pytest.fixture(params=["loopback", pytest.param("namespaces", marks=NEEDED)])
-def roles(request: pytest.FixtureRequest, folder: Path, first_release: Path) -> Iterator[Roles]:
-    """Three hosts with the first release."""
+def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterator[Roles]:
+    """Three hosts with an earlier release."""
     init = ("init", str(folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
     line = [sys.executable, "-P", "-m", "cluster.cli.main", *init]
-    subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(first_release)}, capture_output=True)
+    subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(release)}, capture_output=True)
     file, ports = folder / FILE_NAME, iter(free_ports(2 * len(HOSTS)))
     text = re.sub(r'(?<=127\.0\.0\.1:)900[01](?=")', lambda _: str(next(ports)), file.read_text())
     with ExitStack() as held:
@@ -140,9 +149,15 @@ def roles(request: pytest.FixtureRequest, folder: Path, first_release: Path) -> 
         made = Roles(folder)
         held.callback(made.end)
         for host in HOSTS:
-            start(made, host, first_release)
+            start(made, host, release)
         made.wait_cluster_ready()
+        assert nodes_running(made, release) == set(made.processes)
         yield made
+
+
+def nodes_running(roles: Roles, release: Path) -> set[str]:
+    """The nodes whose processes have imported the source of the release."""
+    return {name for name, each in roles.processes.items() if (release / f"cluster/imported-by-{each.pid}").exists()}
 
 
 def on_its_host(section: str) -> str:
@@ -159,17 +174,38 @@ def levels(roles: Roles) -> tuple[int, int]:
     return status["level"], status["level_max"]
 
 
-def raise_level(roles: Roles) -> None:
+def raise_level(roles: Roles, former: int) -> None:
     """The last step of an upgrade: `trilith level --raise`, once the status says that it is possible."""
-    block_until(lambda: levels(roles), lambda found: found == (1, LEVEL))  # the leader needs a report of each member
+    block_until(lambda: levels(roles), lambda found: found == (former, LEVEL))  # needs a report of each member
     line = [sys.executable, "-P", "-m", "api.cli.main", "level", "--raise", "--dir", str(roles.folder)]
-    for level in range(2, LEVEL + 1):
+    for level in range(former + 1, LEVEL + 1):
         done = subprocess.run(line, capture_output=True, text=True, check=False)
         assert done.stdout.startswith(f"level {level}\n"), done.stdout + done.stderr
 
 
-def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles) -> None:
-    load = Clients(roles)
+def exchange_rows_of_level_2(roles: Roles, stage: int) -> None:
+    """Each API writes a bucket with a region and an object with an ACL, and the next API reads them."""
+    apis = [Http(roles.access(api=api)) for api in range(len(HOSTS))]
+    for number, api in enumerate(apis):
+        bucket, next_api = f"/stage-{stage}-{number}", apis[(number + 1) % len(apis)]
+        s3(api, "PUT", bucket, IN_EUROPE, again=409)
+        s3(api, "DELETE", f"{bucket}?ownershipControls=")
+        s3(api, "DELETE", f"{bucket}?publicAccessBlock=")
+        s3(api, "PUT", f"{bucket}/k", b"content")
+        s3(api, "PUT", f"{bucket}/k?acl=", s3(api, "GET", f"{bucket}/k?acl=").replace(b"FULL_CONTROL", b"READ_ACP"))
+        assert b">EU<" in s3(next_api, "GET", f"{bucket}?location=")
+        assert b">READ_ACP<" in s3(next_api, "GET", f"{bucket}/k?acl=")
+
+
+def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 200) -> bytes:
+    """The body of a successful response. Retries a 503; `again` is the status if an earlier attempt took effect."""
+    response = block_until(lambda: api.s3(method, target, body), lambda response: response.status != 503)
+    assert response.status in (200, 204, again), (method, target, response.body)
+    return response.body
+
+
+def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles, release: Path) -> None:
+    load, former_level = Clients(roles), RELEASES[release.name]
     with load.running():
         for host in HOSTS:
             load.wait(BETWEEN)
@@ -179,10 +215,15 @@ def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(r
             for name in nodes_of(host):
                 roles.wait_ready(name)
             roles.wait_cluster_ready()
+            if former_level >= 2:
+                exchange_rows_of_level_2(roles, host)
         load.wait(BETWEEN)
-        raise_level(roles)
+        raise_level(roles, former_level)
         load.wait(BETWEEN)
     assert load.failed == []
+    assert nodes_running(roles, release) == set()
+    ended = [name for name, process in roles.processes.items() if process.poll() is not None]
+    assert ended == []  # a member ends if its rows differ from those of the others
     assert levels(roles)[0] == LEVEL
     http_to = Http(roles.access())
     for key, data in load.stored.items():

@@ -7,29 +7,39 @@ from pathlib import Path
 from urllib.parse import quote
 
 import pytest
+from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
+from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
+from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.stored import make, unpack
+from tests.stored.contents import read_contents
 
 pytestmark = pytest.mark.probe
 
-IN_EUROPE = b"<CreateBucketConfiguration><LocationConstraint>EU</LocationConstraint></CreateBucketConfiguration>"
+
+def stored_cluster(name: str, folder: Path) -> LocalCluster:
+    """A stored cluster, not yet started. It keeps its unfinished uploads, which are older than the default allows."""
+    folder.mkdir()
+    unpack(name, folder)
+    with (folder / FILE_NAME).open("a") as config:
+        config.write(f"\n[timings]\nupload_abandoned_s = {50 * 365 * 86400}\n")
+    return LocalCluster(folder)
 
 
 @pytest.fixture
 def upgraded(folder: Path) -> Iterator[LocalCluster]:
     """A cluster created at level 1 by an earlier release, run by this one."""
-    folder.mkdir()
-    unpack("cluster-1", folder)
-    with LocalCluster(folder) as running:
+    with stored_cluster("cluster-1", folder) as running:
         yield running
 
 
 def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: LocalCluster) -> None:
     http, root = Http(upgraded.access()), make.Cluster(str(upgraded.folder))
+    check_replicas(upgraded)
     for (bucket, key), data in make.OBJECTS.items():
         assert http("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
     versions = json.loads(http("GET", "/buckets/versions/versions").body)["versions"]
@@ -44,20 +54,83 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
 
     assert upgraded.command("level", "--dir", str(upgraded.folder)).stdout.startswith("level 1\n")
     assert "level 2 is available" in upgraded.command("status", str(upgraded.folder)).stdout
-    assert "trilith level --raise" in root.s3("PUT", "/europe", IN_EUROPE, refused=501)
+    assert "trilith level --raise" in root.s3("PUT", "/europe", make.IN_EUROPE, refused=501)
     assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith("level 2\n")
     assert "is available" not in upgraded.command("status", str(upgraded.folder)).stdout
-    root.s3("PUT", "/europe", IN_EUROPE)
+    root.s3("PUT", "/europe", make.IN_EUROPE)
     assert ">EU<" in root.s3("GET", "/europe?location=")
 
 
 def test_earlier_users_keep_their_buckets_and_get_no_others(folder: Path) -> None:
-    folder.mkdir()
-    unpack("owners-1", folder)
-    with LocalCluster(folder) as cluster:
+    with stored_cluster("owners-1", folder) as cluster:
+        check_replicas(cluster)
         check_owners(cluster)
         assert cluster.command("level", "--raise", "--dir", str(folder)).stdout.startswith("level 2\n")
         check_owners(cluster)
+
+
+def test_a_folder_of_level_2_keeps_all_data_settings_and_rights(folder: Path) -> None:
+    recorded = json.loads(Path(make.__file__).with_name("contents-2.json").read_text())
+    with stored_cluster("cluster-2", folder) as cluster:
+        assert cluster.command("level", "--dir", str(folder)).stdout.startswith("level 2\n")
+        check_replicas(cluster)
+        assert read_contents(str(folder)) == recorded
+        for (bucket, key), data in make.OBJECTS.items():
+            assert Http(cluster.access())("GET", f"/buckets/{bucket}/objects/{quote(key)}").body == data
+        check_disks(cluster)
+        check_owners(cluster)
+        check_rights(cluster)
+        check_role(str(folder))
+        check_acl_of_the_unfinished_upload(cluster)
+
+
+def check_replicas(cluster: LocalCluster) -> None:
+    """`trilith check` finds no difference between the metadata and the disks."""
+    block_until(cluster.all_up)
+    assert "no differences" in cluster.command("check", str(cluster.folder)).stdout
+
+
+def check_disks(cluster: LocalCluster) -> None:
+    """The metadata has the disk that replaced the first one of chunk-2, and the changed weight of chunk-3."""
+    disks = cluster.status()["chunkds"]
+    first = {node.name: node.disk_id for node in cluster.config.chunkd}
+    assert [disk["name"] for disk in disks if disk["disk_id"] != first[disk["name"]]] == ["chunk-2"]
+    assert [disk["weight"] for disk in disks] == [100, 100, 50]
+
+
+def check_rights(cluster: LocalCluster) -> None:
+    """The stored keys work, and ACLs and policies allow each caller what they did."""
+    keys = ("private", "public", "for%20ann", "copy", "reports/1", "site/index.html")
+
+    def readable(key: tuple[str, str] | None) -> set[str]:
+        caller = Http(Access(cluster.access().endpoint, *(key or ("", ""))))
+        return {name for name in keys if caller("GET", f"/buckets/shared/objects/{name}", key=bool(key)).status == 200}
+
+    public = {"public", "site/index.html"}
+    assert readable(None) == public
+    assert readable(make.OWNERS["ben"]) == {*public, "copy"}
+    assert readable(make.OWNERS["ann"]) == {*public, "copy", "for%20ann"}
+    assert readable(make.APPLICATION) == {*public, "reports/1"}
+    assert readable(make.INACTIVE) == set()
+    assert readable(make.CAROL) == set(keys)
+
+
+def check_role(folder: str) -> None:
+    """Carol may write only after she has assumed the role."""
+    new = {"Bucket": "shared", "Key": "new", "Body": b"new"}
+    with pytest.raises(ClientError, match="AccessDenied"):
+        make.client(folder, "s3", make.CAROL).put_object(**new)
+    arn = make.client(folder, "iam").get_role(RoleName="writer")["Role"]["Arn"]
+    given = make.client(folder, "sts", make.CAROL).assume_role(RoleArn=arn, RoleSessionName="test")["Credentials"]
+    make.client(folder, "s3", (given["AccessKeyId"], given["SecretAccessKey"], given["SessionToken"])).put_object(**new)
+
+
+def check_acl_of_the_unfinished_upload(cluster: LocalCluster) -> None:
+    """The upload can be completed, and its object is public."""
+    root = Http(cluster.access())
+    (upload,) = root("GET", "/buckets/shared/uploads").json["uploads"]
+    assert root("POST", f"/buckets/shared/uploads/{upload['upload_id']}?key={make.UNFINISHED}").status == 201
+    assert root("GET", f"/buckets/shared/objects/{make.UNFINISHED}", key=False).body == make.LONG
 
 
 def check_owners(cluster: LocalCluster) -> None:

@@ -61,6 +61,9 @@ UNFINISHED = "unfinished"
 
 TAGS = {"colour": "blue"}
 
+IN_EUROPE = b"<CreateBucketConfiguration><LocationConstraint>EU</LocationConstraint></CreateBucketConfiguration>"
+"""The body of a request that needs level 2."""
+
 ACCESS_KEY, SECRET_KEY = "ALICESKEY", "the-secret-of-alice"
 """A key of the user alice, who has a second one and owns no bucket."""
 
@@ -68,7 +71,7 @@ OWNERS = {"ann": ("ANNSKEY", "the-secret-of-ann"), "ben": ("BENSKEY", "the-secre
 """The users of `owners` with their keys. Each has a bucket of its name, with that name in the object `k`."""
 
 APPLICATION = ("APPLICATIONKEY", "the-secret-of-application")
-"""A key of the user `application` of `fill_2`, who may read `shared/reports/` and nothing else."""
+"""A key of the user `application` of `fill_2`, whose only right is to read `shared/reports/`."""
 
 INACTIVE = ("INACTIVEAPPLICATIONKEY", "the-secret-of-no-use")
 """A key of the same user that is switched off."""
