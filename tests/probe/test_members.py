@@ -2,7 +2,6 @@
 transferred to it."""
 
 import json
-import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -15,6 +14,7 @@ from cluster.local.create import Shape
 from cluster.ports import free_ports
 from tests.load import load_in_threads
 from tests.patience import patient
+from tests.polling import block_until
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
@@ -34,21 +34,22 @@ def storing(access: Access) -> Iterator[list[str]]:
         yield stored
 
 
+@pytest.mark.guarantee
 def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_path: Path) -> None:
     with LocalCluster(patient(tmp_path / "c", Shape(transport="tcp"))) as cluster:
         folder = ["--dir", str(cluster.folder)]
         config = cluster.config
         with storing(cluster.access()) as stored:
-            shutil.rmtree(config.path(config.member[1].directory))
+            config.path(config.member[1].directory).rename(tmp_path / "lost")  # at once: the member is writing to it
             assert cluster.signal("meta-2")
             [port] = free_ports(1)
             moved = f"tcp:127.0.0.1:{port}"
             cluster.command("member", "replace", "meta-2", "--address", moved, "--yes", *folder)
             cluster.command("member", "move-leader", "meta-2", *folder)
+            block_until(lambda: len(stored) > 10, logs=cluster.logs)
         members = json.loads(cluster.command("member", "list", *folder, "--json").stdout)
         assert [member["state"] for member in members] == ["voter"] * 3
         assert (members[1]["role"], members[1]["address"]) == ("leader", moved)
-        assert len(stored) > 10
         http = Http(cluster.access())
         for key in stored:
             assert http("GET", f"/objects/{key}").body == key.encode()

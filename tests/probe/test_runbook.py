@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from chaos.harness.local_cluster import LocalCluster
+from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 
@@ -67,7 +68,7 @@ def site(folder: Path, *options: str) -> Iterator[Site]:
 
 def lose_disk(cluster: Site, name: str) -> None:
     """Replace the disk of a running node by an empty folder, and wait until its process has ended."""
-    shutil.rmtree(cluster.folder / name)
+    (cluster.folder / name).rename(cluster.folder / f"lost-{name}")  # at once: the node may be writing to it
     (cluster.folder / name).mkdir()
     cluster.signal(name)  # a member notices at its next start
     block_until(
@@ -76,8 +77,9 @@ def lose_disk(cluster: Site, name: str) -> None:
     )
 
 
+@pytest.mark.guarantee
 def test_a_lost_disk_is_replaced(folder: Path) -> None:
-    with site(folder) as cluster:
+    with site(patient(folder)) as cluster:
         lose_disk(cluster, "chunk-2")
         for line in commands("A disk is lost"):
             cluster.run(line)

@@ -90,6 +90,7 @@ async def test_each_read_sees_the_write_that_another_client_has_just_made(monkey
         assert world.client.access_revision > 0
 
 
+@pytest.mark.guarantee
 async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transaction_ends() -> None:
     async with running() as world:
         for number in range(3):
