@@ -1,35 +1,32 @@
-"""Composes one API process: operations over the data path, dialects over the operations, and two ASGI apps.
+"""Composes one API process in three steps: the data path, the object port over it, and the operator port over both.
 
-Health checks are Quart routes. All other requests bypass Quart (`api.server.asgi`), because it buffers request bodies
-without a limit and its response timeout cuts long downloads.
+The operator port is a Quart application. The object port bypasses Quart except for health checks, because Quart buffers
+request bodies without a limit and its response timeout cuts long downloads.
 """
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
-import quart
 import trio
-from hypercorn.typing import HTTPScope
-from quart.wrappers.base import ClientDisconnectedError
-from quart_trio import QuartTrio
+from quart import Blueprint
 
 from api.access.authorizer import Authorizer
 from api.access.bearer import Authenticator
 from api.access.key_uses import KeyUses
 from api.access.keyring import Keyring
-from api.console.console import Console, compose_console, console_errors
-from api.console.gate import Apis
-from api.console.traffic import Traffic, TrafficHandler
+from api.console.console import console_blueprint, is_console, port_error
+from api.console.gate import Gate
+from api.console.links import Links
+from api.console.sessions import Sessions
+from api.console.traffic import Traffic, traffic_blueprint
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.space import METADATA_SHARE
 from api.data.writer import Writer
 from api.http.counters import RequestCounters
-from api.http.messages import NO_BODY, Request, Response, parse_headers
+from api.http.messages import Request, Response
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
 from api.native.cursors import Cursors
@@ -40,29 +37,26 @@ from api.operations.operations import Operations
 from api.operations.permissions.accounts import Accounts
 from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.users import Users
-from api.operator import status
-from api.operator.access import AccessHandlers
-from api.operator.health import HealthHandlers
-from api.operator.history import Events, EventsHandler
-from api.operator.metrics.handler import PATH as METRICS
-from api.operator.metrics.handler import MetricsHandler
+from api.operator.access import access_blueprint
+from api.operator.app import SUBJECTS, operator_app
+from api.operator.health import Health, PortApp, health_blueprint
+from api.operator.history import Events, events_blueprint
+from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
-from api.operator.routes import OperatorRoutes
-from api.operator.status import Process, StatusHandler
-from api.operator.users import UserHandlers
+from api.operator.status import Process, Status, status_blueprint
+from api.operator.users import users_blueprint
 from api.router import Router
 from api.s3.composition import S3, compose_s3
 from api.s3.formats.regions import Regions
-from api.server.asgi import ObjectPort
+from api.server.asgi import Handler, ObjectPort
 from api.server.audit_log import AuditLog
-from api.server.connection_limits import Connections
+from api.server.connection_limits import Connections, ErrorResponse
 from api.server.failed_logins import FailedLogins
 from api.server.forwarded import TrustedProxies
 from api.server.request_limit import RequestLimit
-from api.server.request_log import RequestLog, request_ids
+from api.server.request_log import request_ids
 from cluster.config import Config
-from cluster.errors import TrilithError
 from cluster.identity import Credentials, NodeIdentity
 from cluster.sealing import Sealer
 from cluster.tracing.spans import open_exporter
@@ -70,238 +64,175 @@ from metaraft.direct.reader import DirectReader
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Replicated
 
-_HEALTH_PATHS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster")
-
-_HEALTH_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
-
-SERVER = b"*"
-"""The target of an OPTIONS request to the server as a whole (RFC 9110 9.3.7)."""
-
 _METHODS = (("allow", "DELETE, GET, HEAD, OPTIONS, POST, PUT"),)
 
-type Handler = Callable[[Request], Awaitable[Response]]
 
+@dataclass(frozen=True)
+class DataPath:
+    """The clients of the metadata and of the disks, and the operations over them."""
 
-@dataclass(frozen=True, slots=True)
-class Apps:
-    """What one API process serves, and the services that must run for it."""
-
-    object: "PortApp"
-    operator: "PortApp"
     meta: MetaClient
     nodes: Nodes
+    buffers: BufferPool
     writer: Writer
     reader: Reader
     operations: Operations
-    s3: S3
-    router: Router
-    process: Process
-    key_uses: KeyUses
-    key_updates: KeyUpdates
-    request_limit: RequestLimit
-    audit: AuditLog
-    connections: Connections
-    operator_connections: Connections
-    siblings: Siblings
-    ids: Iterator[str]
-    console: Console
-    events: Events
 
     async def read_revision(self) -> None:
         """Read the newest revision, which uploads store their chunks under."""
         await self.nodes.space.read(since=trio.current_time())
 
 
-class PortApp(QuartTrio):
-    """The app of one port: Quart serves health checks, `port` all else. `is_s3`: whether a path of them is a key."""
+@dataclass(frozen=True)
+class ObjectApp(DataPath):
+    """The data path with the object port, and the parts that the operator port shares with it."""
 
-    port: ObjectPort
-    is_s3: Callable[[HTTPScope], bool]
+    object: PortApp
+    connections: Connections
+    request_limit: RequestLimit
+    router: Router
+    s3: S3
+    keyring: Keyring
+    sealer: Sealer
+    access: BucketAccess
+    key_uses: KeyUses
+    key_updates: KeyUpdates
+    process: Process
+    health: Blueprint
+    audit: AuditLog
+    counters: RequestCounters
+    ids: Iterator[str]
+    new_port: Callable[..., ObjectPort]
 
-    def __call__(self, scope: Any, receive: Any, send: Any) -> Coroutine[Any, Any, None]:
-        """One ASGI connection."""
-        if scope["type"] != "http" or (
-            scope["raw_path"] in _HEALTH_PATHS and scope["method"] in _HEALTH_METHODS and not self.is_s3(scope)
-        ):
-            return self._by_quart(scope, receive, send)
-        return self.port(scope, receive, send)
 
-    async def _by_quart(self, scope: Any, receive: Any, send: Any) -> None:
-        with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process
-            await self.asgi_app(scope, receive, send)
+@dataclass(frozen=True)
+class Apps(ObjectApp):
+    """Both ports of one API process, and the services that must run for them."""
+
+    operator: PortApp
+    operator_connections: Connections
+    siblings: Siblings
+    events: Events
+    traffic: Traffic
+    links: Links
 
 
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
     """All parts of one API process, connected but not running."""
-    clock = trio.current_time
-    limits, timings = config.limits, config.timings
-    deadline_s = METADATA_SHARE * timings.metadata_deadline_s
-    scheme = Replicated(config.copies)
-    ids = request_ids()
+    parts = _with_object_port(_data_path(config, me), config, name, root, cluster_key)
+    return _with_operator_port(parts, config, name, me, root)
+
+
+def _data_path(config: Config, me: NodeIdentity) -> DataPath:
+    limits, scheme, commit_s = config.limits, Replicated(config.copies), _deadline_s(config)
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
-    buffers = BufferPool(limits, wait_s=timings.memory_wait_s)
+    buffers = BufferPool(limits, wait_s=config.timings.memory_wait_s)
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
-    operations = Operations.over(meta, writer, reader, scheme=scheme, limits=limits, clock=clock, commit_s=deadline_s)
-    sealer = Sealer(cluster_key)
-    key_uses = KeyUses(meta, deadline_s)
-    keyring = Keyring(meta, sealer, root, clock, uses=key_uses)
+    clock = trio.current_time
+    operations = Operations.over(meta, writer, reader, scheme=scheme, limits=limits, clock=clock, commit_s=commit_s)
+    return DataPath(meta, nodes, buffers, writer, reader, operations)
+
+
+def _with_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
+    meta, operations, limits, deadline_s = data.meta, data.operations, config.limits, _deadline_s(config)
+    sealer, cursors, key_uses = Sealer(cluster_key), Cursors(cluster_key), KeyUses(meta, deadline_s)
+    keyring = Keyring(meta, sealer, root, trio.current_time, uses=key_uses)
+    key_updates = KeyUpdates(config, name, keyring, sealer, cursors)
     authorizer = Authorizer(meta, keyring, may_exist, Regions(config.s3.region).of)
     access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root))
-    authenticator, cursors = Authenticator(keyring), Cursors(cluster_key)
-    native = compose_native(config, operations, access, authenticator, cursors)
+    native = compose_native(config, operations, access, Authenticator(keyring), cursors)
     s3 = compose_s3(config, name, operations, keyring, access)
-    iam = compose_iam(meta, keyring, sealer, config.oidc)
-    router = Router(native, s3.dialect, iam, config.s3.domains)
-    connections, operator_connections = Connections(limits, router.error), Connections(limits, _native_error)
-    request_limit = RequestLimit(limits, timings)
+    router = Router(native, s3.dialect, compose_iam(meta, keyring, sealer, config.oidc), config.s3.domains)
+
+    ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)
-    logins, proxies = FailedLogins(timings.failed_login_s), TrustedProxies(config.s3.trusted_proxies)
-    counters = RequestCounters()
-    traffic = Traffic(counters, nodes)
-    new_port = partial(
-        ObjectPort,
-        limits=limits,
-        ids=ids,
-        deadline_s=deadline_s,
-        audit=audit.note,
-        origin=proxies.origin,
-        counters=counters,
-        spans=open_exporter("api", name),
-    )
+    logins, proxies = FailedLogins(config.timings.failed_login_s), TrustedProxies(config.s3.trusted_proxies)
+
+    def new_port(handler: Handler, errors: ErrorResponse, **options: Any) -> ObjectPort:
+        options |= {"audit": audit.note, "origin": proxies.origin, "counters": counters, "spans": spans}
+        return ObjectPort(_with_server(logins.slowed(handler)), errors, limits, ids, deadline_s=deadline_s, **options)
+
+    connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
     port = new_port(
-        _with_server(logins.slowed(router.handle)),
-        router.error,
-        stalled=connections.stalls.__len__,
-        requests_max=lambda: request_limit.requests_max,
+        router.handle, router.error, stalled=connections.stalls.__len__, requests_max=lambda: limit.requests_max
     )
     process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
-    health = HealthHandlers(meta, nodes, process, scheme.write_quorum, clock)
-    object_app = PortApp("api.object")
-    object_app.port = port
-    object_app.is_s3 = router.is_s3
-    users = UserHandlers(Users(meta, keyring, sealer, root.access_key), meta, limits).handle
-    state = StatusHandler(config, meta, nodes, process)
-    events = Events(state.read)
-    ports = {"object": (port, connections)}
-    siblings = Siblings(config, me, metrics_reader(name, counters, ports, buffers, nodes, events))
-    metrics = MetricsHandler(config, name, meta, state, siblings)
-    handlers = {
-        b"access": AccessHandlers(authorizer, access, meta).handle,
-        b"keys": users,
-        b"metrics": metrics.handle,
-        b"status": state.handle,
-        b"users": users,
-    }
-    of_console = {b"events": EventsHandler(events, name).handle, b"traffic": TrafficHandler(traffic, name).handle}
-    apis = Apis(
-        rest=native.handle,
-        operator=OperatorRoutes(authenticator, {**handlers, **of_console}).handle,
-        s3=s3.dialect.handle,
-        iam=iam.handle,
+    health = health_blueprint(Health(meta, data.nodes, process, Replicated(config.copies).write_quorum), ids)
+    return ObjectApp(
+        **vars(data),
+        object=PortApp(port, health, router.is_s3),
+        connections=connections,
+        request_limit=limit,
+        router=router,
+        s3=s3,
+        keyring=keyring,
+        sealer=sealer,
+        access=access,
+        key_uses=key_uses,
+        key_updates=key_updates,
+        process=process,
+        health=health,
+        audit=audit,
+        counters=counters,
+        ids=ids,
+        new_port=new_port,
     )
-    console = compose_console(config, name, keyring, sealer, apis, traffic)
-    operator_app = PortApp("api.operator")
-    operator_app.is_s3 = lambda _scope: False
-    operator_app.port = new_port(
-        _with_server(logins.slowed(metrics.with_token(console.before(OperatorRoutes(authenticator, handlers).handle)))),
-        console_errors(_native_error),
-        polled=(status.PATH, METRICS),
-    )
-    ports["operator"] = operator_app.port, operator_connections
-    _route_health((object_app, operator_app), health, config, ids, deadline_s)
+
+
+def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity, root: Credentials) -> Apps:
+    meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
+    status = Status(config, meta, nodes, parts.process)
+    events, traffic = Events(status.read), Traffic(parts.counters, nodes)
+    ports = {"object": (parts.object.port, parts.connections)}
+    siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
+    metrics = Metrics(config, name, meta, status, siblings)
+    blueprints = [
+        access_blueprint(parts.access.authorizer, parts.access, meta),
+        metrics_blueprint(metrics),
+        status_blueprint(status),
+        users_blueprint(Users(meta, keyring, parts.sealer, root.access_key), meta, config.limits),
+    ]
+
+    # The console reaches a second instance of the operator API, which has two more subjects.
+    more = [events_blueprint(events, name), traffic_blueprint(traffic, name)]
+    behind_gate = operator_app(Authenticator(keyring), blueprints + more, SUBJECTS | {b"events": (), b"traffic": ()})
+    gate = Gate(router.native.handle, behind_gate.respond, router.s3.handle, router.iam.handle)
+    sessions = Sessions(keyring, parts.sealer, config.cluster_id, config.timings.console_session_s)
+    listen = next(api.object_listen for api in config.api if api.name == name)
+    links = Links(config.s3.public_url, int(listen.rpartition(":")[2]))
+    blueprints.append(console_blueprint(sessions, gate, links))
+
+    async def is_exempt(request: Request) -> bool:
+        return is_console(request.path) or await metrics.has_token(request)
+
+    app = operator_app(Authenticator(keyring), blueprints, SUBJECTS, is_exempt)
+    port = parts.new_port(app.respond, port_error, polled=(b"/status", b"/metrics"))
+    connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
+    ports["operator"] = port, connections
     return Apps(
-        object_app,
-        operator_app,
-        meta,
-        nodes,
-        writer,
-        reader,
-        operations,
-        s3,
-        router,
-        process,
-        key_uses,
-        KeyUpdates(config, name, keyring, sealer, cursors),
-        request_limit,
-        audit,
-        connections,
-        operator_connections,
-        siblings,
-        ids,
-        console,
-        events,
+        **vars(parts),
+        operator=PortApp(port, parts.health, lambda _scope: False),
+        operator_connections=connections,
+        siblings=siblings,
+        events=events,
+        traffic=traffic,
+        links=links,
     )
 
 
-def _native_error(error: TrilithError, request_id: str, _scope: HTTPScope) -> Response:
-    return error_response(error, request_id)
+def _deadline_s(config: Config) -> float:
+    return METADATA_SHARE * config.timings.metadata_deadline_s
 
 
 def _with_server(handler: Handler) -> Handler:
-    """The handler, which also answers OPTIONS requests to the server as a whole."""
+    """The handler, which also answers `OPTIONS *`, the request to the server as a whole (RFC 9110 9.3.7)."""
 
     async def options() -> Response:
         return Response(200, _METHODS, length=0)
 
     def handle(request: Request) -> Awaitable[Response]:
-        return options() if request.path == SERVER else handler(request)
+        return options() if request.path == b"*" else handler(request)
 
     return handle
-
-
-def _route_health(
-    apps: tuple[PortApp, ...], health: HealthHandlers, config: Config, ids: Iterator[str], deadline_s: float
-) -> None:
-    request_log = RequestLog()
-    for app in apps:
-        app.config["MAX_CONTENT_LENGTH"] = config.limits.json_body_bytes_max
-        for path, answer in zip(_HEALTH_PATHS, (health.live, health.ready, health.cluster), strict=True):
-            _route(app, path.decode(), answer, ids, deadline_s, request_log)
-
-
-def _route(
-    app: QuartTrio, path: str, handler: Handler, ids: Iterator[str], deadline_s: float, request_log: RequestLog
-) -> None:
-    async def view() -> quart.Response:
-        request_id, began = next(ids), trio.current_time()
-        try:
-            response = await handler(_request(request_id, deadline_s))
-        except TrilithError as error:
-            response = error_response(error, request_id)
-        if response.status >= 400:  # monitors poll constantly: successes are not logged
-            _log_request(request_log, request_id, response, trio.current_time() - began)
-        return _quart_response(response, request_id)
-
-    app.add_url_rule(path, endpoint=path, view_func=view, methods=["GET"])
-
-
-def _request(request_id: str, deadline_s: float) -> Request:
-    scope: HTTPScope = quart.request.scope  # type: ignore[assignment]  # not a websocket's
-    client = scope["client"]
-    return Request(
-        method=scope["method"],
-        path=scope["raw_path"],
-        query=scope["query_string"],
-        headers=parse_headers(scope["headers"]),
-        body=NO_BODY,
-        length=0,
-        client=client[0] if client else "",
-        request_id=request_id,
-        deadline=trio.current_time() + deadline_s,
-    )
-
-
-def _log_request(request_log: RequestLog, request_id: str, response: Response, seconds: float) -> None:
-    scope: HTTPScope = quart.request.scope  # type: ignore[assignment]  # not a websocket's
-    size = len(response.body)
-    method, path = scope["method"], scope["raw_path"]
-    request_log.request(request_id, method, path, response.status, size, seconds, response.error_code)
-
-
-def _quart_response(response: Response, request_id: str) -> quart.Response:
-    headers: dict[str, list[str]] = {"x-request-id": [request_id]}
-    for name, value in response.headers:
-        headers.setdefault(name, []).append(value)
-    return quart.Response(response.body, status=response.status, headers=headers)

@@ -110,7 +110,7 @@ async def run_api(
         plain = BatchListener(bound)
         return [plain] if tls is None else [trio.SSLListener(plain, tls, https_compatible=True)]
 
-    apps.console.links.port = ports.object.getsockname()[1]
+    apps.links.port = ports.object.getsockname()[1]
     async with trio.open_nursery() as services:
         await services.start(apps.key_updates.run)
         await services.start(apps.meta.run)
@@ -121,7 +121,7 @@ async def run_api(
         services.start_soon(apps.audit.run)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
         services.start_soon(apps.key_uses.run)
-        services.start_soon(apps.console.traffic.run)
+        services.start_soon(apps.traffic.run)
         services.start_soon(apps.events.run)
         services.start_soon(apps.siblings.run)
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)

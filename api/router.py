@@ -41,9 +41,9 @@ class Router:
     """Serves all dialects on one port."""
 
     def __init__(self, native: Dialect, s3: Dialect, iam: Dialect, domains: tuple[str, ...]) -> None:
-        self._native = native
-        self._s3 = s3
-        self._iam = iam
+        self.native = native
+        self.s3 = s3
+        self.iam = iam
         self._domains = domains
 
     def handle(self, request: Request) -> Awaitable[Response]:
@@ -54,7 +54,7 @@ class Router:
         """The response to a request that failed outside of its dialect, in the format of that dialect."""
         method, path, headers = scope["method"], scope["raw_path"], _headers(scope)
         is_cut = error.code in _CUT_HEAD_CODES and "authorization" not in headers
-        dialect = self._s3 if is_cut else self._dialect(method, path, scope["query_string"], headers)
+        dialect = self.s3 if is_cut else self._dialect(method, path, scope["query_string"], headers)
         return dialect.error(error, request_id, method, path)
 
     def is_s3(self, scope: HTTPScope) -> bool:
@@ -71,11 +71,11 @@ class Router:
 
     def _dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
         if is_query_request(method, path, query, headers) and not self._names_bucket(headers):
-            return self._iam
+            return self.iam
         if self._is_s3(query, headers):
-            return self._s3
+            return self.s3
         scheme = headers.get("authorization", "").strip().partition(" ")[0].lower()
-        return self._native if scheme in _NATIVE_SCHEMES or _is_challenged(method, path, headers) else self._s3
+        return self.native if scheme in _NATIVE_SCHEMES or _is_challenged(method, path, headers) else self.s3
 
 
 def _is_challenged(method: str, path: bytes, headers: Mapping[str, str]) -> bool:

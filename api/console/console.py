@@ -7,119 +7,130 @@ this host is another origin, but the same site: the cookie's SameSite is not eno
 The console's own pages run only its own scripts, and no content of users is served on its origin.
 """
 
+from collections.abc import Iterable
 from dataclasses import replace
 
 from hypercorn.typing import HTTPScope
+from quart import Blueprint, ResponseReturnValue, g
+from werkzeug import datastructures
 
-from api.access.keyring import Keyring
 from api.console.files import file_response
-from api.console.gate import Apis, Gate, Handler
+from api.console.gate import Gate
 from api.console.links import Links
 from api.console.sessions import Sessions
-from api.console.traffic import Traffic
-from api.http.messages import Headers, Request, Response
+from api.http.messages import Headers, Response
 from api.native.errors import error_response
-from api.server.connection_limits import ErrorResponse
-from cluster.config import Config
+from api.operator.adapter import ANY_METHOD, OperatorResponse, request, to_quart
 from cluster.errors import Refused, TrilithError
-from cluster.sealing import Sealer
-
-PREFIX = b"/console"
-
-_API = b"/console/api/"
-
-_DROPPED = frozenset({"www-authenticate"})
-"""It would make browsers ask for a password in a window of their own."""
 
 
-class Console:
-    """Handles all requests of the console."""
+def is_console(path: bytes) -> bool:
+    """Whether a path is the console's, or redirects there. `console_blueprint` has a route for every such path."""
+    return path == b"/" or path.startswith(b"/console")
 
-    def __init__(self, sessions: Sessions, gate: Gate, links: Links, traffic: Traffic) -> None:
-        self._sessions = sessions
-        self._gate = gate
-        self.links = links
-        self.traffic = traffic
 
-    @staticmethod
-    def serves(path: bytes) -> bool:
-        """Whether a path is the console's, or leads there."""
-        return path == b"/" or path.startswith(PREFIX)
+def console_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
+    """All routes of the console. Its pages are public, and its calls are authenticated by sessions."""
+    blueprint = Blueprint("console", __name__)
+    blueprint.register_blueprint(_api_blueprint(sessions, gate, links), url_prefix="/console/api")
 
-    def before(self, otherwise: Handler) -> Handler:
-        """A handler for the whole port: the console's, or `otherwise` for other paths."""
+    @blueprint.route("/", methods=ANY_METHOD)
+    @blueprint.route("/console", methods=ANY_METHOD)
+    async def redirect() -> ResponseReturnValue:
+        return "", 302, {"location": "/console/"}
 
-        async def handle(request: Request) -> Response:
-            return await (self.handle if self.serves(request.path) else otherwise)(request)
+    @blueprint.route("/console<rest:_path>", methods=ANY_METHOD)
+    async def page(_path: str) -> ResponseReturnValue:
+        return to_quart(file_response(request.message, request.path.removeprefix("/console/")))
 
-        return handle
+    @blueprint.after_request
+    async def protect(response: OperatorResponse) -> OperatorResponse:
+        response.headers = datastructures.Headers(_protected(response.headers, links.origin(request.message)))
+        return response
 
-    async def handle(self, request: Request) -> Response:
-        """The response to a request, also for an error."""
-        try:
-            response = await self._answer(request)
-        except TrilithError as error:
-            response = error_response(error, request.request_id)
-        return _protected(response, self.links.origin(request))
+    return blueprint
 
-    async def _answer(self, request: Request) -> Response:
-        path = request.path
-        if path in (b"/", PREFIX):
-            return Response(302, (("location", "/console/"),), length=0)
-        if not path.startswith(_API):
-            return file_response(request, path.removeprefix(b"/console/").decode("latin-1"))
+
+def _api_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
+    """The routes below `/console/api`, which only the console's own pages may call."""
+    blueprint = Blueprint("api", __name__)
+    blueprint.register_blueprint(_gate_blueprint(sessions, gate, links))
+
+    @blueprint.before_request
+    async def refuse_other_origins() -> None:
         if "x-console" not in request.headers or request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
             raise Refused("AccessDenied", "only pages of the console may send this request")
-        area, slash, rest = path.removeprefix(_API).partition(b"/")
-        if area == b"session":
-            return await self._session(request)
-        key = await self._sessions.key(request)
-        match area:
-            case b"rest":
-                return await self._gate.rest(request, slash + rest, key)
-            case b"operator":
-                return await self._gate.operator(request, slash + rest, key)
-            case b"s3":
-                return await self._gate.s3(request, slash + rest, key)
-            case b"iam" if request.method == "POST":
-                return await self._gate.iam(request, key)
-            case b"links" if request.method == "POST":
-                return await self.links.post(request, key)
-            case _:
-                raise Refused("NoSuchPath", "the console has no such call")
 
-    async def _session(self, request: Request) -> Response:
-        match request.method:
-            case "POST":
-                return await self._sessions.sign_in(request)
-            case "GET":
-                return await self._sessions.get(request)
-            case "DELETE":
-                return self._sessions.sign_out(request)
-            case _:
-                raise Refused("MethodNotAllowed", "allowed: DELETE, GET, POST", detail={"allow": "DELETE, GET, POST"})
+    @blueprint.post("/session<subpath:_ignored>")
+    async def sign_in(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await sessions.sign_in(request.message))
+
+    @blueprint.get("/session<subpath:_ignored>")
+    async def show_session(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await sessions.get(request.message))
+
+    @blueprint.delete("/session<subpath:_ignored>")
+    async def sign_out(_ignored: str) -> ResponseReturnValue:
+        return to_quart(sessions.sign_out(request.message))
+
+    @blueprint.route("/session<subpath:_ignored>", methods=ANY_METHOD)
+    async def wrong_method(_ignored: str) -> ResponseReturnValue:
+        raise Refused("MethodNotAllowed", "allowed: DELETE, GET, POST", detail={"allow": "DELETE, GET, POST"})
+
+    return blueprint
 
 
-def console_errors(otherwise: ErrorResponse) -> ErrorResponse:
-    """Responses to errors outside of the handlers, which protect the console's origin too."""
+def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
+    """The routes that need a session. `g.key` is the key of the session."""
+    blueprint = Blueprint("gate", __name__)
 
-    def respond(error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
-        response = otherwise(error, request_id, scope)
-        return _protected(response, "") if Console.serves(scope["raw_path"]) else response
+    @blueprint.before_request
+    async def open_session() -> None:
+        g.key = await sessions.key(request.message)
 
-    return respond
+    @blueprint.route("/rest<subpath:path>", methods=ANY_METHOD)
+    async def rest(path: str) -> ResponseReturnValue:
+        return to_quart(await gate.rest(request.message, path.encode("latin-1"), g.key))
+
+    @blueprint.route("/operator<subpath:path>", methods=ANY_METHOD)
+    async def operator(path: str) -> ResponseReturnValue:
+        return to_quart(await gate.operator(request.message, path.encode("latin-1"), g.key))
+
+    @blueprint.route("/s3<subpath:path>", methods=ANY_METHOD)
+    async def s3(path: str) -> ResponseReturnValue:
+        return to_quart(await gate.s3(request.message, path.encode("latin-1"), g.key))
+
+    @blueprint.post("/iam<subpath:_ignored>")
+    async def iam(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await gate.iam(request.message, g.key))
+
+    @blueprint.post("/links<subpath:_ignored>")
+    async def link(_ignored: str) -> ResponseReturnValue:
+        return to_quart(await links.post(request.message, g.key))
+
+    @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
+    async def unknown(_path: str) -> ResponseReturnValue:
+        raise Refused("NoSuchPath", "the console has no such call")
+
+    return blueprint
 
 
-def _protected(response: Response, objects: str) -> Response:
-    """The response with the headers of `_protection`, unless it has its own."""
-    kept = tuple(header for header in response.headers if header[0] not in _DROPPED)
+def port_error(error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
+    """The operator port's response to an error outside of Quart. It protects the console's origin too."""
+    response = error_response(error, request_id)
+    return replace(response, headers=_protected(response.headers, "")) if is_console(scope["raw_path"]) else response
+
+
+def _protected(headers: Iterable[tuple[str, str]], objects: str) -> Headers:
+    """The headers of a response, and those of `_protection` that it lacks."""
+    # A challenge would make browsers ask for a password in a window of their own.
+    kept = [header for header in headers if header[0] != "www-authenticate"]
     names = {name for name, _ in kept}
-    added = (header for header in _protection(objects) if header[0] not in names)
-    return replace(response, headers=(*kept, *added))
+    return (*kept, *(header for header in _protection(objects) if header[0] not in names))
 
 
 def _protection(objects: str) -> Headers:
-    """Headers of each response. `objects`: the origin of the object port, from which previews come."""
+    """The headers of each response. `objects` is the origin of the object port, from which previews come."""
     content = (
         "default-src 'none'",
         "script-src 'self'",
@@ -143,12 +154,3 @@ def _protection(objects: str) -> Headers:
         ("cross-origin-resource-policy", "same-origin"),
         ("cache-control", "no-store"),
     )
-
-
-def compose_console(
-    config: Config, name: str, keyring: Keyring, sealer: Sealer, apis: Apis, traffic: Traffic
-) -> Console:
-    """The console of the API process `name`, over its other APIs."""
-    sessions = Sessions(keyring, sealer, config.cluster_id, config.timings.console_session_s)
-    ports = [int(api.object_listen.rpartition(":")[2]) for api in config.api if api.name == name]
-    return Console(sessions, Gate(apis), Links(config.s3.public_url, ports[0]), traffic)

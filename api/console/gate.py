@@ -3,7 +3,7 @@
 | path below `/console/api` | goes to |
 |---|---|
 | `/rest/buckets...` | the REST API; the content of objects is refused |
-| `/operator/traffic` | the samples for charts |
+| `/operator/traffic`, `/operator/events` | the samples for charts, and the recent events |
 | `/operator/status`, `/operator/users...`, `/operator/keys...`, `/operator/access/...` | the operator port |
 | `/s3/BUCKET?cors`, `/s3/BUCKET?delete`, `/s3/BUCKET/KEY?tagging` | S3, with JSON for its XML |
 | `/iam` | IAM, with JSON for the parameters and the XML |
@@ -49,21 +49,13 @@ _DOCUMENTS = {
 
 
 @dataclass(frozen=True, slots=True)
-class Apis:
-    """The handlers of this process. `rest`: the REST API; `operator`: the operator port's, and `/traffic`."""
-
-    rest: Handler
-    operator: Handler
-    s3: Handler
-    iam: Handler
-
-
 class Gate:
-    """Passes requests on. `now` is the wall clock, which signatures refer to."""
+    """Passes requests on to the handlers of this process's APIs."""
 
-    def __init__(self, apis: Apis, now: Callable[[], float] = time.time) -> None:
-        self._apis = apis
-        self._now = now
+    rest_api: Handler
+    operator_api: Handler
+    s3_api: Handler
+    iam_api: Handler
 
     async def rest(self, request: Request, path: bytes, key: Credentials) -> Response:
         """A request to the REST API. Raises Refused (InvalidArgument)."""
@@ -71,11 +63,11 @@ class Gate:
         is_content = request.method == "GET" and route is not None and route.target == "object"
         if is_content and "metadata" not in parse_query(request.query):
             raise Refused("InvalidArgument", "the console does not return the content of objects; create a link")
-        return await self._apis.rest(_with_key(request, path, key))
+        return await self.rest_api(_with_key(request, path, key))
 
     async def operator(self, request: Request, path: bytes, key: Credentials) -> Response:
         """A request to the operator port."""
-        return await self._apis.operator(_with_key(request, path, key))
+        return await self.operator_api(_with_key(request, path, key))
 
     async def s3(self, request: Request, path: bytes, key: Credentials) -> Response:
         """A request to S3 with JSON. Raises Refused (NoSuchPath, MalformedJSON, EntityTooLarge)."""
@@ -87,7 +79,7 @@ class Gate:
         if request.method in ("POST", "PUT"):
             given = await _body(request, _S3_BODY_BYTES_MAX)
             body = xml.document(sent, [to_xml(name, value) for name, value in given.items()])
-        response = await self._apis.s3(signed(replace(request, path=path), key, "s3", body, self._now()))
+        response = await self.s3_api(signed(replace(request, path=path), key, "s3", body, time.time()))
         if response.status >= 400:
             return _error(response, "Error", request.request_id)
         return json_response(200, to_json(xml.parse(response.body, returned)) if response.body else None)
@@ -101,7 +93,7 @@ class Gate:
             raise Refused("MalformedJSON", "the body must be an object with an Action and its parameters, all text")
         form = urlencode({"Version": VERSIONS["iam"], **given}).encode()
         post = replace(request, method="POST", path=b"/", query=b"")
-        response = await self._apis.iam(signed(post, key, "iam", form, self._now()))
+        response = await self.iam_api(signed(post, key, "iam", form, time.time()))
         if response.status >= 400:
             return _error(response, "ErrorResponse", request.request_id)
         result = xml.parse(response.body, f"{action}Response").find(f"{action}Result")

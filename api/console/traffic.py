@@ -13,14 +13,11 @@ from operator import sub
 
 import msgspec
 import trio
+from quart import Blueprint, ResponseReturnValue
 
-from api.access.principal import Principal
 from api.data.nodes import Nodes
 from api.http.counters import DURATIONS_S, UNKNOWN, RequestCounters
-from api.http.messages import Request, Response, parse_query
-from api.native.bodies import json_response
-from api.native.errors import no_route
-from api.native.headers import known_parameters
+from api.operator.adapter import request
 from cluster.errors import Refused
 
 STEP_S = 5
@@ -99,24 +96,18 @@ class Traffic:
             began = ended
 
 
-class TrafficHandler:
-    """The handler of `GET /traffic?since=`: the samples after a time in Unix seconds."""
+def traffic_blueprint(traffic: Traffic, process: str) -> Blueprint:
+    """The route of the samples after `?since=`, in Unix seconds. `process` is the name of this API process."""
+    blueprint = Blueprint("traffic", __name__)
 
-    def __init__(self, traffic: Traffic, process: str) -> None:
-        self._traffic = traffic
-        self._process = process
-
-    async def handle(self, request: Request, _principal: Principal) -> Response:
-        """The response. Raises Refused (InvalidArgument, MethodNotAllowed)."""
-        if request.method != "GET":
-            raise no_route(request, ("GET",), ())
-        query = parse_query(request.query)
-        known_parameters(query, "since")
-        since = query.get("since", "0")
+    @blueprint.get("/traffic<subpath:_ignored>")
+    async def samples(_ignored: str) -> ResponseReturnValue:
+        since = request.parameters("since").get("since", "0")
         if not (since.isascii() and since.isdigit() and len(since) < 20):
             raise Refused("InvalidArgument", f"since is {since[:40]!r}; it must be a time in Unix seconds")
-        samples = self._traffic.since(int(since))
-        return json_response(200, {"process": self._process, "step_s": STEP_S, "samples": samples})
+        return {"process": process, "step_s": STEP_S, "samples": traffic.since(int(since))}
+
+    return blueprint
 
 
 def _is_shown(operation: str) -> bool:

@@ -1,71 +1,123 @@
-"""Health checks without authentication: `/minio/health/live`, `/ready`, `/cluster` (the paths that monitoring for MinIO
-uses).
+"""Health checks on both ports, without authentication, at the paths that monitoring for MinIO uses.
 
-live: this process runs. ready: it can serve now. cluster: there is a quorum of members, and enough disks can take a
-write according to their last status; else 503. The result of a query to the quorum is cached for a second, because
-anybody may send requests.
+| `/minio/health/` | 200 if |
+|---|---|
+| `live` | this process runs |
+| `cluster` | there is a quorum of members, and by their last status enough disks can take a write |
+| `ready` | the same, and this process has reached the cluster since its start |
+
+A check that fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the
+limit on requests in progress, so a busy process is not taken for a dead one.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Iterator
+from contextlib import suppress
+from typing import Any
 
 import trio
+from hypercorn.typing import HTTPScope
+from quart import Blueprint, Response, request
+from quart.wrappers.base import ClientDisconnectedError
+from quart_trio import QuartTrio
 
 from api.data.nodes import Nodes
-from api.http.messages import Request, Response
+from api.http import messages
+from api.native.errors import error_response
 from api.operator.status import Process
+from api.server.asgi import ObjectPort
+from api.server.request_log import RequestLog
 from cluster.errors import TrilithError
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 
 CACHE_S = 1.0
+"""How long the result of a query to the quorum is used, because anybody may send checks."""
+
 PROBE_S = 3.0
 
+_PATHS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster")
+_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
-class HealthHandlers:
-    """Handlers of the health endpoints."""
 
-    def __init__(
-        self, meta: MetaClient, nodes: Nodes, process: Process, write_quorum: int, clock: Callable[[], float]
-    ) -> None:
+class PortApp(QuartTrio):
+    """The ASGI application of one port. It serves the health checks, and passes all other requests to `port`.
+
+    `is_s3` says whether a request belongs to S3, where the path of a health check names an object.
+    """
+
+    def __init__(self, port: ObjectPort, health: Blueprint, is_s3: Callable[[HTTPScope], bool]) -> None:
+        super().__init__(__name__, static_folder=None)
+        self.register_blueprint(health)
+        self.port = port
+        self._is_s3 = is_s3
+
+    def __call__(self, scope: Any, receive: Any, send: Any) -> Coroutine[Any, Any, None]:
+        """Handle one request, or the lifespan of the server."""
+        if scope["type"] != "http" or (
+            scope["raw_path"] in _PATHS and scope["method"] in _METHODS and not self._is_s3(scope)
+        ):
+            return self._by_quart(scope, receive, send)
+        return self.port(scope, receive, send)
+
+    async def _by_quart(self, scope: Any, receive: Any, send: Any) -> None:
+        with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process
+            # A check never reads its body: Quart would buffer all of it, whatever MAX_CONTENT_LENGTH says.
+            await self.asgi_app(scope, trio.sleep_forever if scope["type"] == "http" else receive, send)
+
+
+class Health:
+    """Decides the health checks."""
+
+    def __init__(self, meta: MetaClient, nodes: Nodes, process: Process, write_quorum: int) -> None:
         self._meta = meta
         self._nodes = nodes
         self._process = process
         self._write_quorum = write_quorum
-        self._clock = clock
         self._lock = trio.Lock()
         self._read_at = float("-inf")
         self._found: SpaceInfo | str = "not known yet"
 
-    async def live(self, request: Request) -> Response:
-        """200 as long as the process runs."""
-        return Response(200)
-
-    async def ready(self, request: Request) -> Response:
-        """200 if this process has reached the cluster and can serve, else 503."""
-        if not self._process.bucket_made.is_set():
-            return _unhealthy("this process has not reached a quorum since its start")
-        return await self.cluster(request)
-
-    async def cluster(self, request: Request) -> Response:
-        """200 if writes are possible, else 503 with the reason in a header."""
+    async def failure(self, check: str) -> str | None:
+        """Why a check fails, or None if it passes."""
+        if check == "live":
+            return None
+        if check == "ready" and not self._process.bucket_made.is_set():
+            return "this process has not reached a quorum since its start"
         found = await self._space()
         if isinstance(found, str):
-            return _unhealthy(found)
+            return found
         too_few = self._nodes.too_few(found, self._write_quorum)
-        return Response(200) if too_few is None else _unhealthy(f"{too_few.message} ({too_few.code})")
+        return None if too_few is None else f"{too_few.message} ({too_few.code})"
 
     async def _space(self) -> SpaceInfo | str:
-        """The disks in the metadata, or why it is unavailable."""
+        """The disks in the metadata, or why the metadata is unavailable."""
         async with self._lock:
-            if self._clock() - self._read_at > CACHE_S:
+            if trio.current_time() - self._read_at > CACHE_S:
                 try:
-                    self._found = (await self._meta.read(GetSpace(), deadline=self._clock() + PROBE_S)).space
+                    self._found = (await self._meta.read(GetSpace(), deadline=trio.current_time() + PROBE_S)).space
                 except TrilithError as error:
                     self._found = f"no quorum of members ({error.code})"
-                self._read_at = self._clock()
+                self._read_at = trio.current_time()
             return self._found
 
 
-def _unhealthy(why: str) -> Response:
-    return Response(503, (("x-unhealthy", why), ("retry-after", "1")))
+def health_blueprint(health: Health, ids: Iterator[str]) -> Blueprint:
+    """The routes of the health checks. `ids` yields request ids."""
+    blueprint, log = Blueprint("health", __name__), RequestLog()
+
+    @blueprint.get("/minio/health/<any(live, ready, cluster):check>")
+    async def probe(check: str) -> Response:
+        request_id, began, found = next(ids), trio.current_time(), messages.Response(200)
+        try:
+            messages.parse_headers(request.scope["headers"])  # refuses ambiguous headers, as all other routes do
+            if reason := await health.failure(check):
+                found = messages.Response(503, (("x-unhealthy", reason), ("retry-after", "1")))
+        except TrilithError as error:
+            found = error_response(error, request_id)
+        if found.status != 200:  # monitors poll constantly, so successes are not logged
+            path, seconds = request.path.encode(), trio.current_time() - began
+            log.request(request_id, request.method, path, found.status, len(found.body), seconds, found.error_code)
+        return Response(found.body, found.status, {"x-request-id": request_id, **dict(found.headers)})
+
+    return blueprint

@@ -10,11 +10,8 @@ from typing import Literal, get_args
 
 import msgspec
 import trio
+from quart import Blueprint, ResponseReturnValue
 
-from api.access.principal import Principal
-from api.http.messages import Request, Response
-from api.native.bodies import json_response
-from api.native.errors import no_route
 from api.operator.schema import RepairFacts, StatusFacts
 
 STEP_S = 5
@@ -120,18 +117,15 @@ class Events:
             yield "repair_done", f"The repair has ended; replicas made: {repair.made:,}"
 
 
-class EventsHandler:
-    """The handler of the console's `GET /events`."""
+def events_blueprint(events: Events, process: str) -> Blueprint:
+    """The route of the console's list of events. `process` is the name of this API process."""
+    blueprint = Blueprint("events", __name__)
 
-    def __init__(self, events: Events, process: str) -> None:
-        self._events = events
-        self._process = process
+    @blueprint.get("/events<subpath:_ignored>")
+    async def recent(_ignored: str) -> ResponseReturnValue:
+        return {"process": process, "events": events.recent()}
 
-    async def handle(self, request: Request, _principal: Principal) -> Response:
-        """The response. Raises Refused (MethodNotAllowed)."""
-        if request.method != "GET":
-            raise no_route(request, ("GET",), ())
-        return json_response(200, {"process": self._process, "events": self._events.recent()})
+    return blueprint
 
 
 def _node_states(facts: StatusFacts) -> Iterator[tuple[str, str, str]]:

@@ -10,13 +10,11 @@ from collections.abc import Callable
 
 import msgspec
 import trio
+from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.access.principal import Principal
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use, is_absent
-from api.http.messages import Request, Response
-from api.native.bodies import json_response
-from api.native.errors import no_route
+from api.operator.adapter import NO_STORE
 from api.operator.schema import ApiFacts, ChunkdFacts, MemberFacts, RepairFacts, StatusFacts, UnderReplicatedFacts
 from chunkd.protocol.client import NodeStatus
 from cluster.config import Address, Config, TcpAddress, address
@@ -25,8 +23,6 @@ from cluster.local.hints import check, replace_disk
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
-
-PATH = b"/status"
 
 
 class Process:
@@ -45,21 +41,25 @@ class Process:
         return ApiFacts(self._name, os.getpid(), up_s, self._in_flight(), self._connections())
 
 
-class StatusHandler:
-    """The handler of `GET /status`."""
+def status_blueprint(status: "Status") -> Blueprint:
+    """The route of the status."""
+    blueprint = Blueprint("status", __name__)
+
+    @blueprint.route("/status", methods=["GET", "HEAD"])
+    async def show() -> ResponseReturnValue:
+        return jsonify(await status.read()), NO_STORE
+
+    return blueprint
+
+
+class Status:
+    """Reads the state of the cluster."""
 
     def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process) -> None:
         self._config = config
         self._meta = meta
         self._nodes = nodes
         self._process = process
-
-    async def handle(self, request: Request, _principal: Principal) -> Response:
-        """The response to a request of root. Raises Refused (NoSuchPath, MethodNotAllowed)."""
-        methods = ("GET", "HEAD") if request.path == PATH else ()
-        if request.method not in methods:
-            raise no_route(request, methods, (PATH,))
-        return json_response(200, await self.read(), ("cache-control", "no-store"))
 
     async def read(self) -> StatusFacts:
         """The state of the cluster."""

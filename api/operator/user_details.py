@@ -1,7 +1,5 @@
 """What users may do, in a few words, and their access keys with expiry and last use."""
 
-import msgspec
-
 from api.access.call import Call
 from api.access.rights import rights_in
 from api.http.timestamps import iso_time
@@ -17,15 +15,10 @@ KEYS_MAX = 200
 """Keys that one page of users may have, unless they are all of one user: each costs a read (chosen)."""
 
 
-class UserDetails(msgspec.Struct):
-    """`rights` is None for an IAM user without keys: it can do nothing."""
-
-    rights: tuple[str, ...] | None
-    keys: tuple[KeyDetails, ...]
-
-
-async def read_details(meta: AccessMetadata, user: User, access_keys: tuple[str, ...], call: Call) -> UserDetails:
-    """The details of a user. A key that was removed meanwhile is left out."""
+async def read_details(
+    meta: AccessMetadata, user: User, access_keys: tuple[str, ...], call: Call
+) -> tuple[tuple[str, ...] | None, tuple[KeyDetails, ...]]:
+    """The `rights` and `keys` of a `DetailedUserEntry`. A key that was removed meanwhile is left out."""
     keys: list[KeyDetails] = []
     rights = None if user.account else ("all in its own account",)
     for access_key in access_keys:
@@ -42,7 +35,7 @@ async def read_details(meta: AccessMetadata, user: User, access_keys: tuple[str,
         if user.account:
             limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
             rights = (*map(_in_words, found.policies), *limit)
-    return UserDetails(rights, tuple(keys))
+    return rights, tuple(keys)
 
 
 def _in_words(policy: AppliedPolicy) -> str:

@@ -15,21 +15,19 @@ that part of what its user may.
 """
 
 import time
-from collections.abc import Awaitable, Callable
-from urllib.parse import unquote_to_bytes
 
 import msgspec
+from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.access.call import Call
 from api.access.identities import user_arn
-from api.access.principal import Context, Principal, common_facts
 from api.access.rights import Rights, rights_on
-from api.http.messages import Request, Response, parse_query
+from api.http.messages import parse_query
 from api.http.timestamps import iso_time, parse_iso_ms
-from api.native.bodies import json_response, read_whole
-from api.native.errors import no_route
-from api.native.headers import idempotency_key, known_parameters, page_limit
+from api.native.bodies import read_whole
+from api.native.headers import idempotency_key, page_limit
 from api.operations.users import NewKey, NewUser, Users
+from api.operator.adapter import NO_STORE, request
 from api.operator.schema import (
     DetailedUserEntry,
     KeyAdded,
@@ -47,132 +45,111 @@ from cluster.limits import LIST_LIMIT_MAX, Limits
 from cluster.text import decode_json
 from metaraft.protocol.client import AccessMetadata
 
-PREFIXES = (b"/users", b"/keys")
-"""Prefixes of all paths of this module."""
 
-type Handler = Callable[[Request, str, Call], Awaitable[Response]]
+def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Blueprint:
+    """The routes of users and their keys."""
+    blueprint = Blueprint("users", __name__)
 
+    @blueprint.get("/users")
+    async def list_users() -> ResponseReturnValue:
+        call = _begin("iam:ListUsers", "limit", "after", "details")
+        return jsonify(await _page(users, meta, parse_query(request.query_string), call)), NO_STORE
 
-class UserHandlers:
-    """Handles requests on users."""
-
-    def __init__(self, users: Users, meta: AccessMetadata, limits: Limits) -> None:
-        self._users = users
-        self._meta = meta
-        self._limits = limits
-
-    async def handle(self, request: Request, principal: Principal) -> Response:
-        """The response to a request of root. Raises TrilithErrors."""
-        headers = request.headers
-        methods, raw_name = self._route(request.path)
-        if request.method not in methods:
-            raise no_route(request, methods, PREFIXES)
-        request.notes.action, handler = methods[request.method]
-        call = Call(principal, request.deadline, request.request_id, idempotency_key(headers), notes=request.notes)
-        known = ("limit", "after", "details") if request.method == "GET" else ()
-        known_parameters(parse_query(request.query), *known)
-        name = unquote_to_bytes(raw_name).decode("utf-8", "replace")  # names are ASCII: any other is not found
-        return await handler(request, name, call)
-
-    def _route(self, path: bytes) -> tuple[dict[str, tuple[str, Handler]], bytes]:
-        """The methods of a path with their actions for the audit log, and the name in it, still percent-encoded."""
-        match path.split(b"/")[1:]:
-            case [b"users"]:
-                return {"GET": ("iam:ListUsers", self._list), "POST": ("iam:CreateUser", self._add)}, b""
-            case [b"users", name]:
-                return {"PUT": ("iam:PutUserPolicy", self._change), "DELETE": ("iam:DeleteUser", self._remove)}, name
-            case [b"users", name, b"keys"]:
-                return {"POST": ("iam:CreateAccessKey", self._add_key)}, name
-            case [b"keys", access_key]:
-                return {
-                    "PUT": ("iam:UpdateAccessKey", self._change_key),
-                    "DELETE": ("iam:DeleteAccessKey", self._remove_key),
-                }, access_key
-            case _:
-                return {}, b""
-
-    async def _list(self, request: Request, _name: str, call: Call) -> Response:
-        query = parse_query(request.query)
-        if query.get("details", "false") not in ("true", "false"):
-            raise Refused("InvalidArgument", f"details is {query['details'][:40]!r}; true and false are allowed")
-        found = await self._users.list(query.get("after", ""), page_limit(query, LIST_LIMIT_MAX), call)
-        detailed, more, keys = query.get("details") == "true", found.more, 0
-        entries: list[UserEntry] = []
-        for user, access_keys in found.users:
-            created = iso_time(user.created_ms)
-            facts = (user.name, user.canonical_id, user.display_name, user.email, created, access_keys, user_arn(user))
-            if not detailed:
-                entries.append(UserEntry(*facts))
-                continue
-            keys += len(access_keys)
-            if entries and keys > KEYS_MAX:
-                more = True
-                break
-            details = await read_details(self._meta, user, access_keys, call)
-            entries.append(DetailedUserEntry(*facts, rights=details.rights, keys=details.keys))
-        return _json(200, UserPage(entries, entries[-1].name if more and entries else None))
-
-    async def _add(self, request: Request, _name: str, call: Call) -> Response:
-        body = await self._body(request, UserBody)
-        request.notes.resource = f"/users/{body.name}"
+    @blueprint.post("/users")
+    async def add_user() -> ResponseReturnValue:
+        call, body = _begin("iam:CreateUser"), await _body(UserBody, limits)
+        call.notes.resource = f"/users/{body.name}"
         rights = _rights(body)
         new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights)
-        user, key = await self._users.add(new, call)
+        user, key = await users.add(new, call)
         added = {"name": user.name, "id": user.canonical_id, "display_name": user.display_name, "email": user.email}
         return _key_added(key, body, rights, **added, arn=user_arn(user))
 
-    async def _change(self, request: Request, name: str, call: Call) -> Response:
-        body = await self._body(request, UserChange)
-        await self._users.set_rights(name, rights_on(body.buckets, body.rights), call)
-        return Response(204)
+    @blueprint.put("/users/<name:name>")
+    async def change_user(name: str) -> ResponseReturnValue:
+        call, body = _begin("iam:PutUserPolicy"), await _body(UserChange, limits)
+        await users.set_rights(name, rights_on(body.buckets, body.rights), call)
+        return "", 204
 
-    async def _add_key(self, request: Request, name: str, call: Call) -> Response:
-        body = await self._body(request, KeyBody)
+    @blueprint.delete("/users/<name:name>")
+    async def remove_user(name: str) -> ResponseReturnValue:
+        await users.remove(name, _begin("iam:DeleteUser"))
+        return "", 204
+
+    @blueprint.post("/users/<name:name>/keys")
+    async def add_key(name: str) -> ResponseReturnValue:
+        call, body = _begin("iam:CreateAccessKey"), await _body(KeyBody, limits)
         rights = _rights(body)
-        key = await self._users.add_key(name, _new_key(body, rights), call)
-        request.notes.resource = f"/users/{name}/keys/{key.access_key}"
-        warning = rights and await self._warning(request, name, key.access_key, rights, call)
-        return _key_added(key, body, rights, user=name, warning=warning or None)
+        key = await users.add_key(name, _new_key(body, rights), call)
+        call.notes.resource = f"/users/{name}/keys/{key.access_key}"
+        warning = None if rights is None else await _warning(users, name, key.access_key, rights, call)
+        return _key_added(key, body, rights, user=name, warning=warning)
 
-    async def _warning(self, request: Request, name: str, access_key: str, rights: Rights, call: Call) -> str:
-        """Why a new key cannot use all its rights; empty if it can."""
-        context = Context(request.client, lambda: common_facts(request, time.time()))
-        try:
-            lacking = await self._users.lacking_rights(access_key, rights, call, context)
-        except TrilithError as error:  # the key exists, and only this response has its secret
-            return f"could not check that {name} has these rights: {error.code}"
-        if not lacking:
-            return ""
-        return (
-            f"a key may only do what its user may, and {name} lacks (at least in part) {'; '.join(map(str, lacking))}."
-            " `trilith user set` or a policy of the bucket gives a user rights"
-        )
-
-    async def _change_key(self, request: Request, name: str, call: Call) -> Response:
-        change = await self._body(request, KeyChange)
+    @blueprint.put("/keys/<name:access_key>")
+    async def change_key(access_key: str) -> ResponseReturnValue:
+        call, change = _begin("iam:UpdateAccessKey"), await _body(KeyChange, limits)
         expires_ms = None if change.expires is msgspec.UNSET else _expires_ms(change.expires)
-        await self._users.change_key(name, call, active=change.active, expires_ms=expires_ms)
-        return Response(204)
+        await users.change_key(access_key, call, active=change.active, expires_ms=expires_ms)
+        return "", 204
 
-    async def _remove(self, _request: Request, name: str, call: Call) -> Response:
-        await self._users.remove(name, call)
-        return Response(204)
+    @blueprint.delete("/keys/<name:access_key>")
+    async def remove_key(access_key: str) -> ResponseReturnValue:
+        await users.remove_key(access_key, _begin("iam:DeleteAccessKey"))
+        return "", 204
 
-    async def _remove_key(self, _request: Request, name: str, call: Call) -> Response:
-        await self._users.remove_key(name, call)
-        return Response(204)
-
-    async def _body[T: msgspec.Struct](self, request: Request, shape: type[T]) -> T:
-        raw = await read_whole(request, self._limits.json_body_bytes_max)
-        try:
-            return decode_json(raw or b"{}", shape)
-        except ValueError as error:
-            fields = ", ".join(shape.__struct_fields__)
-            raise Refused("MalformedJSON", f"the body is not valid ({error}); its fields are {fields}") from None
+    return blueprint
 
 
-def _json(status: int, value: object) -> Response:
-    return json_response(status, value, ("cache-control", "no-store"))
+def _begin(action: str, *parameters: str) -> Call:
+    """Note the request's action for the audit log, refuse query parameters other than these, and return its call."""
+    request.message.notes.action = action
+    call = request.call(idempotency_key(request.message.headers))
+    request.parameters(*parameters)
+    return call
+
+
+async def _body[T: msgspec.Struct](shape: type[T], limits: Limits) -> T:
+    """The request's body. Raises Refused (EntityTooLarge, MalformedJSON)."""
+    raw = await read_whole(request.message, limits.json_body_bytes_max)
+    try:
+        return decode_json(raw or b"{}", shape)
+    except ValueError as error:
+        fields = ", ".join(shape.__struct_fields__)
+        raise Refused("MalformedJSON", f"the body is not valid ({error}); its fields are {fields}") from None
+
+
+async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call: Call) -> UserPage[UserEntry]:
+    if query.get("details", "false") not in ("true", "false"):
+        raise Refused("InvalidArgument", f"details is {query['details'][:40]!r}; true and false are allowed")
+    found = await users.list(query.get("after", ""), page_limit(query, LIST_LIMIT_MAX), call)
+    detailed, more, keys = query.get("details") == "true", found.more, 0
+    entries: list[UserEntry] = []
+    for user, access_keys in found.users:
+        created = iso_time(user.created_ms)
+        facts = (user.name, user.canonical_id, user.display_name, user.email, created, access_keys, user_arn(user))
+        if not detailed:
+            entries.append(UserEntry(*facts))
+            continue
+        keys += len(access_keys)
+        if entries and keys > KEYS_MAX:
+            more = True
+            break
+        entries.append(DetailedUserEntry(*facts, *await read_details(meta, user, access_keys, call)))
+    return UserPage(entries, entries[-1].name if more and entries else None)
+
+
+async def _warning(users: Users, name: str, access_key: str, rights: Rights, call: Call) -> str | None:
+    """Why a new key cannot use all its rights, or None if it can."""
+    try:
+        lacking = await users.lacking_rights(access_key, rights, call, request.context())
+    except TrilithError as error:  # the key exists, and only this response has its secret
+        return f"could not check that {name} has these rights: {error.code}"
+    if not lacking:
+        return None
+    return (
+        f"a key may only do what its user may, and {name} lacks (at least in part) {'; '.join(map(str, lacking))}."
+        " `trilith user set` or a policy of the bucket gives a user rights"
+    )
 
 
 def _rights(body: KeyBody) -> Rights | None:
@@ -196,7 +173,7 @@ def _expires_ms(text: str | None) -> int:
     return expires_ms
 
 
-def _key_added(key: Credentials, body: KeyBody, rights: Rights | None, **fields: str | None) -> Response:
+def _key_added(key: Credentials, body: KeyBody, rights: Rights | None, **fields: str | None) -> ResponseReturnValue:
     """The response with a new key. It has the secret only if that was generated here."""
     added = KeyAdded(
         access_key=key.access_key,
@@ -205,4 +182,4 @@ def _key_added(key: Credentials, body: KeyBody, rights: Rights | None, **fields:
         rights=None if rights is None else str(rights),
         **fields,
     )
-    return _json(201, added)
+    return jsonify(added), 201, NO_STORE

@@ -105,7 +105,7 @@ async def test_s07_a_wrong_secret_is_refused_where_no_signature_is_needed() -> N
 
 async def test_s07_a_wrong_secret_is_refused_by_every_action_of_iam_and_sts() -> None:
     async with two_users() as on:
-        operations = on.cluster.apps.router._iam._operations
+        operations = on.cluster.apps.router.iam._operations
         assert len(operations) > 50
         for action, operation in operations.items():
             client = Client(on.cluster, "ANNKEY", "not-anns-secret", service=operation.service)

@@ -195,7 +195,7 @@ def _special_responses(codes: Iterable[str]) -> dict[str, dict[str, str]]:
 async def _record() -> dict[str, Any]:
     found, codes = dict(commands()), sorted(error_codes())
     async with running_cluster() as cluster:
-        table = cluster.apps.router._iam._operations
+        table = cluster.apps.router.iam._operations
         actions = {f"{each.service}:{name}": sorted(each.parameters) for name, each in table.items()}
         served = {
             "s3 responses": {request: await s3_response(cluster, request) for request in _s3_requests()},

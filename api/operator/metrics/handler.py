@@ -10,19 +10,19 @@ some milliseconds.
 
 import contextlib
 import hmac
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Iterator
 
 import trio
+from quart import Blueprint, ResponseReturnValue
 
 from api.access.bearer import pair
-from api.access.principal import ANONYMOUS, Principal
-from api.http.messages import Request, Response
-from api.native.errors import error_response, no_route
+from api.http.messages import Request
+from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.schema import StatusFacts
-from api.operator.status import StatusHandler
+from api.operator.status import Status
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token
@@ -30,15 +30,25 @@ from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.buckets import GetUsage, UsageFound
 
-PATH = b"/metrics"
-
 _log = get_logger("metrics")
 
 
-class MetricsHandler:
-    """Handles requests for the metrics."""
+def metrics_blueprint(metrics: "Metrics") -> Blueprint:
+    """The route of the metrics."""
+    blueprint = Blueprint("metrics", __name__)
 
-    def __init__(self, config: Config, name: str, meta: Metadata, status: StatusHandler, siblings: Siblings) -> None:
+    @blueprint.route("/metrics", methods=["GET", "HEAD"])
+    async def scrape() -> ResponseReturnValue:
+        body, content_type = await metrics.read(request.message)
+        return body, {"content-type": content_type, **NO_STORE}
+
+    return blueprint
+
+
+class Metrics:
+    """Collects the metrics, and checks the token that permits reading them."""
+
+    def __init__(self, config: Config, name: str, meta: Metadata, status: Status, siblings: Siblings) -> None:
         self._config = config
         self._name = name
         self._meta = meta
@@ -47,33 +57,17 @@ class MetricsHandler:
         self._token_file = config.path(config.metrics.token_file)
         self._logged = ""
 
-    def with_token(self, others: Callable[[Request], Awaitable[Response]]) -> Callable[[Request], Awaitable[Response]]:
-        """A handler that returns the metrics to whoever has the token, and leaves all other requests to `others`."""
-
-        async def handle(request: Request) -> Response:
-            if request.path != PATH or not await self._has_token(request):
-                return await others(request)
-            request.notes.operation, request.notes.user = "operator:metrics", "metrics token"
-            try:
-                return await self.handle(request, ANONYMOUS)
-            except TrilithError as error:
-                return error_response(error, request.request_id)
-
-        return handle
-
-    async def handle(self, request: Request, _principal: Principal) -> Response:
-        """The response to a request that is permitted. Raises Refused (NoSuchPath, MethodNotAllowed)."""
-        methods = ("GET", "HEAD") if request.path == PATH else ()
-        if request.method not in methods:
-            raise no_route(request, methods, (PATH,))
-        return await self._metrics(request)
-
-    async def _has_token(self, request: Request) -> bool:
+    async def has_token(self, message: Request) -> bool:
+        """Whether a request asks for the metrics with a valid token. If so, that is noted for the logs."""
+        if message.path != b"/metrics":
+            return False
         try:
-            given = pair(request.headers.get("authorization", "")).rpartition(":")[2]
+            given = pair(message.headers.get("authorization", "")).rpartition(":")[2]
         except Refused:
             return False
-        return await trio.to_thread.run_sync(self._is_token, given)
+        if is_valid := await trio.to_thread.run_sync(self._is_token, given):
+            message.notes.operation, message.notes.user = "operator:metrics", "metrics token"
+        return is_valid
 
     def _is_token(self, given: str) -> bool:
         tokens = [self._token()]
@@ -97,7 +91,8 @@ class MetricsHandler:
         finally:
             self._logged = reason
 
-    async def _metrics(self, request: Request) -> Response:
+    async def read(self, message: Request) -> tuple[bytes, str]:
+        """The metrics in the format that the request accepts, and the content type of that format."""
         processes: dict[str, ProcessMetrics | None] = {}
         usage: dict[str, UsageFound] = {}
 
@@ -107,14 +102,14 @@ class MetricsHandler:
         async def ask_usage(bucket: str) -> None:
             with contextlib.suppress(TrilithError):  # no leader, no such bucket, or an older member
                 query = GetUsage(bucket)
-                usage[bucket] = await self._meta.read(query, deadline=request.deadline, trace_id=request.request_id)
+                usage[bucket] = await self._meta.read(query, deadline=message.deadline, trace_id=message.request_id)
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_siblings)
             for bucket in ("", *self._config.metrics.buckets):
                 nursery.start_soon(ask_usage, bucket)
             facts = await self._status.read()
-        accept = request.headers.get("accept", "")
+        accept = message.headers.get("accept", "")
         return await trio.to_thread.run_sync(self._rendered, accept, processes, facts, usage)
 
     def _rendered(
@@ -123,7 +118,7 @@ class MetricsHandler:
         processes: dict[str, ProcessMetrics | None],
         facts: StatusFacts,
         usage: dict[str, UsageFound],
-    ) -> Response:
+    ) -> tuple[bytes, str]:
         # Imported at the first scrape: it takes as long as a third of the start of this process.
         from prometheus_client.core import Metric
         from prometheus_client.exposition import choose_encoder
@@ -139,4 +134,4 @@ class MetricsHandler:
                 yield from cluster.of_usage(usage)
 
         encode, content_type = choose_encoder(accept)
-        return Response(200, (("content-type", content_type), ("cache-control", "no-store")), encode(Found()))
+        return encode(Found()), content_type

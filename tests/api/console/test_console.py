@@ -134,7 +134,7 @@ async def test_requests_become_samples() -> None:
     async with running_cluster() as cluster:
         browser = Browser(cluster)
         await browser.sign_in()
-        traffic = cluster.apps.console.traffic
+        traffic = cluster.apps.traffic
         traffic.sample(1.0)
         await cluster.put("/objects/a", b"x" * 1000)
         await cluster.get("/objects/a")

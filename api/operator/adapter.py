@@ -1,0 +1,147 @@
+"""Runs a Quart application behind `api.server.asgi`, which keeps the limits and the logs of both ports.
+
+Quart's own ASGI adapter is not used. It reads the whole request body into memory before authentication, and its
+timeouts cut long transfers. Here a body is read only when a view asks for it, with that view's limit.
+
+Routing is exact: it sees the path before percent-decoding, never redirects, and adds neither HEAD nor OPTIONS.
+"""
+
+import time
+from dataclasses import replace
+from typing import Any, cast
+from urllib.parse import unquote
+
+import msgspec
+import quart
+from quart.json.provider import JSONProvider
+from quart.routing import QuartRule
+from quart.wrappers.base import BaseRequestWebsocket
+from quart_trio import QuartTrio
+from quart_trio.wrappers import TrioRequest, TrioResponse
+from werkzeug.datastructures import Headers
+from werkzeug.routing import BaseConverter, MapAdapter
+
+from api.access.call import Call
+from api.access.principal import ANONYMOUS, Context, common_facts
+from api.http.messages import Request, Response, parse_query
+from api.native.headers import known_parameters
+
+ANY_METHOD = ["*"]
+"""The `methods` of a route that accepts every method."""
+
+NO_STORE = {"cache-control": "no-store"}
+
+
+class OperatorRequest(TrioRequest):
+    """Quart's request. `message` is the same request as the other APIs take it, and has the unread body."""
+
+    principal = ANONYMOUS
+
+    def __init__(self, message: Request) -> None:
+        # Werkzeug would route `get` as `GET`, and `//status` as `/status`.
+        method = message.method if message.method.isupper() else "UNKNOWN"
+        path = message.path.decode("latin-1")
+        path = f"/%2F{path[2:]}" if path.startswith("//") else path
+        unused: Any = {}  # the ASGI scope, and the function for HTTP/2 pushes
+        headers = Headers(message.headers)
+        super().__init__(
+            method, message.scheme, path, message.query, headers, "", "1.1", unused, send_push_promise=unused
+        )
+        del self.body  # nothing fills it, so `get_data` would wait forever
+        self.message = message
+
+    def parameters(self, *known: str) -> dict[str, str]:
+        """The query parameters. Raises Refused (InvalidArgument) for one that is repeated or not `known`."""
+        query = parse_query(self.message.query)
+        known_parameters(query, *known)
+        return query
+
+    def call(self, idempotency: str | None = None) -> Call:
+        """The context of the operation that this request starts."""
+        message = self.message
+        return Call(self.principal, message.deadline, message.request_id, idempotency, notes=message.notes)
+
+    def context(self, conditions: dict[str, str] | None = None) -> Context:
+        """What policies can test about this request. `conditions` replace or add condition keys."""
+        return Context(self.message.client, lambda: common_facts(self.message, time.time()) | (conditions or {}))
+
+
+request = cast("OperatorRequest", quart.request)
+"""The request that is being handled."""
+
+
+class OperatorResponse(TrioResponse):
+    """Quart's response, with only the headers that a view sets. `source` has its stream, length and error code."""
+
+    automatically_set_content_length = False
+    default_mimetype = None  # type: ignore[assignment]  # Werkzeug allows None
+    source = Response(200)
+
+
+def to_quart(source: Response) -> OperatorResponse:
+    """The response of another API as the result of a view. A stream is passed on unread."""
+    response = OperatorResponse(source.body, source.status, Headers(source.headers))
+    response.source = source
+    return response
+
+
+class _ExactRule(QuartRule):
+    def __init__(self, string: str, methods: set[str], **options: Any) -> None:
+        super().__init__(string, **options)
+        self.methods = None if "*" in methods else methods  # Werkzeug would add HEAD to GET
+
+
+class _Name(BaseConverter):
+    """`<name:x>` is one segment, which may be empty. Names are ASCII, so one that is not UTF-8 is simply not found."""
+
+    regex = "[^/]*"
+    part_isolating = True
+
+    def to_python(self, value: str) -> str:
+        return unquote(value.encode("latin-1"))
+
+
+class _Rest(BaseConverter):
+    """`<rest:x>` is the rest of the path, still percent-encoded."""
+
+    regex = ".*"
+    part_isolating = False
+
+
+class _Subpath(BaseConverter):
+    """`<subpath:x>` is like `rest`, but is either empty or begins with a slash."""
+
+    regex = "(?:/.*)?"
+
+
+class _Json(JSONProvider):
+    def dumps(self, obj: Any, **_options: Any) -> str:
+        return msgspec.json.encode(obj).decode()
+
+
+class AdaptedQuart(QuartTrio):
+    """A Quart application whose entry point is `respond`."""
+
+    json_provider_class = _Json
+    response_class = OperatorResponse
+    url_rule_class = _ExactRule  # type: ignore[assignment]  # it takes the same keywords
+    handle_user_exception = quart.Quart.handle_user_exception  # type: ignore[assignment]  # QuartTrio's drops the Cancelled of a group
+
+    def __init__(self) -> None:
+        super().__init__(__name__, static_folder=None)
+        self.config["PROVIDE_AUTOMATIC_OPTIONS"] = False
+        self.url_map.merge_slashes = False
+        self.url_map.converters |= {"name": _Name, "rest": _Rest, "subpath": _Subpath}
+
+    async def respond(self, message: Request) -> Response:
+        """The response to a request. An exception without an error handler is raised."""
+        async with self.request_context(OperatorRequest(message)) as context:
+            response = await self.full_dispatch_request(context)
+        assert isinstance(response, OperatorResponse), "views and error handlers return this application's responses"
+        headers = tuple((name.lower(), value) for name, value in response.headers)
+        body = await response.get_data(as_text=False)
+        return replace(response.source, status=response.status_code, headers=headers, body=body)
+
+    def create_url_adapter(self, request: BaseRequestWebsocket | None) -> MapAdapter | None:
+        """Route by method and path alone: Quart's adapter fails for some values of `Host`."""
+        return self.url_map.bind("", default_method=request.method, path_info=request.path) if request else None

@@ -1,0 +1,64 @@
+"""The operator API: a Quart application with one blueprint per subject.
+
+Requests need the root key. It is checked before the route, so that nobody else learns which paths exist.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+
+from quart import Blueprint
+from werkzeug.exceptions import MethodNotAllowed, NotFound
+
+from api.access.bearer import Authenticator
+from api.http.messages import Request
+from api.native.errors import error_response, no_route
+from api.operator.adapter import AdaptedQuart, OperatorResponse, request, to_quart
+from cluster.errors import TrilithError
+
+type Subjects = dict[bytes, tuple[bytes, ...]]
+
+SUBJECTS: Subjects = {
+    b"access": (b"/access/",),
+    b"keys": (b"/users", b"/keys"),
+    b"metrics": (b"/metrics",),
+    b"status": (b"/status",),
+    b"users": (b"/users", b"/keys"),
+}
+"""The first segments of paths, which name operations in the metrics, each with the prefixes that its 404 suggests."""
+
+
+def operator_app(
+    authenticator: Authenticator,
+    blueprints: Iterable[Blueprint],
+    subjects: Subjects,
+    is_exempt: Callable[[Request], Awaitable[bool]] | None = None,
+) -> AdaptedQuart:
+    """The application. `is_exempt` selects the requests that are authenticated by something other than the root key."""
+    app = AdaptedQuart()
+    for blueprint in blueprints:
+        app.register_blueprint(blueprint)
+
+    @app.before_request
+    async def authenticate() -> None:
+        message = request.message
+        if is_exempt is not None and await is_exempt(message):
+            return
+        request.principal = await authenticator.operator(message)
+        if (subject := _subject(message)) in subjects:
+            message.notes.operation, message.notes.user = f"operator:{subject.decode()}", request.principal.display_name
+
+    @app.errorhandler(NotFound)
+    @app.errorhandler(MethodNotAllowed)
+    @app.errorhandler(TrilithError)
+    async def refuse(error: Exception) -> OperatorResponse:
+        message = request.message
+        if not isinstance(error, TrilithError):
+            methods = error.valid_methods if isinstance(error, MethodNotAllowed) else None
+            prefixes = subjects.get(_subject(message), [b"/" + subject for subject in subjects])
+            error = no_route(message, methods or (), prefixes)
+        return to_quart(error_response(error, message.request_id))
+
+    return app
+
+
+def _subject(message: Request) -> bytes:
+    return message.path[1:].partition(b"/")[0]
