@@ -26,7 +26,7 @@ from api.data.reader import Reader
 from api.data.space import METADATA_SHARE
 from api.data.writer import Writer
 from api.http.counters import RequestCounters
-from api.http.messages import Request, Response
+from api.http.messages import Handler, Request, Response
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
 from api.native.cursors import Cursors
@@ -49,7 +49,7 @@ from api.operator.users import users_blueprint
 from api.router import Router
 from api.s3.composition import S3, compose_s3
 from api.s3.formats.regions import Regions
-from api.server.asgi import Handler, ObjectPort
+from api.server.asgi import ObjectPort
 from api.server.audit_log import AuditLog
 from api.server.connection_limits import Connections, ErrorResponse
 from api.server.failed_logins import FailedLogins

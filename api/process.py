@@ -12,15 +12,14 @@ from dataclasses import dataclass
 from functools import partial
 
 import trio
-from quart_trio import QuartTrio
 
 from api.access.call import Call
 from api.access.principal import Principal
 from api.app import Apps, compose
 from api.operations.buckets import Buckets
 from api.server.certificates import Certificate
-from api.server.connection_limits import Connections, Listener
-from api.server.server import Server, serve
+from api.server.connection_limits import Listener
+from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
 from cluster.config import ApiConfig, Config
 from cluster.errors import Refused, TrilithError
@@ -112,27 +111,16 @@ async def run_api(
 
     apps.links.port = ports.object.getsockname()[1]
     async with trio.open_nursery() as services:
-        await services.start(apps.key_updates.run)
-        await services.start(apps.meta.run)
-        await services.start(apps.nodes.run)
-        await services.start(apps.writer.run)
-        await services.start(apps.reader.run)
-        await services.start(apps.s3.long_responses.run)
-        services.start_soon(apps.audit.run)
+        for service in (apps.key_updates, apps.meta, apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
+            await services.start(service.run)
+        for task in (apps.audit, apps.key_uses, apps.traffic, apps.events, apps.siblings):
+            services.start_soon(task.run)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
-        services.start_soon(apps.key_uses.run)
-        services.start_soon(apps.traffic.run)
-        services.start_soon(apps.events.run)
-        services.start_soon(apps.siblings.run)
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)
         async with trio.open_nursery() as serving:
-            served: tuple[tuple[Server, QuartTrio, socket.socket, Connections], ...] = (
-                ("edge", apps.object, ports.object, apps.connections),
-                ("hypercorn", apps.operator, ports.operator, apps.operator_connections),
-            )
-            for server, app, bound, connections in served:
-                start = partial(serve, stopping=stopping, graceful_s=graceful_s)
-                await serving.start(start, server, app, listeners(bound), connections, apps.ids)
+            start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)
+            await serving.start(start, "own", apps.object, listeners(ports.object), apps.connections)
+            await serving.start(start, "hypercorn", apps.operator, listeners(ports.operator), apps.operator_connections)
             scheme = "http" if tls is None else "https"
             _log.info(
                 "ready",

@@ -12,7 +12,7 @@ All of them authenticate and decide as if the browser had sent the key itself.
 """
 
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 from urllib.parse import urlencode
@@ -21,7 +21,7 @@ import msgspec
 
 from api.console.documents import to_json, to_xml
 from api.console.signing import signed
-from api.http.messages import Request, Response, parse_query
+from api.http.messages import Handler, Request, Response, parse_query
 from api.iam.dialect import BODY_BYTES_MAX
 from api.iam.protocol.responses import VERSIONS
 from api.native.bodies import json_response, read_whole
@@ -32,8 +32,6 @@ from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.limits import MIB
 from cluster.text import decode_json
-
-type Handler = Callable[[Request], Awaitable[Response]]
 
 _S3_BODY_BYTES_MAX = 4 * MIB
 """1,000 keys of 1,024 bytes to delete, and some of them escaped in JSON."""

@@ -10,7 +10,7 @@ Paths and queries are percent-decoded here and nowhere else, exactly once (`urll
 """
 
 import re
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Protocol, runtime_checkable
@@ -22,6 +22,7 @@ from cluster.errors import Refused
 type Buffer = bytes | bytearray | memoryview
 type Stream = Callable[[], AbstractAsyncContextManager[AsyncIterator[Buffer]]]
 type Headers = tuple[tuple[str, str], ...]
+type Handler = Callable[[Request], Awaitable[Response]]
 
 SINGLE_HEADERS = frozenset(
     {

@@ -53,17 +53,15 @@ class PortApp(QuartTrio):
         self._is_s3 = is_s3
 
     def __call__(self, scope: Any, receive: Any, send: Any) -> Coroutine[Any, Any, None]:
-        """Handle one request, or the lifespan of the server."""
-        if scope["type"] != "http" or (
-            scope["raw_path"] in _PATHS and scope["method"] in _METHODS and not self._is_s3(scope)
-        ):
-            return self._by_quart(scope, receive, send)
+        """Handle one request."""
+        if scope["raw_path"] in _PATHS and scope["method"] in _METHODS and not self._is_s3(scope):
+            return self._check(scope, send)
         return self.port(scope, receive, send)
 
-    async def _by_quart(self, scope: Any, receive: Any, send: Any) -> None:
+    async def _check(self, scope: Any, send: Any) -> None:
         with suppress(ClientDisconnectedError):  # a probe that gives up is no error of this process
             # A check never reads its body: Quart would buffer all of it, whatever MAX_CONTENT_LENGTH says.
-            await self.asgi_app(scope, trio.sleep_forever if scope["type"] == "http" else receive, send)
+            await self.asgi_app(scope, trio.sleep_forever, send)
 
 
 class Health:

@@ -13,7 +13,17 @@ import trio
 from hypercorn.typing import ASGIReceiveCallable, ASGIReceiveEvent, ASGISendCallable, HTTPScope
 
 from api.http.counters import RequestCounters
-from api.http.messages import NO_BODY, Notes, Request, RequestBody, Response, Returnable, encode_headers, parse_headers
+from api.http.messages import (
+    NO_BODY,
+    Handler,
+    Notes,
+    Request,
+    RequestBody,
+    Response,
+    Returnable,
+    encode_headers,
+    parse_headers,
+)
 from api.server.connection_limits import HAS_BODY_BYTES, LATE_HEADERS, TAKE_BACK, TLS_VERSION, ClientGone, ErrorResponse
 from api.server.request_log import RequestLog
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -26,7 +36,6 @@ if TYPE_CHECKING:
 RATE_WINDOW_S = 60.0
 """The window in which the minimum rate of a body is measured."""
 
-type Handler = Callable[[Request], Awaitable[Response]]
 
 _log = get_logger("http")
 

@@ -4,12 +4,11 @@ answered later. Requests that succeed are never delayed, so others behind the sa
 
 import ipaddress
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
 from math import exp2
 
 import trio
 
-from api.http.messages import Request, Response
+from api.http.messages import Handler, Request, Response
 
 CODES = frozenset({"InvalidAccessKeyId", "InvalidClientTokenId", "InvalidCredentials", "SignatureDoesNotMatch"})
 """Errors of a request whose key or signature is wrong."""
@@ -25,8 +24,6 @@ ADDRESSES_MAX = 10_000
 
 WAITING_MAX = 100
 """Responses that may wait at a time, because each holds a connection. Beyond it there is no delay."""
-
-type Handler = Callable[[Request], Awaitable[Response]]
 
 
 class FailedLogins:

@@ -34,7 +34,7 @@ _JOIN_BYTES_MAX = 64 * 1024
 _log = get_logger("edge")
 
 
-class EdgeStream(HTTPStream):
+class StrictStream(HTTPStream):
     """One request and its response. Bytes of a body are not copied."""
 
     async def app_send(self, message: ASGISendEvent | None) -> None:
@@ -49,7 +49,7 @@ class EdgeStream(HTTPStream):
             await self._send_closed()
 
 
-class EdgeProtocol(H11Protocol):
+class StrictProtocol(H11Protocol):
     """HTTP/1.1 on one connection."""
 
     connection: h11.Connection
@@ -59,7 +59,7 @@ class EdgeProtocol(H11Protocol):
         app: AppWrapper,
         config: ServerConfig,
         context: WorkerContext,
-        task_group: "EdgeTaskGroup",
+        task_group: "StrictTaskGroup",
         connection_state: ConnectionState,
         ssl: bool,
         client: tuple[str, int] | None,
@@ -161,7 +161,7 @@ class EdgeProtocol(H11Protocol):
         await self.send(Closed())
 
     async def _create_stream(self, request: h11.Request) -> None:
-        self.stream = EdgeStream(
+        self.stream = StrictStream(
             self.app,
             self.config,
             self.context,
@@ -184,7 +184,7 @@ class EdgeProtocol(H11Protocol):
         )
 
 
-class EdgeTaskGroup(TaskGroup):
+class StrictTaskGroup(TaskGroup):
     """Runs the application for each request of one connection. `before_receive` is awaited before each of its reads."""
 
     before_receive: Callable[[], Awaitable[None]]

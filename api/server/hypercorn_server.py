@@ -28,7 +28,7 @@ from api.server.connection_limits import (
     reject_connection,
     send_all,
 )
-from api.server.hypercorn_protocol import EdgeProtocol, EdgeTaskGroup
+from api.server.hypercorn_protocol import StrictProtocol, StrictTaskGroup
 from cluster.log import get_logger
 
 _SEND_IDLE_S = 60.0
@@ -37,7 +37,7 @@ _SEND_IDLE_S = 60.0
 _log = get_logger("edge")
 
 
-class EdgeServer(TCPServer):
+class StrictServer(TCPServer):
     """Serves one connection."""
 
     def __init__(
@@ -89,9 +89,9 @@ class EdgeServer(TCPServer):
             await trio.aclose_forcefully(stream)
 
     async def _serve(self, client: tuple[str, int] | None, server: tuple[str, int] | None) -> None:
-        async with EdgeTaskGroup() as task_group:
-            assert isinstance(task_group, EdgeTaskGroup)
-            self._protocol = EdgeProtocol(  # in place of Hypercorn's wrapper, which negotiates HTTP/2
+        async with StrictTaskGroup() as task_group:
+            assert isinstance(task_group, StrictTaskGroup)
+            self._protocol = StrictProtocol(  # in place of Hypercorn's wrapper, which negotiates HTTP/2
                 self.app,
                 self.config,
                 self.context,
@@ -173,20 +173,14 @@ def hypercorn_handler(
     app: ASGIFramework, connections: Connections, ids: Iterator[str], context: WorkerContext
 ) -> Callable[[Stream], Awaitable[None]]:
     """The function that serves one connection by Hypercorn."""
-    config = server_config()
-    wrapped = wrap_app(app, config.wsgi_max_body_size, "asgi")
-
-    async def handle(stream: Stream) -> None:
-        await EdgeServer(wrapped, config, context, stream, connections, ids).run()
-
-    return handle
-
-
-def server_config() -> ServerConfig:
-    """Hypercorn's configuration."""
     config = ServerConfig()
     config.accesslog = None
     config.include_server_header = False
     config.max_app_queue_size = 4
     config.keep_alive_max_requests = 1 << 62
-    return config
+    wrapped = wrap_app(app, config.wsgi_max_body_size, "asgi")
+
+    async def handle(stream: Stream) -> None:
+        await StrictServer(wrapped, config, context, stream, connections, ids).run()
+
+    return handle

@@ -4,28 +4,27 @@ Closing a listening socket resets the connections in its queue, even if another 
 queue is emptied first, and the connections in it are served.
 
 The object port is served by `api.server.connection`; Hypercorn, with stricter rules, serves the operator port, and is
-the second server on which the object application is tested.
+the second server on which the object application is tested. Neither server sends ASGI's lifespan events: `api.process`
+starts and stops all services.
 """
 
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Literal
 
 import trio
-from hypercorn.trio.lifespan import Lifespan
 from hypercorn.trio.worker_context import WorkerContext
 from hypercorn.typing import ASGIFramework
-from hypercorn.utils import wrap_app
 
 from api.server.connection import Connection
 from api.server.connection_limits import Connections, Listener, Stream
-from api.server.hypercorn_server import hypercorn_handler, server_config
+from api.server.hypercorn_server import hypercorn_handler
 from api.server.sockets import BatchListener, has_arrivals
 
 DRAIN_S = 1.0
 """Time to empty the queues of connections on shutdown (chosen)."""
 
-type Server = Literal["edge", "hypercorn"]
+type Server = Literal["own", "hypercorn"]
 
 
 async def serve(
@@ -40,44 +39,30 @@ async def serve(
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve until `stopping`; then open requests have `graceful_s` to complete, and idle connections close."""
-    config = server_config()
-    lifespan = Lifespan(wrap_app(app, config.wsgi_max_body_size, "asgi"), config, {})
     context = WorkerContext(None)
 
-    async def by_edge(stream: Stream) -> None:
+    async def by_own(stream: Stream) -> None:
         await Connection(stream, app, connections, ids, stopping).run()
 
-    handle = by_edge if server == "edge" else hypercorn_handler(app, connections, ids, context)
-    async with trio.open_nursery() as outer:
-        await outer.start(lifespan.handle_lifespan)
-        await lifespan.wait_for_startup()
-        async with trio.open_nursery() as requests:
-            async with trio.open_nursery() as accepting:
-                accepting.start_soon(_accept, listeners, handle, requests)
-                accepting.start_soon(connections.watch)
-                task_status.started()
-                await stopping.wait()
-                with trio.move_on_after(DRAIN_S):  # connections may arrive faster than they are accepted
-                    while any(has_arrivals(_socket_of(listener)) for listener in listeners):
-                        await trio.lowlevel.checkpoint()
-                accepting.cancel_scope.cancel()
-            await context.terminated.set()
-            connections.close_idle(graceful_s)
-            requests.cancel_scope.deadline = trio.current_time() + graceful_s
-        await lifespan.wait_for_shutdown()
-        outer.cancel_scope.cancel()
+    handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
+    async with trio.open_nursery() as requests:
+        async with trio.open_nursery() as accepting:
+            for listener in listeners:
+                # serve_listeners pauses when the process is out of file descriptors, instead of failing
+                accepting.start_soon(partial(trio.serve_listeners, handle, [listener], handler_nursery=requests))
+            accepting.start_soon(connections.watch)
+            task_status.started()
+            await stopping.wait()
+            with trio.move_on_after(DRAIN_S):  # connections may arrive faster than they are accepted
+                while any(has_arrivals(_socket_of(listener)) for listener in listeners):
+                    await trio.lowlevel.checkpoint()
+            accepting.cancel_scope.cancel()
+        await context.terminated.set()
+        connections.close_idle(graceful_s)
+        requests.cancel_scope.deadline = trio.current_time() + graceful_s
 
 
 def _socket_of(listener: Listener) -> trio.socket.SocketType:
     plain = listener.transport_listener if isinstance(listener, trio.SSLListener) else listener
     assert isinstance(plain, BatchListener | trio.SocketListener), "TLS runs over sockets"
     return plain.socket
-
-
-async def _accept(
-    listeners: Sequence[Listener], handle: Callable[[Stream], Awaitable[None]], requests: trio.Nursery
-) -> None:
-    async with trio.open_nursery() as nursery:
-        for listener in listeners:
-            # serve_listeners pauses when the process is out of file descriptors, instead of failing
-            nursery.start_soon(partial(trio.serve_listeners, handle, [listener], handler_nursery=requests))

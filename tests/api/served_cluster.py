@@ -24,6 +24,6 @@ async def served(cluster: WholeCluster, *, operator: bool = False) -> AsyncItera
         if operator:
             await nursery.start(start, "hypercorn", apps.operator, [listener], apps.operator_connections, apps.ids)
         else:
-            await nursery.start(start, "edge", apps.object, [listener], apps.connections, apps.ids)
+            await nursery.start(start, "own", apps.object, [listener], apps.connections, apps.ids)
         yield Access(f"http://127.0.0.1:{bound.getsockname()[1]}", ACCESS, SECRET)
         nursery.cancel_scope.cancel()

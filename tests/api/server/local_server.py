@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
 
 import pytest
 import trio
@@ -24,7 +23,7 @@ from tests.http_response import HttpResponse
 
 type Handler = Callable[[Request], Awaitable[Response]]
 
-BOTH = pytest.mark.parametrize("by", ["edge", "hypercorn"])
+BOTH = pytest.mark.parametrize("by", ["own", "hypercorn"])
 """Each of the two servers."""
 
 GET = b"GET /objects/a HTTP/1.1\r\nHost: x\r\n"
@@ -104,27 +103,11 @@ async def read_answer(stream: trio.SocketStream) -> HttpResponse:
     return HttpResponse(int(lines[0].split()[1]), headers, body)
 
 
-def with_lifespan(app: ObjectPort) -> Any:
-    """The port as a whole ASGI application."""
-
-    async def asgi(scope: Any, receive: Any, send: Any) -> None:
-        if scope["type"] != "lifespan":
-            await app(scope, receive, send)
-            return
-        while True:
-            kind = (await receive())["type"]
-            await send({"type": kind + ".complete"})
-            if kind == "lifespan.shutdown":
-                return
-
-    return asgi
-
-
 @asynccontextmanager
 async def edge(
     handler: Handler = echo,
     *,
-    server: Server = "edge",
+    server: Server = "own",
     graceful_s: float = 5,
     tls: ssl.SSLContext | None = None,
     error_answer: ErrorResponse = in_json,
@@ -148,7 +131,7 @@ async def edge(
         plain = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
         listener: Listener = plain if tls is None else trio.SSLListener(plain, tls, https_compatible=True)
         start = partial(serve, stopping=stopping, graceful_s=graceful_s)
-        await nursery.start(start, server, with_lifespan(app), [listener], connections, ids)
+        await nursery.start(start, server, app, [listener], connections, ids)
         yield Edge(bound.getsockname()[1], seen, connections, stopping, app)
         stopping.set()
         for connection in list(connections.open):

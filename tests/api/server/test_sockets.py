@@ -21,7 +21,7 @@ from cluster.errors import Refused
 from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import Limits
 from cluster.ports import check_exposure, parse_listen
-from tests.api.server.local_server import echo, in_json, with_lifespan
+from tests.api.server.local_server import echo, in_json
 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "127.9.9.9:9000", "[::1]:9000", "localhost:9000"])
@@ -75,9 +75,7 @@ async def test_tls_serves_and_offers_no_http2(tmp_path: Path) -> None:
             trio.SocketListener(trio.socket.from_stdlib_socket(bound)), server, https_compatible=True
         )
         connections = Connections(limits, in_json)
-        start = partial(
-            serve, "edge", with_lifespan(app), [listener], connections, ids, stopping=stopping, graceful_s=1
-        )
+        start = partial(serve, "own", app, [listener], connections, ids, stopping=stopping, graceful_s=1)
         await nursery.start(start)
         plain = await trio.open_tcp_stream("127.0.0.1", bound.getsockname()[1])
         stream = trio.SSLStream(plain, client, server_hostname="api-1", https_compatible=True)
@@ -109,7 +107,7 @@ async def test_connections_that_wait_when_the_server_stops_are_served() -> None:
         connections = Connections(limits, in_json)
         async with trio.open_nursery() as nursery:
             stopping.set()
-            start = partial(serve, "edge", with_lifespan(app), [listener], connections, ids, stopping=stopping)
+            start = partial(serve, "own", app, [listener], connections, ids, stopping=stopping)
             await nursery.start(partial(start, graceful_s=5))
             for client in clients[10:]:  # they have connected, and begin only now
                 client.sendall(b"GET /objects/a HTTP/1.1\r\nHost: x\r\n\r\n")

@@ -163,7 +163,7 @@ async def test_headers_and_body_are_sent_in_pieces() -> None:
 
 
 @pytest.mark.usefixtures("at_once")
-@pytest.mark.parametrize(("by", "version"), [("edge", b"1.0"), ("hypercorn", b"1.1")])
+@pytest.mark.parametrize(("by", "version"), [("own", b"1.0"), ("hypercorn", b"1.1")])
 async def test_without_late_headers_white_space_is_sent(by: Server, version: bytes) -> None:
     asked = b"POST /a HTTP/%b\r\nHost: x\r\nContent-Length: 0\r\nConnection: close\r\n\r\n" % version
     async with answering() as answers, edge(lambda _: answers.handle(exchange(), taking(0.05)), server=by) as server:
