@@ -4,6 +4,7 @@ import ast
 from collections import Counter
 from collections.abc import Iterator
 from functools import cache
+from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 from pathlib import Path
 
@@ -194,12 +195,43 @@ def violations(root: Path) -> list[str]:
     return found
 
 
+def cycle(root: Path) -> list[str]:
+    """Modules that import each other in a circle, also inside functions or under TYPE_CHECKING; empty if none do."""
+    paths = [path for top in TOPS if top != "tests" for path in sorted((root / top).rglob("*.py"))]
+    graph = {module_name(root, path): [module for _, module in imported(root, path)] for path in paths}
+    try:
+        TopologicalSorter(graph).prepare()
+    except CycleError as error:
+        return error.args[1]
+    return []
+
+
 def test_all_imports_follow_the_rules() -> None:
     assert violations(ROOT) == []
 
 
 def test_the_layers_have_no_cycle() -> None:
     assert [package for package, allowed in BELOW.items() if package in allowed] == []
+
+
+def test_no_modules_import_each_other() -> None:
+    assert cycle(ROOT) == []
+
+
+@pytest.mark.parametrize(
+    "source",
+    [
+        "from api.first import A",
+        "from . import first",
+        "if TYPE_CHECKING:\n    from api.first import A",
+        "def late():\n    import api.first",
+    ],
+)
+def test_a_cycle_is_found(tmp_path: Path, source: str) -> None:
+    (tmp_path / "api").mkdir()
+    for name, text in {"first": "import api.second", "second": "from api import third", "third": source}.items():
+        (tmp_path / "api" / f"{name}.py").write_text(text)
+    assert set(cycle(tmp_path)) == {"api.first", "api.second", "api.third"}
 
 
 def test_folders_and_files_are_within_the_size_limits() -> None:

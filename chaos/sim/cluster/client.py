@@ -2,10 +2,11 @@
 
 import random
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
+from chaos.sim.cluster.environment import Environment
 from chaos.sim.cluster.network import FIRST_CLIENT
 from chaos.sim.cluster.process import Process
 from chaos.sim.cluster.workload import Request, Workload
@@ -17,9 +18,6 @@ from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Result
 from metaraft.protocol.retry import Backoff, Commit, Members, Read, Send
 
-if TYPE_CHECKING:
-    from chaos.sim.cluster.cluster import Cluster
-
 _decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
 _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
 
@@ -27,7 +25,7 @@ _decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(Q
 class Client:
     """Calls the members in a loop until it is stopped."""
 
-    def __init__(self, cluster: "Cluster", number: int, workload: Workload) -> None:
+    def __init__(self, cluster: Environment, number: int, workload: Workload) -> None:
         self.cluster = cluster
         self.world = cluster.world
         self.host = FIRST_CLIENT + number

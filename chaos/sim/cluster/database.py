@@ -8,16 +8,27 @@ Rules, as `metaraft.storage.database` has them over LMDB:
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from pathlib import Path
 from random import Random
+from typing import NamedTuple
 
+from cluster.disk import Disk, write_all
 from cluster.limits import Limits
 from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
+from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import LEVEL, Kind
+from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.state import machine
 from metaraft.state.machine import Machine
+
+CLUSTER_ID = "simulated"
+MEMBER = Path("/member")
+DATABASE = MEMBER / "store" / DATA_FILE
+
+NAME_BYTES = 8
 
 _APPLIED_KEY = bytes([Kind.LOCAL]) + b"applied"
 
@@ -25,6 +36,17 @@ UNSYNCED_MAX = 40
 """Transactions that a power cut may undo: older ones have long been written (chosen)."""
 
 type _Changes = list[tuple[bytes, bytes | None, bytes | None]]
+
+
+class Snapshot(NamedTuple):
+    """The database rows as of one entry."""
+
+    info: SnapshotInfo
+    rows: MemoryRows
+
+    @property
+    def name(self) -> str:
+        return self.info.blake3
 
 
 class Rows(MemoryRows):
@@ -152,3 +174,20 @@ class Database:
             self.rows.undo(changes)
         self.rows.changes = []
         return len(lost) - 1
+
+
+def create_database_file(disk: Disk, name: str) -> None:
+    """Create the database file of a new member, durably."""
+    fd = disk.create(DATABASE)
+    write_all(disk, fd, bytes.fromhex(name), 0)
+    disk.fsync(fd)
+    disk.close(fd)
+    disk.sync_directory(DATABASE.parent)
+
+
+def database_of(disk: Disk) -> str:
+    """The name that the member's database file holds."""
+    fd = disk.open(DATABASE)
+    name = disk.read(fd, NAME_BYTES, 0)
+    disk.close(fd)
+    return name.hex()

@@ -1,20 +1,32 @@
 """The machine of a simulated member: disk, clock and database rows, which outlive its processes, and its crashes."""
 
 import contextlib
+from abc import ABC, abstractmethod
+from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING
+from random import Random
+from typing import Any
 
-from chaos.sim.cluster import snapshots
-from chaos.sim.cluster.database import Database, Rows
+from chaos.sim.cluster.database import (
+    CLUSTER_ID,
+    MEMBER,
+    NAME_BYTES,
+    Database,
+    Rows,
+    Snapshot,
+    create_database_file,
+    database_of,
+)
 from chaos.sim.cluster.disk import MemoryDisk
-from chaos.sim.cluster.host import Machine
-from chaos.sim.cluster.process import JOURNAL, Crash, Process
+from chaos.sim.cluster.environment import Environment, incarnation_of
+from chaos.sim.cluster.host import HostedProcess, Machine
 from chaos.sim.oracle.invariants import Violation
+from chaos.sim.oracle.journal_model import WatchedJournal
 from cluster.errors import Corrupt, Unavailable
 from metaraft.journal.journal import Journal
-
-if TYPE_CHECKING:
-    from chaos.sim.cluster.cluster import Cluster
+from metaraft.raft.core import Core
+from metaraft.server.step import MemberLogic
+from metaraft.snapshot.install import finish
 
 SECTOR_BYTES = 512
 
@@ -25,23 +37,68 @@ RESTART_S = 0.5
 """Mean time until a process that died is started again (a supervisor waits 0.2 s, then longer)."""
 
 
-def incarnation_of(slot: int) -> str:
-    """The first incarnation of a slot."""
-    return f"{slot:032x}"
+JOURNAL = MEMBER / "journal"
 
 
-class Member(Machine[Process]):
+class Crash(Exception):
+    """The simulated process dies at this point."""
+
+
+class MemberProcess(HostedProcess, ABC):
+    """The state that a process recovers from its machine at a start. `chaos.sim.cluster.process` adds the loops."""
+
+    member: "Member[Any]"
+
+    def __init__(self, member: "Member[Any]", pid: int) -> None:
+        super().__init__(member, pid, member.cluster.network)
+        cluster, world = member.cluster, member.world
+        self.cluster, self.slot = cluster, member.slot
+        self.journal = WatchedJournal.open(
+            JOURNAL,
+            cluster_id=CLUSTER_ID,
+            slot=member.slot,
+            incarnation=member.incarnation,
+            limits=cluster.limits,
+            disk=member.disk,
+        )
+        self.journal.begin(cluster.checker.twins[member.slot], cluster.checker)
+        cluster.checker.opened(member.slot, self.journal)
+        finish(MEMBER, self.journal, member.disk)
+        if (database := database_of(member.disk)) != member.database:
+            member.install_snapshot(database)
+        self.database = Database(member.rows, cluster.limits)
+        self.core = Core(
+            slot=member.slot,
+            incarnation=member.incarnation,
+            membership=cluster.membership,
+            journal=self.journal,
+            applied=self.database.applied,
+            now=world.now,
+            random=Random(world.random.getrandbits(64)),
+            timings=cluster.timings,
+            limits=cluster.limits,
+        )
+        self.logic = MemberLogic(self.core, self.journal, self.database, cluster.limits, None, cluster.second_batch_min)
+        self.syncing = False
+
+    @abstractmethod
+    def begin(self) -> None:
+        """Connect to the other members, and start the loops."""
+
+
+class Member[P: MemberProcess](Machine[P]):
     """The machine of one member, and the faults that are scheduled for it."""
 
-    def __init__(self, cluster: "Cluster", slot: int) -> None:
+    def __init__(self, cluster: Environment, slot: int, new_process: Callable[["Member[P]", int], P]) -> None:
         super().__init__(cluster.world, slot)
         self.cluster = cluster
+        self._new_process = new_process
         self.incarnation = incarnation_of(slot)
         self.disk = MemoryDisk()
         self.rows: Rows = Database.create()
-        self.database = bytes(snapshots.NAME_BYTES).hex()
+        self.database = bytes(NAME_BYTES).hex()
         """Name of the snapshot that the rows came from; zeros: they were created here."""
-        self.snapshots: dict[str, snapshots.Snapshot] = {}
+        self.snapshots: dict[str, Snapshot] = {}
         """The snapshots on the disk, by name."""
         self.crash_after: int | None = None
         """The process dies at this crash point, counted from now."""
@@ -56,10 +113,8 @@ class Member(Machine[Process]):
         self.fsyncs_fail = self.full = False
         self.flipped_bit: tuple[Path, int] | None = None
         """A corrupted file, and which bit of it is wrong."""
-        Journal.create(
-            JOURNAL, cluster_id=snapshots.CLUSTER_ID, slot=slot, incarnation=self.incarnation, disk=self.disk
-        )
-        snapshots.create_database_file(self.disk, self.database)
+        Journal.create(JOURNAL, cluster_id=CLUSTER_ID, slot=slot, incarnation=self.incarnation, disk=self.disk)
+        create_database_file(self.disk, self.database)
 
     @property
     def wall_ms(self) -> int:
@@ -74,7 +129,7 @@ class Member(Machine[Process]):
         self.last_pid += 1
         self.disk.on_call = self._on_disk_call
         try:
-            process = Process(self, self.last_pid)
+            process = self._new_process(self, self.last_pid)
         except Crash:
             self.crash()
         except (OSError, Unavailable) as error:  # Unavailable: a full disk, on which a later start may succeed
@@ -97,7 +152,7 @@ class Member(Machine[Process]):
         self.cluster.count("snapshots installed")
         self.cluster.checker.applied(self.slot, snapshot.info.index, snapshot.rows.set_hash)
 
-    def restart(self, process: Process) -> None:
+    def restart(self, process: P) -> None:
         """The process has marked a snapshot for installation and exited; its supervisor starts the next one at once."""
         if self.process is process:
             self.end(power_cut=False)

@@ -6,38 +6,24 @@ notes and the log cut `metaraft.server.member`. The process may die between any 
 """
 
 import math
-import random
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
-from chaos.sim.cluster.database import Database
-from chaos.sim.cluster.host import HostedProcess
+from chaos.sim.cluster.member import Crash, Member, MemberProcess
 from chaos.sim.cluster.network import Network, Stream
-from chaos.sim.cluster.snapshots import CLUSTER_ID, MEMBER, PIECE_BYTES, Frame, Snapshots, database_of
+from chaos.sim.cluster.snapshots import PIECE_BYTES, Frame, Snapshots
 from chaos.sim.oracle.invariants import Violation
-from chaos.sim.oracle.journal_model import WatchedJournal
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.rpc.frames import encode_error
 from metaraft.protocol.messages import LeaderNote, MemberStatus, Method, decode_note, encode
-from metaraft.raft.core import Core, CoreStatus, Ready
+from metaraft.raft.core import CoreStatus, Ready
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.messages import Message, decode_message, encode_message
 from metaraft.server.member import CUT_EVERY_S, NOTE_S
 from metaraft.server.proposals import not_leader
 from metaraft.server.ready_loop import IDLE_S
-from metaraft.server.step import MemberLogic
-from metaraft.snapshot.install import finish
 from metaraft.state.machine import UnknownMeaning
 from metaraft.storage.applier import LINGER_S, SLICE_BYTES_MAX, Executed
-
-if TYPE_CHECKING:
-    from chaos.sim.cluster.member import Member
-
-JOURNAL = MEMBER / "journal"
-
-
-class Crash(Exception):
-    """The simulated process dies at this point."""
 
 
 class _Reply(NamedTuple):
@@ -56,43 +42,12 @@ class _Reply(NamedTuple):
         self.network.send(self.stream, len(body), self.deliver, self.call, False, body)
 
 
-class Process(HostedProcess):
-    """One process of a member. Raises what keeps it from starting."""
+class Process(MemberProcess):
+    """The loops of a member's process. The constructor raises the error that keeps the process from starting."""
 
-    member: "Member"
-
-    def __init__(self, member: "Member", pid: int) -> None:
-        super().__init__(member, pid, member.cluster.network)
-        cluster, world = member.cluster, member.world
-        self.cluster, self.slot = cluster, member.slot
-        self.journal = WatchedJournal.open(
-            JOURNAL,
-            cluster_id=CLUSTER_ID,
-            slot=member.slot,
-            incarnation=member.incarnation,
-            limits=cluster.limits,
-            disk=member.disk,
-        )
-        self.journal.begin(cluster.checker.twins[member.slot], cluster.checker)
-        cluster.checker.opened(member.slot, self.journal)
-        finish(MEMBER, self.journal, member.disk)
-        if (database := database_of(member.disk)) != member.database:
-            member.install_snapshot(database)
-        self.database = Database(member.rows, cluster.limits)
-        self.core = Core(
-            slot=member.slot,
-            incarnation=member.incarnation,
-            membership=cluster.membership,
-            journal=self.journal,
-            applied=self.database.applied,
-            now=world.now,
-            random=random.Random(world.random.getrandbits(64)),
-            timings=cluster.timings,
-            limits=cluster.limits,
-        )
-        self.logic = MemberLogic(self.core, self.journal, self.database, cluster.limits, None, cluster.second_batch_min)
-        self.snapshots = Snapshots(self)
-        self.syncing = False
+    def __init__(self, member: Member[Any], pid: int) -> None:
+        super().__init__(member, pid)
+        self.snapshots = Snapshots(self, self._send_snapshot)
         self._inbox: list[tuple[int, str, Message]] = []
         self._stepping = self._woken = self._applying = self._lingering = False
         self._timer = 0
@@ -141,7 +96,7 @@ class Process(HostedProcess):
         to = self.cluster.members[slot]
         self.network.send(self.channels[slot].outgoing, len(body), to.deliver, Process.receive, self.slot, method, body)
 
-    def send_snapshot(self, slot: int, frame: Frame) -> None:
+    def _send_snapshot(self, slot: int, frame: Frame) -> None:
         """Send a frame of a snapshot transfer."""
         self.member.crash_point()
         self.world.trace(self.member.name, "to S{}: {}", slot, frame)

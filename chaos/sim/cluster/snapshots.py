@@ -8,27 +8,17 @@ product's own code on the simulated disk: the marker (`install.mark`), and what 
 """
 
 import errno
-from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable
+from typing import NamedTuple
 
-from cluster.disk import Disk, write_all
+from chaos.sim.cluster.database import CLUSTER_ID, MEMBER, NAME_BYTES, Snapshot
+from chaos.sim.cluster.member import MemberProcess
+from cluster.disk import write_all
 from cluster.errors import Refused
-from metaraft.rows.lmdb import DATA_FILE
-from metaraft.rows.memory import MemoryRows
 from metaraft.snapshot import install
 from metaraft.snapshot.fetch import RETRY_S
 from metaraft.snapshot.log_retention import LogRetention
 from metaraft.snapshot.snapshot_file import SnapshotInfo
-
-if TYPE_CHECKING:
-    from chaos.sim.cluster.process import Process
-    from chaos.sim.cluster.world import World
-
-CLUSTER_ID = "simulated"
-MEMBER = Path("/member")
-DATABASE = MEMBER / "store" / DATA_FILE
-
-NAME_BYTES = 8
 
 MAKE_S, VERIFY_S, LEAVE_S = 0.2, 0.1, 0.03
 """Mean times to make a snapshot, to verify one, and for a process to exit after it has marked one (chosen: longer than
@@ -36,17 +26,6 @@ in fact, for the most part, so that others act in the meantime)."""
 
 PIECES = 4
 PIECE_BYTES = 2000
-
-
-class Snapshot(NamedTuple):
-    """The database rows as of one entry."""
-
-    info: SnapshotInfo
-    rows: MemoryRows
-
-    @property
-    def name(self) -> str:
-        return self.info.blake3
 
 
 class SnapshotRequest(NamedTuple):
@@ -82,9 +61,10 @@ type Frame = SnapshotRequest | SnapshotOffer | PieceRequest | Piece
 class Snapshots:
     """Both sides of the transfer in one process."""
 
-    def __init__(self, process: "Process") -> None:
+    def __init__(self, process: MemberProcess, send: Callable[[int, Frame], None]) -> None:
         self._process = process
-        self._world: World = process.world
+        self._send = send
+        self._world = process.world
         # of the leader
         self._holds = LogRetention()
         self._snapshot: Snapshot | None = None
@@ -124,7 +104,7 @@ class Snapshots:
             return
         if snapshot is not None and snapshot.info.index >= max(last_index + 1, process.journal.first_index):
             self._holds.use(slot, snapshot.info.index, self._world.now)
-            process.send_snapshot(slot, SnapshotOffer(snapshot))
+            self._send(slot, SnapshotOffer(snapshot))
         elif process.database.applied > last_index:
             if self._taken_at is None:
                 self._taken_at = process.database.applied
@@ -150,7 +130,7 @@ class Snapshots:
         if snapshot is not None and snapshot.name == name:
             self._holds.use(slot, snapshot.info.index, self._world.now)
             if number < PIECES:
-                self._process.send_snapshot(slot, Piece(name, number))
+                self._send(slot, Piece(name, number))
 
     # ---- on a member that lags
 
@@ -166,7 +146,7 @@ class Snapshots:
         if not self._needed:
             return
         if not self._heard:
-            self._process.send_snapshot(self._leader, SnapshotRequest(self._process.journal.last_index))
+            self._send(self._leader, SnapshotRequest(self._process.journal.last_index))
         self._heard = False
         self._process.later(RETRY_S, self._request)
 
@@ -186,7 +166,7 @@ class Snapshots:
                 raise
             return
         self._heard = True
-        process.send_snapshot(self._leader, PieceRequest(snapshot.name, self._pieces))
+        self._send(self._leader, PieceRequest(snapshot.name, self._pieces))
 
     def _start_fetch(self, snapshot: Snapshot) -> None:
         disk = self._process.member.disk
@@ -202,7 +182,7 @@ class Snapshots:
         self._heard = True
         self._pieces += 1
         if self._pieces < PIECES:
-            self._process.send_snapshot(self._leader, PieceRequest(name, self._pieces))
+            self._send(self._leader, PieceRequest(name, self._pieces))
         else:
             self._process.later(self._world.random_delay(VERIFY_S), self._install, self.fetching)
 
@@ -214,7 +194,7 @@ class Snapshots:
         fd = disk.open(install.next_file(MEMBER))
         disk.fsync(fd)
         disk.close(fd)
-        process.send_snapshot(self._leader, PieceRequest(snapshot.name, PIECES))
+        self._send(self._leader, PieceRequest(snapshot.name, PIECES))
         self.fetching = None
         if not self._needed:
             return
@@ -226,20 +206,3 @@ class Snapshots:
             return
         self._world.trace(process.member.name, "marks a snapshot of entry {} for installation", snapshot.info.index)
         process.later(self._world.random_delay(LEAVE_S), process.member.restart, process)
-
-
-def create_database_file(disk: Disk, name: str) -> None:
-    """Create the database file of a new member, durably."""
-    fd = disk.create(DATABASE)
-    write_all(disk, fd, bytes.fromhex(name), 0)
-    disk.fsync(fd)
-    disk.close(fd)
-    disk.sync_directory(DATABASE.parent)
-
-
-def database_of(disk: Disk) -> str:
-    """The name that the member's database file holds."""
-    fd = disk.open(DATABASE)
-    name = disk.read(fd, NAME_BYTES, 0)
-    disk.close(fd)
-    return name.hex()

@@ -2,8 +2,10 @@
 
 from collections.abc import Callable
 
-from chaos.sim.cluster.cluster import TAIL_BYTES_MAX, Cluster
+from chaos.sim.cluster.cluster import Cluster
+from chaos.sim.cluster.environment import TAIL_BYTES_MAX
 from chaos.sim.cluster.member import RESTART_S, SYNC_CALLS, Member
+from chaos.sim.cluster.process import Process
 from chaos.sim.faults.figure_eight import FigureEight
 from chaos.sim.faults.late_answers import LateAnswers
 from chaos.sim.faults.late_snapshot import LateSnapshot
@@ -91,7 +93,7 @@ class Faults:
             self.cluster.count(f"fault: {kind}")
         self.world.at(self.world.random_delay(self._pause_s), self._next)
 
-    def _random_member(self) -> Member:
+    def _random_member(self) -> Member[Process]:
         """Any member, and often the leader, if there is one."""
         leader = self.cluster.leading()
         if leader is not None and self.world.chance(LEADER_CHANCE):
@@ -132,7 +134,7 @@ class Faults:
         ended = [self._end(member, power_cut=power_cut) for member in self.cluster.members.values()]
         return any(ended)
 
-    def _end(self, member: Member, *, power_cut: bool) -> bool:
+    def _end(self, member: Member[Process], *, power_cut: bool) -> bool:
         if member.process is None:
             return False
         member.end(power_cut=power_cut)
@@ -160,7 +162,7 @@ class Faults:
         process, which has read from the page cache what no sync covered."""
         return self._end_syncing(self._random_member(), power_cut=False)
 
-    def _end_syncing(self, member: Member, *, power_cut: bool) -> bool:
+    def _end_syncing(self, member: Member[Process], *, power_cut: bool) -> bool:
         if member.process is None or member.crash_after is not None:
             return False
         member.sync_crash_after = self.world.random.choice(SYNC_CALLS)
@@ -187,7 +189,7 @@ class Faults:
         member.start()
         return True
 
-    def _start(self, member: Member) -> None:
+    def _start(self, member: Member[Process]) -> None:
         if self.going:
             member.start()
 
@@ -362,7 +364,7 @@ class Faults:
         self._after(FAULT_S, self._free_disk, member)
         return True
 
-    def _free_disk(self, member: Member) -> None:
+    def _free_disk(self, member: Member[Process]) -> None:
         member.full = False
         self._start(member)
 
@@ -385,7 +387,7 @@ class Faults:
         self._after(2 * FAULT_S, self._repair, member)
         return True
 
-    def _repair(self, member: Member) -> None:
+    def _repair(self, member: Member[Process]) -> None:
         if self.going:
             member.repair()
 
