@@ -14,6 +14,9 @@ need chromium /usr/bin/chromium
 need chromium-driver /usr/bin/chromedriver
 need systemd /usr/lib/systemd/systemd
 need prometheus /usr/bin/promtool
+need nginx /usr/sbin/nginx
+need haproxy /usr/sbin/haproxy
+need openssl /usr/bin/openssl
 command -v curl >/dev/null || missing="$missing curl"
 command -v java >/dev/null || missing="$missing default-jdk-headless"
 command -v npm >/dev/null || missing="$missing npm"
@@ -24,7 +27,7 @@ if [ "$(id -u)" != 0 ] || ! command -v apt-get >/dev/null; then
   exit 1
 fi
 apt-get update -qq
-case $missing in *prometheus*) # only its programs are needed, not a running server
-  [ ! -d /run/systemd/system ] || systemctl mask --quiet prometheus.service ;;
-esac
+for server in prometheus nginx haproxy; do # only their programs are needed, not running servers
+  case $missing in *$server*) [ ! -d /run/systemd/system ] || systemctl mask --quiet $server.service ;; esac
+done
 DEBIAN_FRONTEND=noninteractive $install >/dev/null

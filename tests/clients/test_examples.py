@@ -1,0 +1,59 @@
+"""The examples of docs/clients.md for boto3 and rclone work as written, with a key that is limited to one bucket."""
+
+import json
+import re
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.clients.environments import environment, program
+from tests.clients.programs import Programs
+from tests.clients.scenarios.steps import new_name
+from tests.clients.store import Store
+
+pytestmark = pytest.mark.clients
+
+PAGE = (Path(__file__).parents[2] / "docs" / "clients.md").read_text(encoding="utf-8")
+
+
+def example(heading: str) -> str:
+    """The first code block below a heading."""
+    return re.search(rf"^## {heading}\n.*?^```\w*\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)[1]
+
+
+@pytest.fixture
+def store(cluster: Store) -> Store:
+    """One run is enough: the tests are about the settings of the clients."""
+    return cluster
+
+
+@pytest.fixture
+def bucket(programs: Programs) -> str:
+    """A new bucket. The programs get the key of a user who may use only this bucket."""
+    name, trilith = new_name("photos"), Path(sys.executable).with_name("trilith")
+    endpoint, operator = (programs.store.roles.access(operator=each).endpoint for each in (False, True))
+    programs(trilith, "mb", name, "--endpoint", endpoint)
+    rights = ("--bucket", name, "--rights", "read,write,delete,list")
+    user = json.loads(programs(trilith, "user", "add", name, *rights, "--endpoint", operator, "--json"))
+    programs.environ |= {
+        "AWS_ENDPOINT_URL": endpoint,
+        "AWS_ACCESS_KEY_ID": user["access_key"],
+        "AWS_SECRET_ACCESS_KEY": user["secret_key"],
+    }
+    (programs.folder / "cat.jpg").write_text("a cat")
+    return name
+
+
+def test_the_example_for_boto3_stores_reads_and_presigns(programs: Programs, bucket: str) -> None:
+    body, link = programs(environment("aws"), "-c", example("boto3").replace("photos", bucket)).splitlines()
+    assert body == "b'a cat'"
+    assert "X-Amz-Signature=" in link
+
+
+def test_the_remote_for_rclone_copies_a_single_file(programs: Programs, bucket: str) -> None:
+    remote = example("rclone").replace("http://127.0.0.1:9000", programs.store.access.endpoint)
+    (programs.folder / "rclone.conf").write_text(remote)
+    rclone = (program("rclone"), "--config", "rclone.conf")
+    programs(*rclone, "copyto", "cat.jpg", f"trilith:{bucket}/cat.jpg")
+    assert programs(*rclone, "cat", f"trilith:{bucket}/cat.jpg") == "a cat"
