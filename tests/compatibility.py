@@ -26,14 +26,29 @@ TESTS = ("tests/api/s3", "tests/security")
 HOSTILE = "tests/api/s3/test_hostile.py"
 
 
-DIFFERENCES = (
-    "- A copy of a multipart object keeps its ETag (`...-2`). Amazon S3 returns the MD5 of all bytes. A copy here",
-    "  references the stored chunks and does not read them.",
-    "- An upload with a COMPOSITE checksum accepts parts without one, and computes it. Amazon S3 refuses them.",
-    "- `If-None-Match` with an ETag on a PUT, and `If-Match` with a `versionId` on a DELETE, are supported. Amazon S3",
-    "  returns 501.",
-    "- `BlockPublicPolicy` and `RestrictPublicBuckets` are off for new buckets. Amazon S3 blocks all public access.",
-)
+INTRODUCTION = """\
+Trilith implements {full} S3 operations. Another {none} operations concern settings that Trilith does not have, and
+report that there is none. The remaining {absent} are refused with 501 `NotImplemented`. [S3 API](s3.md) describes the
+behaviour that all operations share.
+
+Trilith refuses, and never ignores, a request for server-side encryption, object lock, MFA delete, or a storage class
+other than STANDARD.
+
+Some implemented operations differ from Amazon S3:
+
+* A copy of a multipart object keeps the ETag of its source, such as `...-2`. Amazon S3 returns the MD5 of all bytes.
+  Trilith does not compute that MD5, because a copy references the stored chunks without reading them.
+* In an upload with a COMPOSITE checksum, Trilith accepts a part without a checksum, and computes it. Amazon S3 refuses
+  such a part.
+* Trilith supports `If-None-Match` with an ETag on a PUT, and `If-Match` with a `versionId` on a DELETE. Amazon S3
+  returns 501 for both.
+* A new bucket has `BlockPublicPolicy` and `RestrictPublicBuckets` off. Amazon S3 blocks all public access by default.
+
+`make compatibility` generates this page from `api/s3/protocol/operations.py` and from a run of the tests, so do not
+edit it. The page lists a parameter or a header only if a passing test has sent it in a successful request. It lists an
+error only if a passing test has received it. Each operation is also tested with hostile input, in
+`tests/api/s3/test_hostile.py`. The headers and errors that all operations share, for signatures, authorization and
+limits, have separate tests and are not listed."""
 
 
 class Sent(NamedTuple):
@@ -165,18 +180,7 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
     lines = [
         "# S3 compatibility",
         "",
-        f"{len(full)} operations are implemented, {len(none)} return that nothing is configured, {len(absent)} are",
-        "refused with 501 `NotImplemented`. [S3 API](s3.md) describes the behaviour they have in common.",
-        "",
-        "`make compatibility` writes this page from the table of operations (`api/s3/protocol/operations.py`) and the",
-        "tests; do not edit it. It lists a parameter or header only if a passing test has sent it in a successful",
-        "request, and an error only if a passing test has received it. Each operation is also tested with hostile",
-        "input (`tests/api/s3/test_hostile.py`). Headers and errors of all operations (signatures, access, limits)",
-        "have tests of their own.",
-        "",
-        "Differences from Amazon S3:",
-        "",
-        *DIFFERENCES,
+        INTRODUCTION.format(full=len(full), none=len(none), absent=len(absent)),
         "",
         "## Operations",
         "",
@@ -186,7 +190,7 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
         "",
         "## Configurations that cannot be set",
         "",
-        "Reading one returns what Amazon S3 returns when none is configured. Setting one is refused (below).",
+        "These operations respond as Amazon S3 does for a bucket without that configuration.",
         "",
         "| operation | response |",
         "|---|---|",
@@ -195,9 +199,6 @@ def page(seen: Iterable[tuple[str, Sent]]) -> str:
         "## Not implemented",
         "",
         *(f"- {operation.name}" for operation in absent),
-        "",
-        "All operations refuse, and never ignore, requests for server-side encryption, object lock, storage classes",
-        "other than STANDARD, and MFA delete.",
         "",
     ]
     return "\n".join(lines)

@@ -15,6 +15,8 @@ from tests.probe.test_users import as_user
 pytestmark = pytest.mark.probe
 
 PAGE = (Path(__file__).parents[2] / "docs" / "users.md").read_text(encoding="utf-8")
+VARIES = re.compile(r"\d{4}|[A-Za-z0-9]{20}|/srv/|\.\.\.")
+"""Lines of output that have times, ids, keys or paths, or that the page shortens."""
 TRILITH = f'trilith() {{ "{sys.executable}" -P -m api.cli.main "$@"; }}\n'
 
 
@@ -40,15 +42,17 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
     (tmp_path / "cors.json").write_text(json.dumps({"CORSRules": [rule]}))
     (policy,) = blocks("json")
     (tmp_path / "policy.json").write_text(policy)
-    scripts = [block for block in blocks("") if block.startswith("trilith")]
     outputs = {}
-    for number, script in enumerate(scripts):
+    for number, transcript in enumerate(block for block in blocks("") if block.startswith("$ trilith")):
+        script = "\n".join(re.findall(r"^\$ (.*)$", transcript, re.MULTILINE))
         outputs[script] = shell(cluster, tmp_path, script)
+        shown = [line for line in transcript.splitlines() if not line.startswith("$ ") and not VARIES.search(line)]
+        assert [line for line in shown if line not in outputs[script].splitlines()] == []
         if number == 0:
             shell(cluster, tmp_path, "trilith put cat.jpg photos")
     users, links, policies = (
-        next(output for script, output in outputs.items() if command in script)
-        for command in ("trilith user add", "trilith share", "trilith policy")
+        "".join(output for script, output in outputs.items() if command in script)
+        for command in ("trilith user list", "trilith share", "trilith policy")
     )
     assert "app  all on photos" in users
     assert "ann  all in its own account" in users
