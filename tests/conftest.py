@@ -35,6 +35,8 @@ MEMORY_FREE_MIN = 4 << 30
 
 _CLIENTS = PurePosixPath("tests/clients")
 
+pytest_plugins = ["tests.steady"]
+
 
 class _ByFile(LoadScopeScheduling):
     """Assigns all tests of a file to one worker."""

@@ -2,7 +2,6 @@
 memory."""
 
 import errno
-import os
 import shutil
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
@@ -11,7 +10,6 @@ from pathlib import Path
 
 import msgspec
 import trio
-from blake3 import blake3
 
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
@@ -23,7 +21,6 @@ from chunkd.protocol.client import ChunkClient
 from chunkd.server import ChunkServer
 from chunkd.store.layout import prepare
 from cluster.config import Config
-from cluster.disk import Disk as DaemonDisk
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from metaraft.protocol.base import Command, Done, Query
@@ -37,6 +34,7 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import Result
 from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
+from tests.chunkd.sparse_disk import SparseDisk
 from tests.polling import until
 
 BUCKET = Bucket(name="b", bucket_id=1, space=1, created_ms=0, owner="root", scheme=Replicated(3))
@@ -111,7 +109,7 @@ class SpaceMetadata(FakeMetadata):
         return ObjectFound(BUCKET, version, holders)
 
 
-class GatedFiles(DaemonDisk):
+class GatedFiles(SparseDisk):
     """A disk whose fsync and reads block while its gate is closed."""
 
     def __init__(self) -> None:
@@ -263,12 +261,16 @@ async def running_daemons(
     with trio.fail_after(most_s):
         async with trio.open_nursery() as nursery:
             made = ChunkDaemons(config, nursery, metadata, nodes if configured is None else configured)
+            started = list(range(nodes) if up is None else up)
+            for number in started:  # first, so that no client has to retry
+                await nursery.start(made._run_daemon, number)
             await nursery.start(made.nodes.run)
             await nursery.start(made.writer.run)
             await nursery.start(made.reader.run)
             try:
-                for number in range(nodes) if up is None else up:
-                    await made.start(number)
+                for number in started:
+                    if number < made.configured:
+                        await made.clients[number].wait_connected()
                 await made.nodes.wait_registered()
                 yield made
             finally:
@@ -282,8 +284,3 @@ async def packets(data: bytes, size: int = 65536) -> AsyncIterator[bytes]:
     for start in range(0, len(data), size):
         yield data[start : start + size]
         await trio.lowlevel.checkpoint()
-
-
-def random_bytes(size: int) -> bytes:
-    """Random bytes, so that no chunk is known already."""
-    return blake3(os.urandom(32)).digest(size)  # five times faster than the kernel's

@@ -33,6 +33,7 @@ from cluster.sealing import ClusterKeys, FormerKey, Sealer
 from metaraft.protocol.iam.commands import AddUser
 from metaraft.protocol.iam.model import AccessKey, User
 from tests.api.local_metadata import FakeMetadata
+from tests.polling import until
 
 OLD, NEW = b"o" * 32, b"n" * 32
 
@@ -113,9 +114,9 @@ async def test_the_root_secret_is_replaced_without_refusing_either(
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(watch)
-            until = await trio.to_thread.run_sync(lambda: change_root(node.config, "a-new-secret"))
+            valid_until = await trio.to_thread.run_sync(lambda: change_root(node.config, "a-new-secret"))
             done.set()
-        assert until >= time.time() + key_files.OVERLAP_S - 600
+        assert valid_until >= time.time() + key_files.OVERLAP_S - 600
         assert await node.opens(*token)
         await trio.to_thread.run_sync(lambda: change_root(node.config, "another-secret", revoke=True))
         assert [await node.accepts(name, one) for one in (old, "a-new-secret", "another-secret")] == [

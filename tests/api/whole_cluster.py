@@ -5,11 +5,12 @@ The metadata is in memory (`tests.metaraft.memory_member`), unless a test asks f
 
 import base64
 import contextlib
-import subprocess
+import shutil
 import tempfile
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import trio
@@ -26,9 +27,11 @@ from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member
 from metaraft.storage.member_folder import prepare
 from tests.chunkd.daemon import node_store
+from tests.chunkd.sparse_disk import SparseDisk
 from tests.http_response import HttpResponse
 from tests.metaraft.memory_member import MemoryMember
 from tests.polling import PATIENCE_S, until
+from tests.steady import skip_idle_time
 
 ACCESS, SECRET = "TESTACCESS", "test-secret-test-secret"
 CLUSTER_KEY = bytes(range(32))
@@ -71,13 +74,13 @@ class WholeCluster:
             if isinstance(node, MemberConfig) and self._memory is not None:
                 await self._memory.run(task_status=task_status)
             elif isinstance(node, MemberConfig):
-                member = Member(self.config, node, me)
+                member = Member(self.config, node, me, random=Random(node.slot))
                 with contextlib.closing(member):
                     async with trio.open_nursery() as nursery:
                         await nursery.start(member.run)
                         task_status.started()
             elif isinstance(node, ChunkdConfig):
-                with node_store(self.config, node) as store:
+                with node_store(self.config, node, SparseDisk()) as store:
                     async with trio.open_nursery() as nursery:
                         await nursery.start(ChunkServer(store, node, self.config, me).run)
                         task_status.started()
@@ -250,6 +253,8 @@ async def running_cluster(
         **timings,
     )
     try:
+        if members > 1:
+            skip_idle_time()  # elections
         memory = None if members else MemoryMember(config, config.member[0])
         for member in config.member[:members]:
             prepare(config, member)
@@ -273,7 +278,7 @@ async def running_cluster(
     finally:
         with trio.CancelScope(shield=True):  # threads of cancelled tasks still write there
             await until(lambda: not trio.to_thread.current_default_thread_limiter().borrowed_tokens)
-        subprocess.run(["rm", "-rf", "--", root], check=True)  # noqa: ASYNC221 - the run ends; faster than Python
+        shutil.rmtree(root)
 
 
 def refused(answer: HttpResponse, status: int, code: str) -> dict[str, object]:

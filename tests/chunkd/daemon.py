@@ -2,7 +2,6 @@
 
 import itertools
 import os
-import secrets
 import tempfile
 from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, contextmanager, suppress
@@ -18,6 +17,7 @@ from cluster.config import ChunkdConfig, Config, MemberConfig
 from cluster.disk import Disk
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
+from tests.chunkd.sparse_disk import SparseDisk
 
 CLUSTER = "test-cluster"
 
@@ -72,7 +72,7 @@ def node_store(config: Config, node: ChunkdConfig, disk: Disk | None = None) -> 
     """A node's store, prepared if needed, closed at the end."""
     directory = config.path(node.directory)
     if not directory.exists():
-        prepare(directory, config.cluster_id, node.disk_id)
+        prepare(directory, config.cluster_id, node.disk_id, disk=SparseDisk() if isinstance(disk, SparseDisk) else None)
     store = Store(
         directory,
         cluster_id=config.cluster_id,
@@ -108,11 +108,6 @@ async def daemon(
                 await client.wait_connected()
             yield client, store
             nursery.cancel_scope.cancel()
-
-
-def random_bytes(size: int) -> bytes:
-    """Bytes that no other test has stored."""
-    return secrets.token_bytes(min(size, 64)) + os.urandom(max(0, size - 64))
 
 
 def soon(seconds: float = 30.0) -> float:

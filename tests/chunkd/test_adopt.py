@@ -2,6 +2,7 @@
 
 import os
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -13,13 +14,13 @@ from cluster.disk import lock_folder
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
-from tests.chunkd.daemon import CLUSTER, open_disk, random_bytes
+from tests.chunkd.daemon import CLUSTER, open_disk
 from tests.disk import FaultyDisk, PowerCut
 
 DISK = "0" * 32
 NEW = "new-cluster"
 STEPS_MAX = 60
-KEPT, DELETED, BAD = random_bytes(100_000), random_bytes(1000), random_bytes(2000)
+KEPT, DELETED, BAD = Random(1).randbytes(100_000), Random(2).randbytes(1000), Random(3).randbytes(2000)
 
 
 def old_disk(root: Path) -> None:

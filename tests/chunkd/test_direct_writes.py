@@ -11,8 +11,9 @@ from chunkd.protocol.chunk_format import PIECE_BYTES, encode_header, name_chunk
 from cluster.errors import Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
 from cluster.rpc.shared_memory import SharedMemory
-from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
+from tests.chunkd.daemon import daemon, make_config, soon
 from tests.disk import FaultyDisk
+from tests.seeded import random_bytes
 
 SECTOR_BYTES = 4096
 

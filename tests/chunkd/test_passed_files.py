@@ -18,9 +18,10 @@ from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Timings
 from cluster.rpc.server import TransferStream
 from cluster.rpc.shared_memory import SharedMemory, create_memory_file
 from tests.chunkd.chunk_files import flip
-from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
+from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
 from tests.cluster.rpc.connection_pair import open_files
+from tests.seeded import random_bytes
 
 type SetCached = Callable[[int], None]
 

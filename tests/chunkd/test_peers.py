@@ -15,8 +15,9 @@ from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Channel
 from tests.chunkd.chunk_files import flip
-from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
+from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, put
+from tests.seeded import random_bytes
 
 
 async def test_a_daemon_copies_chunks_from_another_one(tmp_path: Path) -> None:

@@ -17,8 +17,9 @@ from chunkd.protocol.client import ChunkClient
 from cluster.config import Config, dump
 from cluster.identity import NodeIdentity
 from tests.chunkd.chunk_files import flip
-from tests.chunkd.daemon import make_config, random_bytes, soon
+from tests.chunkd.daemon import make_config, soon
 from tests.chunkd.transfers import get, put
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 

@@ -17,9 +17,10 @@ from cluster.identity import NodeIdentity
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits
 from cluster.rpc.server import Request
 from tests.chunkd.chunk_files import corrupt, flip
-from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
+from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
 from tests.disk import FaultyDisk
+from tests.seeded import random_bytes
 
 
 def files_under(root: Path, folder: str) -> list[str]:

@@ -12,8 +12,9 @@ from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
 from tests.chunkd.chunk_files import flip
-from tests.chunkd.daemon import daemon, make_config, random_bytes, soon
+from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
+from tests.seeded import random_bytes
 
 
 @pytest.mark.parametrize("size", [1, BLOCK_BYTES + 1, CALL_BYTES_MAX, CALL_BYTES_MAX + 1])

@@ -1,10 +1,10 @@
 """Files and folders for clients to store, and their comparison."""
 
 import hashlib
-import os
 from pathlib import Path
 
 from tests.clients.scenarios.steps import MIB, content
+from tests.seeded import random_bytes
 
 GIB = 1024 * MIB
 
@@ -30,7 +30,7 @@ def large_file(file: Path, size: int = GIB) -> Path:
     """Write a file of random bytes, so that none of its chunks is stored yet."""
     with file.open("wb") as opened:
         for _ in range(size // (16 * MIB)):
-            opened.write(os.urandom(16 * MIB))
+            opened.write(random_bytes(16 * MIB))
     return file
 
 

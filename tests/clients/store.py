@@ -4,7 +4,6 @@ It runs without a supervisor, so a killed process stays dead until the test star
 """
 
 import io
-import os
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -22,6 +21,7 @@ from cluster.ports import free_ports
 from tests.clients.scenarios.steps import MIB
 from tests.patience import patient
 from tests.polling import block_until
+from tests.seeded import random_bytes
 
 
 def roles_with_https(folder: Path) -> Roles:
@@ -108,7 +108,7 @@ class Store:
 
     def wait_writable(self) -> None:
         """Wait until the write of a chunk is acknowledged."""
-        body = partial(io.BytesIO, os.urandom(MIB))
+        body = partial(io.BytesIO, random_bytes(MIB))
 
         def write() -> bool:
             with Client(self.access) as client:

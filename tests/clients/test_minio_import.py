@@ -1,7 +1,6 @@
 """docs/migration.md with a real MinIO: `mc` fills it, and reads both stores. conda-forge has both programs."""
 
 import json
-import os
 import shutil
 import sys
 from base64 import b64encode
@@ -15,6 +14,7 @@ from tests.clients.files import large_file
 from tests.clients.programs import Client, Programs
 from tests.clients.scenarios.steps import MIB, new_name
 from tests.clients.store import Store
+from tests.seeded import random_bytes
 
 pytestmark = [
     pytest.mark.clients,
@@ -40,7 +40,7 @@ def minio(programs: Programs) -> Iterator[str]:
         "MINIO_ROOT_USER": ROOT,
         "MINIO_ROOT_PASSWORD": SECRET,
         "MINIO_COMPRESSION_ENABLE": "on",
-        "MINIO_KMS_SECRET_KEY": f"key:{b64encode(os.urandom(32)).decode()}",
+        "MINIO_KMS_SECRET_KEY": f"key:{b64encode(random_bytes(32)).decode()}",
         "SOURCE_ACCESS_KEY_ID": ROOT,
         "SOURCE_SECRET_ACCESS_KEY": SECRET,
         "MC_HOST_old": f"http://{ROOT}:{SECRET}@{address}",

@@ -27,6 +27,7 @@ from tests.clients.prometheus import Prometheus, scraping
 from tests.folders import short_folder
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.clients
 
@@ -66,7 +67,7 @@ def test_each_panel_shows_data(cluster: LocalCluster, prometheus: Prometheus) ->
     assert len(waiting) > 30
     deadline = time.monotonic() + 150
     while waiting:
-        http("PUT", "/objects/a", os.urandom(100_000))
+        http("PUT", "/objects/a", random_bytes(100_000))
         assert http("GET", "/objects/a").status == 200
         assert http("GET", "/objects/none").status == 404
         assert http.s3("GET", "/default/a").status == 200
@@ -156,7 +157,7 @@ def test_a_low_limit_of_open_files_raises_an_alert(cluster: LocalCluster, promet
 
 def test_a_disk_at_its_capacity_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
     block_until(cluster.all_up, logs=cluster.logs)
-    assert Http(cluster.access())("PUT", "/objects/large", os.urandom(3 * CHUNK_BYTES)).status == 201
+    assert Http(cluster.access())("PUT", "/objects/large", random_bytes(3 * CHUNK_BYTES)).status == 201
     cluster.set_limits(disk_reserve_bytes=0)  # so that the command accepts a small capacity
     change = ("node", "set", "chunk-3", "--dir", str(cluster.folder), "--capacity")
     cluster.command(*change, str(2 * CHUNK_BYTES))
@@ -170,7 +171,7 @@ def test_a_disk_at_its_capacity_raises_alerts(cluster: LocalCluster, prometheus:
 
 
 def test_a_chunk_without_a_good_replica_raises_alerts(cluster: LocalCluster, prometheus: Prometheus) -> None:
-    http, data = Http(cluster.access()), os.urandom(300_000)
+    http, data = Http(cluster.access()), random_bytes(300_000)
     block_until(cluster.all_up, logs=cluster.logs)
     assert http("PUT", "/objects/corrupt", data).status == 201
 

@@ -1,6 +1,5 @@
 """Secrets at rest: only their own cluster key decrypts them, and only for their own access key."""
 
-import os
 from dataclasses import replace
 from datetime import UTC, datetime
 
@@ -10,6 +9,7 @@ from hypothesis import strategies as st
 
 from cluster.errors import Corrupt
 from cluster.sealing import ClusterKeys, FormerKey, Sealer
+from tests.seeded import random_bytes
 
 SEALER = Sealer(bytes(32))
 ASCII = st.text(st.characters(min_codepoint=33, max_codepoint=126), min_size=1, max_size=128)
@@ -59,13 +59,13 @@ def test_a_secret_is_not_decrypted_for_another_access_key() -> None:
 
 
 def test_another_cluster_key_is_distinguished_from_corruption() -> None:
-    other = Sealer(os.urandom(32))
+    other = Sealer(random_bytes(32))
     with pytest.raises(Corrupt, match="another cluster key"):
         other.unseal(SEALER.seal("a-secret-key", "AK"), "AK")
 
 
 def test_a_mark_is_of_one_secret_and_one_cluster() -> None:
-    other = Sealer(os.urandom(32))
+    other = Sealer(random_bytes(32))
     assert SEALER.mark("secret-1") == SEALER.mark("secret-1")
     assert len({SEALER.mark("secret-1"), SEALER.mark("secret-2"), other.mark("secret-1")}) == 3
 

@@ -1,7 +1,6 @@
 """Members for tests: in this trio run, or as real processes, over Unix sockets in a short folder."""
 
 import os
-import secrets
 import signal
 import subprocess
 import sys
@@ -9,6 +8,7 @@ from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from pathlib import Path
+from random import Random
 
 import trio
 
@@ -24,6 +24,8 @@ from metaraft.snapshot.install import RestartToInstall
 from metaraft.storage.member_folder import prepare
 from tests.folders import short_folder
 from tests.polling import PATIENCE_S
+from tests.seeded import random_bytes
+from tests.steady import skip_idle_time
 
 SMALL = Limits(map_bytes=64 * MIB, free_bytes_min=0, free_percent_min=0.0)
 """Limits of a test cluster: a small map, and any disk will do."""
@@ -36,13 +38,13 @@ def cluster_folder(*, members: int = 3, limits: Limits = SMALL, timings: Timings
         (folder / "s").mkdir(mode=0o700)
         made = Config(
             format=FORMAT,
-            cluster_id=secrets.token_hex(16),
+            cluster_id=random_bytes(16).hex(),
             founding_level=LEVEL,
             member=tuple(
                 MemberConfig(
                     name=f"meta-{slot}",
                     slot=slot,
-                    incarnation=secrets.token_hex(16),
+                    incarnation=random_bytes(16).hex(),
                     listen=f"unix:s/{slot}",
                     directory=f"meta-{slot}",
                 )
@@ -97,6 +99,7 @@ class Members:
     """Members in this trio run, started and stopped by slot. A stop is a crash: nothing is synced or drained."""
 
     def __init__(self, config: Config, nursery: trio.Nursery) -> None:
+        skip_idle_time()  # elections, and the members' work of each second
         self.config = config
         self.running: dict[int, Member] = {}
         self.installed: list[int] = []
@@ -132,7 +135,7 @@ class Members:
         """Run a member once. True: it ended to install a snapshot."""
         again = False
         node = next(member for member in self.config.member if member.slot == slot)
-        member = Member(self.config, node, identity(self.config, node.name))
+        member = Member(self.config, node, identity(self.config, node.name), random=Random(slot))
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(member.run)

@@ -1,7 +1,6 @@
 """The replicas of a daemon that stays down are made on other disks, and surplus ones are dropped when it returns. What
 was written during a short outage gets its replicas when that ends."""
 
-import os
 import signal
 from collections import Counter
 from pathlib import Path
@@ -15,6 +14,7 @@ from cluster.local.create import Shape
 from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -33,7 +33,7 @@ def test_a_daemon_that_stays_down_is_replaced_until_it_returns(folder: Path) -> 
     cluster.set_timings(absent_after_s=5.0, horizon_s=10.0)
     with cluster:
         http = Http(cluster.access())
-        bodies = {f"k{size}": os.urandom(size) for size in SIZES for _ in range(3)}
+        bodies = {f"k{size}": random_bytes(size) for size in SIZES for _ in range(3)}
         for key, body in bodies.items():
             assert http("PUT", f"/objects/{key}", body).status == 201
         chunks = sum(-(-size // 2**23) for size in SIZES)
@@ -75,7 +75,7 @@ def test_chunks_written_during_a_short_outage_get_their_replicas_when_it_ends(fo
         for name in DAEMONS[:2]:
             roles.stop(name)
         for number in range(10):
-            assert http("PUT", f"/objects/k{number}", os.urandom(100_000)).status == 201
+            assert http("PUT", f"/objects/k{number}", random_bytes(100_000)).status == 201
         for name in DAEMONS[:2]:
             roles.start(name)
 

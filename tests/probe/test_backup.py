@@ -23,6 +23,7 @@ from tests.load import load_in_threads
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -63,7 +64,7 @@ class Content:
     def put_chunk(self, site: Site, key: str, size: int) -> None:
         """Store an object of one chunk, and note the name of its chunk file."""
         before = {file.name for file in chunk_files(site.folder)}  # names: a late replica of these may still arrive
-        self.put(site, f"/objects/{key}", os.urandom(size))
+        self.put(site, f"/objects/{key}", random_bytes(size))
         (self.chunk_of[key],) = {file.name for file in chunk_files(site.folder)} - before
 
     def check(self, site: Site) -> None:
@@ -87,11 +88,11 @@ def fill(site: Site) -> Content:
     content, http = Content(), site.http
     content.put(site, "/objects/small", b"inline")
     content.put(site, "/objects/empty", b"")
-    content.put(site, "/objects/large", os.urandom(20 * MIB))
+    content.put(site, "/objects/large", random_bytes(20 * MIB))
     content.put_chunk(site, "one-chunk", 3 * MIB)
     content.put_chunk(site, "deleted-later", 2 * MIB)
     upload = http("POST", "/buckets/default/uploads?key=parts").json["upload_id"]
-    parts = [os.urandom(6 * MIB), os.urandom(MIB)]
+    parts = [random_bytes(6 * MIB), random_bytes(MIB)]
     for number, part in enumerate(parts, 1):
         reply = http("PUT", f"/buckets/default/uploads/{upload}/parts/{number}?key=parts", part)
         assert reply.status in (200, 201), reply
@@ -100,7 +101,7 @@ def fill(site: Site) -> Content:
     site.trilith("mb", "versions", "--dir", site.folder)
     site.trilith("versioning", "versions", "enable", "--dir", site.folder)
     for number in range(3):
-        data = os.urandom(10_000 * (number + 1))
+        data = random_bytes(10_000 * (number + 1))
         reply = content.put(site, "/buckets/versions/objects/k", data)
         content.objects[f"/buckets/versions/objects/k?version={reply.headers['x-version-id']}"] = digest(data)
     assert http.s3("PUT", "/versions?cors=", CORS).status == 200
@@ -115,7 +116,7 @@ def writing(site: Site) -> Iterator[dict[str, str]]:
     http, acknowledged = site.http, {}
 
     def write(writer: int, number: int) -> None:
-        data = os.urandom((100, 50_000, 300_000)[number % 3])
+        data = random_bytes((100, 50_000, 300_000)[number % 3])
         path = f"/objects/load/{writer}/{number}"
         if http("PUT", path, data).status == 201:
             acknowledged[path] = digest(data)
@@ -187,7 +188,7 @@ def test_a_restored_cluster_has_all_that_was_acknowledged_before_the_snapshot(re
 
 def test_a_restored_cluster_accepts_writes_with_far_higher_revisions_and_can_be_saved(restored: Restored) -> None:
     site = restored.site
-    data = os.urandom(10 * MIB)
+    data = random_bytes(10 * MIB)
     assert site.http("PUT", "/objects/new", data).status == 201
     assert site.http("GET", "/objects/new").body == data
     version = site.http("PUT", "/buckets/versions/objects/new", b"newer").headers["x-version-id"]

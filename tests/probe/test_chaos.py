@@ -1,8 +1,7 @@
 """Fault injection on real processes: paused processes, bad networks, wrong clocks. The long tests have more faults."""
 
-import os
-import random
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -10,12 +9,13 @@ from chaos.faults import clocks, kills, partitions, pauses
 from chaos.faults.schedule import Extent
 from chaos.harness.network import Network
 from chaos.load.run_log import Run
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
 
 def seed() -> int:
-    return int.from_bytes(os.urandom(4))
+    return int.from_bytes(random_bytes(4))
 
 
 def ignore(_: str) -> None:
@@ -39,7 +39,7 @@ async def test_a_leader_without_a_majority_serves_nothing_and_corrupt_bytes_only
     folder: Path,
 ) -> None:
     drawn = seed()
-    async with Network.running(folder, random.Random(drawn)) as network:
+    async with Network.running(folder, Random(drawn)) as network:
         run = await partitions.run_in(
             network, "minority", Extent(1), seconds=(3.2, 3.2), seed=drawn, clients=8, say=ignore
         )

@@ -21,6 +21,7 @@ from cluster.exit_codes import CommandExit
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -65,7 +66,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         chunk: dict[str, str] = {}
         for key in ("whole", "missing", "corrupt", "lost"):
             before = chunk_files(folder)
-            assert http("PUT", f"/objects/{key}", os.urandom(20_000)).status == 201
+            assert http("PUT", f"/objects/{key}", random_bytes(20_000)).status == 201
             block_until(lambda before=before: len(new := chunk_files(folder).keys() - before.keys()) == 1 and new)
             (chunk[key],) = chunk_files(folder).keys() - before.keys()
         assert http("PUT", "/objects/whole-too", http("GET", "/objects/whole").body).status == 201

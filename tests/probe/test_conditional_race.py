@@ -6,14 +6,13 @@ only the winner's write had an effect.
 """
 
 import http.client
-import os
-import random
 import threading
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -22,6 +21,7 @@ from chaos.harness.processes import Roles
 from tests.http_response import HttpResponse
 from tests.polling import block_until
 from tests.probe.conftest import Http, leader_of
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -49,7 +49,7 @@ class Racers:
     def __init__(self, roles: Roles, seed: int) -> None:
         self._roles = roles
         self._http = Http(roles.access())
-        self._random = random.Random(seed)
+        self._random = Random(seed)
         self._pool = ThreadPoolExecutor(CLIENTS + 1)
         self.races = 0
         self.kills = 0
@@ -61,7 +61,7 @@ class Racers:
 
     def put(self, target: str, body: bytes, headers: dict[str, str] | None = None) -> Outcome:
         """Send a PUT, and retry it while there is no response or 503."""
-        named = {"amz-sdk-invocation-id": os.urandom(16).hex(), **(headers or {})}
+        named = {"amz-sdk-invocation-id": random_bytes(16).hex(), **(headers or {})}
 
         def send() -> HttpResponse:
             try:

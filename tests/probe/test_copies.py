@@ -1,7 +1,6 @@
 """The number of copies of a bucket changes while clients write and read it: no request fails, and nothing is lost."""
 
 import json
-import os
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -14,6 +13,7 @@ from chaos.harness.local_cluster import LocalCluster
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -30,7 +30,7 @@ def clients(http: Http, bodies: dict[str, bytes], failures: list[str]) -> Iterat
     """Two clients that write new objects and read old ones."""
 
     def work(client: int, number: int) -> None:
-        key, body = f"new-{client}-{number}", os.urandom(SIZES[number % len(SIZES)])
+        key, body = f"new-{client}-{number}", random_bytes(SIZES[number % len(SIZES)])
         if (stored := http("PUT", f"/objects/{key}", body)).status != 201:
             failures.append(f"PUT {key}: {stored.status} {stored.body!r}")
         bodies[key] = body
@@ -48,7 +48,7 @@ def test_the_number_of_copies_changes_under_load(folder: Path) -> None:
     cluster.set_timings(horizon_s=30.0, trash_s=0.0)
     with cluster:
         http = Http(cluster.access())
-        bodies = {f"old-{size}-{number}": os.urandom(size) for size in SIZES for number in range(3)}
+        bodies = {f"old-{size}-{number}": random_bytes(size) for size in SIZES for number in range(3)}
         for key, body in bodies.items():
             assert http("PUT", f"/objects/{key}", body).status == 201
         block_until(lambda: {*replicas(cluster).values()} == {3}, logs=cluster.logs)

@@ -1,6 +1,5 @@
 """Data is synced to disk before a PUT is acknowledged: strace records the system calls of all daemons and members."""
 
-import os
 import re
 import shutil
 import time
@@ -12,6 +11,7 @@ import pytest
 from chaos.harness.processes import Roles
 from tests.patience import patient
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -75,7 +75,7 @@ def synced_journals(traces: Path, begin: float, end: float) -> int:
 
 @pytest.mark.guarantee
 def test_chunks_directories_and_journals_are_synced_before_the_response(traces: Path, http_to: Http) -> None:
-    begin, end = timed_put(http_to, "large", os.urandom(1_000_000))
+    begin, end = timed_put(http_to, "large", random_bytes(1_000_000))
     stored = 0
     for n in (1, 2, 3):
         texts = [text for text, _ in calls(traces / f"chunk-{n}.trace", begin, end)]

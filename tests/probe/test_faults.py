@@ -30,6 +30,7 @@ from metaraft.protocol.queries.objects import GetObject
 from tests.patience import patient
 from tests.polling import block_until, until
 from tests.probe.conftest import Http, leader_of
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -66,7 +67,7 @@ async def test_kill_9_under_load_loses_nothing(folder: Path) -> None:
 @pytest.mark.usefixtures("default_timings")
 @pytest.mark.parametrize("which", ["leader", "follower"])
 def test_reads_and_writes_work_without_one_member_and_one_chunk_daemon(roles: Roles, http_to: Http, which: str) -> None:
-    body = os.urandom(20_000_000)
+    body = random_bytes(20_000_000)
     assert http_to("PUT", "/objects/before", body).status in (200, 201)
     leader = leader_of(roles)
     victim = leader if which == "leader" else next(m.name for m in roles.config.member if m.name != leader)
@@ -140,7 +141,7 @@ def truncate(file: Path) -> None:
 def test_corrupt_replicas_are_skipped_and_never_served(
     roles: Roles, http_to: Http, corrupt: Callable[[Path], None]
 ) -> None:
-    body = os.urandom(10_000_000)
+    body = random_bytes(10_000_000)
     nodes = [node.name for node in roles.config.chunkd]
     assert http_to("PUT", "/objects/x", body).status in (200, 201)
     chunk_ids = trio.run(wait_for_replicas, roles.config, "x", 3)
@@ -219,7 +220,7 @@ def test_an_aborted_upload_creates_no_object(roles: Roles, http_to: Http) -> Non
 
 
 def test_uploads_succeed_when_a_chunk_daemon_is_killed_meanwhile(roles: Roles, http_to: Http) -> None:
-    bodies = {f"k{n}": os.urandom(12_000_000) for n in range(6)}
+    bodies = {f"k{n}": random_bytes(12_000_000) for n in range(6)}
     results: dict[str, int] = {}
 
     def put(key: str) -> None:

@@ -18,6 +18,7 @@ from cluster.exit_codes import CommandExit
 from tests import folders
 from tests.api.cli.importing.buckets import content, put, put_parts
 from tests.polling import block_until
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -35,7 +36,7 @@ def fill(client: S3Client) -> None:
         put(client, "history", f"ü{number % 8}", b"%d" % number * 5000, x_amz_tagging=f"number={number}")
         if number % 5 == 0:
             client.call("DELETE", f"/history/%C3%BC{number % 8}").body()
-    put_parts(client, "history", "parts", os.urandom(5 << 20), os.urandom(5 << 20), b"end")
+    put_parts(client, "history", "parts", random_bytes(5 << 20), random_bytes(5 << 20), b"end")
 
 
 def test_a_killed_import_continues_and_ends_equal(tmp_path: Path) -> None:

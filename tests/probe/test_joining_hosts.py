@@ -16,6 +16,7 @@ from cluster.process import read_pid
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.namespaces import NEEDED, address_of, command_line, connected_hosts, name_of, trilith
+from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.probe, NEEDED]
 
@@ -161,7 +162,7 @@ def test_the_cluster_key_is_not_replaced_before_the_other_hosts_have_the_new_one
 def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> None:
     assert sorted(hosts.members(2).values()) == [address_of(host) for host in (1, 2, 3)]
     data = tmp_path / "data"
-    data.write_bytes(os.urandom(300_000))
+    data.write_bytes(random_bytes(300_000))
     hosts.run(2, "put", str(data), "default/before")
     hosts.lose(2)
     for host in (1, 3):
@@ -174,7 +175,7 @@ def test_three_hosts_survive_the_loss_of_one(hosts: Hosts, tmp_path: Path) -> No
 @pytest.mark.long
 def test_a_host_is_added_and_another_one_replaces_the_lost_one(hosts: Hosts, tmp_path: Path) -> None:
     data = tmp_path / "data"
-    data.write_bytes(os.urandom(300_000))
+    data.write_bytes(random_bytes(300_000))
     hosts.lose(2)
     hosts.run(1, "put", str(data), "default/kept")
     with hosts.invitation() as token:

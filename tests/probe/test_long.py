@@ -1,6 +1,5 @@
 """Tests of memory use that take minutes: the largest body of one request, and many slow uploads."""
 
-import os
 import socket
 import time
 
@@ -8,6 +7,7 @@ import pytest
 
 from chaos.harness.processes import Roles
 from tests.load import load_in_threads
+from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.probe, pytest.mark.long]
 
@@ -18,7 +18,7 @@ def test_a_body_of_5_gib_uses_less_than_100_mib_of_memory(roles: Roles) -> None:
     access = roles.access()
     host, _, port = access.endpoint.removeprefix("http://").partition(":")
     size = 5 * GIB
-    piece = bytearray(os.urandom(1024 * 1024))
+    piece = bytearray(random_bytes(1024 * 1024))
     baseline = roles.resident_bytes("api-1")
     sizes = []
     with (

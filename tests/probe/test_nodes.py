@@ -1,6 +1,5 @@
 """Chunk daemons join and leave a running cluster."""
 
-import os
 import shutil
 import subprocess
 from collections.abc import Awaitable, Callable, Iterator
@@ -22,6 +21,7 @@ from metaraft.protocol.messages import SERVICE, Method
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -50,7 +50,7 @@ def writing(cluster: LocalCluster, prefix: str) -> Iterator[dict[str, bytes]]:
     http = Http(cluster.access())
 
     def write(number: int) -> None:
-        name, data = f"{prefix}{number}", os.urandom(SIZE)
+        name, data = f"{prefix}{number}", random_bytes(SIZE)
         status = http("PUT", f"/objects/{name}", data, timeout_s=60).status
         if status != 201:
             refused.append(status)
@@ -87,7 +87,7 @@ def soon() -> float:
 
 async def copy_from_new(config: Config) -> None:
     """The first daemon, which is older than the last one, copies a chunk from it."""
-    me, data = operator_identity(config), os.urandom(SIZE)
+    me, data = operator_identity(config), random_bytes(SIZE)
     chunk_id, hashes = name_chunk(data)
     old, new = (ChunkClient(config.chunkd[number], config, me) for number in (0, -1))
     await connected(new, lambda: new.put(chunk_id, hashes, data, seen=1, deadline=soon()))
@@ -187,5 +187,5 @@ def test_capacities_and_weights_limit_writes_and_the_status_says_so(folder: Path
         assert cluster.status()["state"] == "degraded"
         cluster.node("drain", "chunk-2", "--force")
         assert cluster.status()["state"] == "unavailable"
-        block_until(lambda: http("PUT", "/objects/a", os.urandom(SIZE)).status == 503, logs=cluster.logs)
+        block_until(lambda: http("PUT", "/objects/a", random_bytes(SIZE)).status == 503, logs=cluster.logs)
         block_until(lambda: http("GET", "/minio/health/cluster", key=False).status == 503, logs=cluster.logs)

@@ -1,7 +1,6 @@
 """A cluster runs on a Python that was built for old systems, which lacks calls and constants that the kernel has."""
 
 import errno
-import os
 import re
 import sys
 from pathlib import Path
@@ -12,6 +11,7 @@ import pytest
 from chaos.harness.local_cluster import LocalCluster
 from cluster.disk import Disk
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -58,7 +58,7 @@ def _old_build(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_objects_are_stored_through_shared_memory_and_read(folder: Path) -> None:
-    body = os.urandom(9_000_000)
+    body = random_bytes(9_000_000)
     with LocalCluster(folder) as cluster:
         http = Http(cluster.access())
         assert http("PUT", "/objects/large", body).status == 201

@@ -1,6 +1,5 @@
 """A running cluster restores replicas that were corrupted or deleted on its disks."""
 
-import os
 import time
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +11,7 @@ from chunkd.protocol.chunk_format import DATA_OFFSET
 from cluster.placement import cached_at
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -37,7 +37,7 @@ def read_first(cluster: LocalCluster, path: Path) -> bool:
 @pytest.mark.guarantee
 def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster: LocalCluster) -> None:
     http = Http(cluster.access())
-    bodies = {f"k{size}": os.urandom(size) for size in SIZES}
+    bodies = {f"k{size}": random_bytes(size) for size in SIZES}
     for key, body in bodies.items():
         assert http("PUT", f"/objects/{key}", body).status == 201
     chunks = sum(-(-size // 2**23) for size in SIZES)

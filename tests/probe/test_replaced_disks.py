@@ -20,6 +20,7 @@ from cluster.exit_codes import CommandExit
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -33,7 +34,7 @@ class Site(LocalCluster):
         """Store the objects."""
         self.digests: dict[str, str] = {}
         for size in SIZES:
-            data = os.urandom(size)
+            data = random_bytes(size)
             assert Http(self.access())("PUT", f"/objects/{size}", data).status == 201
             self.digests[f"{size}"] = hashlib.sha256(data).hexdigest()
 

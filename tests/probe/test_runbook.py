@@ -15,6 +15,7 @@ from chaos.harness.local_cluster import LocalCluster
 from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -34,7 +35,7 @@ class Site(LocalCluster):
 
     def fill(self) -> None:
         """Store the objects."""
-        self.bodies = {f"k{size}": os.urandom(size) for size in SIZES}
+        self.bodies = {f"k{size}": random_bytes(size) for size in SIZES}
         for key, body in self.bodies.items():
             assert Http(self.access())("PUT", f"/objects/{key}", body).status == 201
 

@@ -1,6 +1,5 @@
 """A cluster on three hosts. Each is a network namespace with its own address and folder."""
 
-import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -11,6 +10,7 @@ import pytest
 from cluster.config import FILE_NAME, dump, load
 from cluster.exit_codes import CommandExit
 from tests.probe.namespaces import NEEDED, connected_hosts, trilith
+from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.probe, NEEDED]
 
@@ -75,7 +75,7 @@ def test_each_host_runs_and_shows_its_own_nodes(network: None, folder: Path) -> 
             assert "NoApiHere" in shown.stderr
             assert not (folders[host] / "cluster.key").exists()
         data = folder / "data"
-        data.write_bytes(os.urandom(300_000))
+        data.write_bytes(random_bytes(300_000))
         trilith(1, "put", str(data), "default/k", "--dir", str(folders[1]))
         trilith(1, "get", "default/k", str(folder / "read"), "--dir", str(folders[1]))
         assert (folder / "read").read_bytes() == data.read_bytes()

@@ -16,6 +16,7 @@ from cluster.local.supervisor import role_command
 from tests.patience import patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -37,7 +38,7 @@ def files(cluster: LocalCluster) -> list[Path]:
 def put_and_delete(cluster: LocalCluster, key: str) -> None:
     """Store an object of several chunks and delete it."""
     http = Http(cluster.access())
-    assert http("PUT", f"/objects/{key}", os.urandom(20_000_000)).status == 201
+    assert http("PUT", f"/objects/{key}", random_bytes(20_000_000)).status == 201
     assert len(files(cluster)) >= 6
     assert http("DELETE", f"/objects/{key}").status == 204
 
@@ -51,7 +52,7 @@ def rounds(cluster: LocalCluster) -> list[dict[str, object]]:
 @pytest.mark.guarantee
 def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalCluster) -> None:
     http = Http(cluster.access())
-    kept = os.urandom(100_000)
+    kept = random_bytes(100_000)
     assert http("PUT", "/objects/kept", kept).status == 201
     put_and_delete(cluster, "deleted")
     block_until(lambda: len(files(cluster)) == 3, logs=cluster.logs)

@@ -24,6 +24,7 @@ from cluster.ports import free_ports
 from cluster.process import start_time
 from tests.polling import block_until
 from tests.probe.conftest import Http
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -223,7 +224,7 @@ def test_nodes_accept_only_tls_over_tcp_and_apis_share_their_ports(short_folder:
         short_folder / "tcp", "--members", "1", "--chunkds", "2", "--apis", "2", "--transport", "tcp"
     )
     with cluster:
-        data = os.urandom(9_000_000)
+        data = random_bytes(9_000_000)
         put(cluster, "x", data)
         assert get(cluster, "x") == data
         places = {node.name: listening(pids_of(cluster)[node.name]) for node in cluster.config.nodes}

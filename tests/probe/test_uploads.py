@@ -3,13 +3,13 @@
 import hashlib
 import json
 import os
-import random
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from random import Random
 from urllib.parse import quote
 
 import pytest
@@ -28,7 +28,7 @@ PARTS = 24  # of 8 MiB
 def large(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A file of 200 MB."""
     file = tmp_path_factory.mktemp("large") / "file"
-    file.write_bytes(random.Random(4).randbytes(SIZE))
+    file.write_bytes(Random(4).randbytes(SIZE))
     return file
 
 

@@ -38,6 +38,7 @@ from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, KEY, SECRET, WholeClust
 from tests.chunkd.daemon import make_config
 from tests.polling import until
 from tests.security.routes import HEALTH_ROUTES, keyed_routes
+from tests.seeded import random_bytes
 
 # ---- keys of an installation
 
@@ -147,7 +148,7 @@ async def test_s15_neither_listings_nor_the_database_of_users_have_a_secret() ->
         assert isinstance(found, AccessKeyFound)
         assert Sealer(CLUSTER_KEY).unseal(found.key.sealed_secret, "ANNKEY") == ANN_SECRET
         with pytest.raises(Corrupt):
-            Sealer(os.urandom(32)).unseal(found.key.sealed_secret, "ANNKEY")
+            Sealer(random_bytes(32)).unseal(found.key.sealed_secret, "ANNKEY")
         listed = (await operator(cluster, "GET", "/users?details=true")).body
         listed += str(await sdk.client("iam").list_access_keys(UserName="eve")).encode()
         for text in (listed, content(cluster.config.path("."))):

@@ -18,10 +18,10 @@ from api.client.names import Name
 from api.client.parts import PART_BYTES_MIN
 from api.client.progress import Meter
 from cluster.errors import Refused
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import etag_of
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, running_cluster
+from tests.seeded import random_bytes
 
 SIZE = 4 * PART_BYTES_MIN + 1000
 PARTS = 5

@@ -9,6 +9,7 @@ import trio.testing
 from api.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
+from tests.seeded import random_bytes
 
 LIMITS = Limits(transfer_memory_bytes_max=4 * CHUNK_BYTES)
 
@@ -172,5 +173,5 @@ async def test_spare_memory_of_another_size_makes_way() -> None:
 async def test_a_prepared_buffer_is_the_memory_of_its_file() -> None:
     buffer = await BufferPool(LIMITS, wait_s=1).acquire(CHUNK_BYTES)
     await buffer.prepare()
-    buffer.view[:] = data = os.urandom(CHUNK_BYTES)
+    buffer.view[:] = data = random_bytes(CHUNK_BYTES)
     assert os.pread(buffer.file, CHUNK_BYTES, 0) == data

@@ -14,9 +14,10 @@ from chunkd.protocol import slow_detector
 from cluster.config import address
 from cluster.errors import Unavailable
 from metaraft.protocol.model import Disk
-from tests.api.chunk_daemons import ChunkDaemons, all_returned, random_bytes, running_daemons
+from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
 from tests.api.whole_cluster import running_cluster
-from tests.polling import until
+from tests.polling import PATIENCE_S, until
+from tests.seeded import random_bytes
 
 
 async def all_polled(w: ChunkDaemons) -> None:
@@ -106,7 +107,7 @@ async def test_a_node_whose_puts_are_slow_comes_last(tmp_path: Path, monkeypatch
 
         monkeypatch.setattr(w.clients[0], "put", put_slowly)
         info = await w.nodes.space.read()
-        with trio.fail_after(40):
+        with trio.fail_after(PATIENCE_S):
             while {w.nodes.for_put(bytes([number]) * 32, info)[-1].name for number in range(20)} != {"n1"}:
                 await w.store(random_bytes(20_000))
                 await all_returned(w)

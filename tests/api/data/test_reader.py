@@ -26,8 +26,9 @@ from cluster.errors import Corrupt, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Inline, Part, Parts, Replicated, Version
 from metaraft.protocol.queries.objects import ObjectFound
-from tests.api.chunk_daemons import ChunkDaemons, all_returned, random_bytes, running_daemons
+from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
 from tests.polling import until
+from tests.seeded import random_bytes
 
 SIZE = 2 * CHUNK_BYTES + 3 * MIB
 

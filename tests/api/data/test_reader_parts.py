@@ -13,9 +13,9 @@ from cluster.limits import CHUNK_BYTES, MIB
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.protocol.queries.objects import GetParts
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.refusals import refusal
+from tests.seeded import random_bytes
 
 PARTS = 600
 

@@ -14,8 +14,9 @@ from api.http.digests import ExpectedDigests
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
-from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, packets, random_bytes, running_daemons
+from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, packets, running_daemons
 from tests.polling import until
+from tests.seeded import random_bytes
 
 NOTHING = ExpectedDigests()
 SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)

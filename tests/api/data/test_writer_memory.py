@@ -11,8 +11,9 @@ from api.http.digests import ExpectedDigests
 from chunkd.protocol.chunk_format import DATA_OFFSET, name_chunk
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
-from tests.api.chunk_daemons import BUCKET, all_returned, packets, random_bytes, running_daemons
+from tests.api.chunk_daemons import BUCKET, all_returned, packets, running_daemons
 from tests.polling import until
+from tests.seeded import random_bytes
 
 NOTHING = ExpectedDigests()
 SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)

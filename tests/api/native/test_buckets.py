@@ -1,11 +1,11 @@
 """Buckets and their number of copies in the native dialect."""
 
-import random
+from random import Random
 
 from tests.api.whole_cluster import refused, running_cluster
 
 SMALL = b"hello"
-LARGE = random.Random(1).randbytes(200_000)
+LARGE = Random(1).randbytes(200_000)
 
 
 async def test_buckets_are_created_listed_and_deleted() -> None:

@@ -2,17 +2,17 @@
 
 import base64
 import hashlib
-import os
-import random
 from email.utils import formatdate
+from random import Random
 
 from blake3 import blake3
 
 from cluster.limits import Limits
 from tests.api.whole_cluster import BASIC, KEY, SECRET, refused, running_cluster
+from tests.seeded import random_bytes
 
 SMALL = b"hello"
-LARGE = random.Random(1).randbytes(200_000)
+LARGE = Random(1).randbytes(200_000)
 
 
 async def test_an_object_is_returned_with_all_its_metadata() -> None:
@@ -420,6 +420,6 @@ async def test_an_incomplete_body_leaves_nothing_visible() -> None:
 async def test_random_bodies_are_read_back() -> None:
     async with running_cluster() as cluster:
         for size in (1, 4096, 4097, 65_535, 65_536, 65_537, 8 << 20, (8 << 20) + 1):
-            body = os.urandom(size)
+            body = random_bytes(size)
             await cluster.put("/objects/x", body)
             assert (await cluster.get("/objects/x")).body == body

@@ -4,20 +4,20 @@ import base64
 import hashlib
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from random import Random
 from urllib.parse import quote
 
 import msgspec
 import pytest
 
 from cluster.limits import Limits
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import digest, etag_of
 from tests.api.operations.test_users import ANN, BOB, add_ann_and_bob
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 from tests.http_response import HttpResponse
 
 PART_BYTES_MIN = 1000
-FIRST, SECOND, LAST = random_bytes(100_000), random_bytes(1000), b"the end"
+FIRST, SECOND, LAST = Random(1).randbytes(100_000), Random(2).randbytes(1000), b"the end"
 UPLOADS = "/buckets/default/uploads"
 NO_SUCH = "0" * 32
 

@@ -1,12 +1,12 @@
 """Versions and delete markers in the native dialect, over a whole cluster."""
 
 from email.utils import formatdate
+from random import Random
 from typing import Any
 
-from tests.api.chunk_daemons import random_bytes
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 
-LARGE = random_bytes(100_000)
+LARGE = Random(1).randbytes(100_000)
 BOX = "/buckets/box"
 A = f"{BOX}/objects/a"
 NO_SUCH = "0" * 16

@@ -18,10 +18,10 @@ from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands.objects import Condition, CopyObject
 from metaraft.protocol.commands.uploads import CopyPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, Replicated, Upload, Which
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import PLAIN, LocalOperations, running_operations
 from tests.api.refusals import refusal
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 async def copy(o: LocalOperations, source: Source, key: str, algorithm: ChecksumAlgorithm | None = None) -> Written:

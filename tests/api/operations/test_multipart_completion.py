@@ -15,9 +15,9 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload
 from metaraft.protocol.queries.uploads import ListParts
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import PART_BYTES_MIN, PLAIN, LocalOperations, digest, etag_of, running_operations
 from tests.api.refusals import refusal
+from tests.seeded import random_bytes
 
 
 async def test_completing_again_returns_the_same_while_the_object_exists(tmp_path: Path) -> None:

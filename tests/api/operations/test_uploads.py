@@ -16,10 +16,10 @@ from api.operations.values import Description, NamedPart, NewObject, Source
 from cluster.limits import CHUNK_BYTES, Limits
 from metaraft.protocol.commands.uploads import PutPart
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Upload
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import PART_BYTES_MIN, PLAIN, Body, Caller, digest, etag_of, running_operations
 from tests.api.refusals import refusal
 from tests.api.whole_cluster import running_cluster
+from tests.seeded import random_bytes
 
 
 async def test_an_object_consists_of_its_parts_in_order_and_all_ranges_can_be_read(tmp_path: Path) -> None:

@@ -9,9 +9,10 @@ from api.operator.status import _chunkd, _too_few_disks
 from chunkd.protocol import failure_detector
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import Unavailable
-from tests.api.chunk_daemons import random_bytes, running_daemons
+from tests.api.chunk_daemons import running_daemons
 from tests.chunkd.daemon import make_config
 from tests.polling import until
+from tests.seeded import random_bytes
 
 OLD, NEW = b"o" * 16, b"n" * 16
 

@@ -16,10 +16,10 @@ from api.http.ranges import Span
 from api.server.connection_limits import STALL_S, tls_context
 from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import CHUNK_BYTES, MIB, Limits
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.server.local_server import Edge, Handler, edge, read_answer
 from tests.polling import until
+from tests.seeded import random_bytes
 
 HOURS_S = 5 * 3600.0
 YEAR_S = 365 * 86400.0

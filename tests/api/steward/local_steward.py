@@ -17,9 +17,9 @@ from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import Chunk
 from metaraft.protocol.results import LeaseGranted
 from metaraft.rows.schema import Kind
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.polling import until
+from tests.seeded import random_bytes
 
 HOUR_MS = 3_600_000
 DATA_BYTES = 20_000

@@ -16,11 +16,11 @@ from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import GetHolders
 from metaraft.rows.schema import scheme_bytes
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, Steward, once, replicas, steward
 from tests.metaraft.versions import chunk_rows
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 class Converter:

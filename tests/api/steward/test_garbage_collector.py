@@ -18,7 +18,6 @@ from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarba
 from metaraft.protocol.commands.objects import PutObject
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
-from tests.api.chunk_daemons import random_bytes
 from tests.api.refusals import refusal
 from tests.api.steward.local_steward import (
     DATA_BYTES,
@@ -35,6 +34,7 @@ from tests.api.steward.local_steward import (
     stop_daemon,
     stored,
 )
+from tests.seeded import random_bytes
 
 # ---- what is deleted
 

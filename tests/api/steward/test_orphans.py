@@ -17,7 +17,6 @@ from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands.objects import PutObject
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations
 from tests.api.refusals import refusal
 from tests.api.steward.local_steward import (
@@ -35,6 +34,7 @@ from tests.api.steward.local_steward import (
     stored,
 )
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 def orphan_sweep(o: LocalOperations) -> OrphanSweep:

@@ -22,6 +22,7 @@ from tests.api.local_operations import PLAIN, Body
 from tests.api.refusals import refusal
 from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 @pytest.fixture(autouse=True)
@@ -59,7 +60,7 @@ def files(w: WholeCluster) -> list[str]:
 async def stored(w: WholeCluster, key: str) -> bytes:
     """An object of one chunk, on all three disks."""
     before = len(files(w))
-    data = os.urandom(50_000)
+    data = random_bytes(50_000)
     await w.put(f"/objects/{key}", data)
     await until(lambda: len(files(w)) == before + 3)
     return data
@@ -93,7 +94,7 @@ async def test_an_abandoned_upload_leaves_the_disks() -> None:
             return Call(Principal("root", "root"), trio.current_time() + 10, "")
 
         upload = await uploads.create("default", "big", PLAIN, None, call())
-        data = os.urandom(100_000)
+        data = random_bytes(100_000)
         place = ("default", "big", upload.upload_id)
         await w.apps.operations.upload_parts.put(
             *place, 1, Body(data), size=len(data), expected=ExpectedDigests(algorithms=()), call=call()
@@ -108,7 +109,7 @@ async def test_an_upload_deleted_with_its_bucket_leaves_the_disks() -> None:
         await w.put("/buckets/spare")
         call = Call(Principal("root", "root"), trio.current_time() + 60, "")
         upload = await w.apps.operations.uploads.create("spare", "big", PLAIN, None, call)
-        data, expected = os.urandom(100_000), ExpectedDigests(algorithms=())
+        data, expected = random_bytes(100_000), ExpectedDigests(algorithms=())
         place = ("spare", "big", upload.upload_id)
         await w.apps.operations.upload_parts.put(*place, 1, Body(data), size=len(data), expected=expected, call=call)
         assert files(w) != []
@@ -121,7 +122,7 @@ async def test_orphans_of_an_interrupted_upload_leave_the_disks() -> None:
         data = await stored(w, "kept")
 
         async def body() -> AsyncIterator[bytes]:
-            yield os.urandom(CHUNK_BYTES + 1)
+            yield random_bytes(CHUNK_BYTES + 1)
             await until(lambda: len(files(w)) == 6)
             raise Refused("IncompleteBody", "the client went away")
 

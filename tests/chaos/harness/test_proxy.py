@@ -1,8 +1,8 @@
 """The proxy on real sockets: data arrives unchanged unless it is corrupted, held or delayed on purpose."""
 
-import random
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from random import Random
 from typing import Literal
 
 import pytest
@@ -31,7 +31,7 @@ async def echo_behind() -> AsyncIterator[tuple[Proxy, int]]:
     async with trio.open_nursery() as nursery:
         listeners = await trio.open_tcp_listeners(target, host="127.0.0.1")
         nursery.start_soon(trio.serve_listeners, echo, listeners)
-        proxy = Proxy(port, target, random.Random(1))
+        proxy = Proxy(port, target, Random(1))
         await nursery.start(proxy.run)
         with trio.fail_after(20):
             yield proxy, port
@@ -111,7 +111,7 @@ async def behind_proxy(pair: Pair) -> tuple[Proxy, Channel]:
     """A proxy in front of the pair's server, and a channel connected through it."""
     assert isinstance(pair.address, TcpAddress)
     [port] = free_ports(1)
-    proxy = Proxy(port, pair.address.port, random.Random(3))
+    proxy = Proxy(port, pair.address.port, Random(3))
     await pair.nursery.start(proxy.run)
     channel = Channel(TcpAddress("127.0.0.1", port), "server", "test", pair.me, pair.limits, pair.timings)
     pair.nursery.start_soon(channel.run)

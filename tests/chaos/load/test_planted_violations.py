@@ -2,7 +2,7 @@
 
 import hashlib
 import json
-import random
+from random import Random
 from urllib.parse import parse_qs, unquote, urlsplit
 
 import pytest
@@ -30,7 +30,7 @@ class Store:
 
     def __init__(self, defect: str = "") -> None:
         self.defect = defect
-        self.random = random.Random(5)
+        self.random = Random(5)
         self.objects: dict[str, tuple[str, bytes]] = {}
         self.former: dict[str, tuple[str, bytes]] = {}
         self.uploads: list[list[bytes]] = []

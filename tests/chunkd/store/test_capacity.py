@@ -8,7 +8,8 @@ from chunkd.protocol.chunk_format import DATA_OFFSET
 from cluster.errors import Refused, Unavailable
 from cluster.limits import MIB, Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put
-from tests.chunkd.daemon import open_disk, random_bytes
+from tests.chunkd.daemon import open_disk
+from tests.seeded import random_bytes
 
 SIZE = 50_000
 FILE = DATA_OFFSET + SIZE

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from pathlib import Path
+from random import Random
 
 import pytest
 
@@ -11,12 +12,12 @@ from chunkd.store.reader import verify_replica
 from chunkd.store.store import Store
 from cluster.disk import Disk
 from tests.chunkd.chunk_files import corrupt, file_of, put, read
-from tests.chunkd.daemon import open_disk, random_bytes
+from tests.chunkd.daemon import open_disk
 from tests.disk import FaultyDisk, PowerCut
 
 STEPS_MAX = 60
-DATA = random_bytes(150_000)
-OTHER = random_bytes(1000)
+DATA = Random(1).randbytes(150_000)
+OTHER = Random(2).randbytes(1000)
 NAME = 1, name_chunk(DATA)[0]
 OTHER_NAME = 1, name_chunk(OTHER)[0]
 

@@ -8,7 +8,8 @@ from chunkd.store.layout import SCRUB
 from chunkd.store.scrub import Scrub
 from chunkd.store.seen_revisions import Name
 from tests.chunkd.chunk_files import corrupt, file_of, put
-from tests.chunkd.daemon import open_disk, random_bytes
+from tests.chunkd.daemon import open_disk
+from tests.seeded import random_bytes
 
 DAY_S = 86_400.0
 

@@ -12,8 +12,9 @@ from chunkd.store.seen_revisions import Name
 from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, Limits, Timings
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
-from tests.chunkd.daemon import CLUSTER, open_disk, random_bytes
+from tests.chunkd.daemon import CLUSTER, open_disk
 from tests.disk import FaultyDisk
+from tests.seeded import random_bytes
 
 
 @pytest.mark.parametrize("size", [1, BLOCK_BYTES, PIECE_BYTES + 1, CHUNK_BYTES])

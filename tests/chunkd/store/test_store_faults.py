@@ -11,8 +11,9 @@ from chunkd.protocol.messages import DiskState
 from cluster.errors import Corrupt, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.chunkd.chunk_files import corrupt, file_of, put, read, set_revision
-from tests.chunkd.daemon import open_disk, random_bytes
+from tests.chunkd.daemon import open_disk
 from tests.disk import FaultyDisk
+from tests.seeded import random_bytes
 
 
 def fail_on(call: str, code: int) -> FaultyDisk:

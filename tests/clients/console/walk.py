@@ -13,6 +13,7 @@ import sys
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
+from random import Random
 
 from browser import Visitor, chromium, written
 from objects import change_objects, drop_files, resume_upload, upload_and_look
@@ -196,7 +197,10 @@ def main(url: str, large: str, count: str) -> None:
             ("drag and drop", lambda: drop_files(signed_in(browser, url), Path(folder))),
             ("keyboard", lambda: use_keyboard(root)),
             ("versions, tags, deletion", lambda: change_objects(root, Path(folder))),
-            ("resumed upload", lambda: resume_upload(root, written(Path(folder), "film.bin", os.urandom(80 << 20)))),
+            (
+                "resumed upload",
+                lambda: resume_upload(root, written(Path(folder), "film.bin", Random(1).randbytes(80 << 20))),
+            ),
             ("settings", lambda: change_settings(root)),
             ("users", lambda: be_ordinary_user(browser, url, add_user(root), large)),
             ("policies", lambda: write_policy(root)),

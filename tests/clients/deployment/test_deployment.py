@@ -1,7 +1,6 @@
 """The Containerfile, compose.yaml and the systemd unit run a cluster, as they are written (see `image`)."""
 
 import json
-import secrets
 import subprocess
 import sys
 import tempfile
@@ -16,6 +15,7 @@ from tests.clients.deployment.image import ROOT, Image, build, running
 from tests.clients.environments import debian, environment
 from tests.folders import DISK, short_folder
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, name_of
+from tests.seeded import random_bytes
 
 pytestmark = [pytest.mark.clients, NEEDED]
 
@@ -89,7 +89,7 @@ def test_a_container_becomes_healthy_and_keeps_its_objects_in_the_volume(image: 
 def test_the_services_of_compose_form_a_cluster_that_survives_the_loss_of_one(image: Image, folder: Path) -> None:
     python = environment("deployment", Path(__file__).with_name("requirements.txt"))
     compose = json.loads(subprocess.check_output([python, "-c", _AS_JSON, ROOT / "compose.yaml"]))
-    (folder / "secret").write_text(secrets.token_hex(32) + "\n")
+    (folder / "secret").write_text(random_bytes(32).hex() + "\n")
     names = "".join(f"{address_of(host)} {name}\n" for host, name in enumerate(compose["services"], 1))
     (folder / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
     services = dict(enumerate(compose["services"].values(), 1))

@@ -7,12 +7,12 @@ It runs in the clients' environments, with Python 3.11 or later, so it uses only
 with the keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. A step is a function that fails by an assertion.
 """
 
-import random
 import re
 import sys
 import time
 import uuid
 from collections.abc import Callable, Iterable
+from random import Random
 
 KIB, MIB = 1024, 1024 * 1024
 
@@ -22,7 +22,7 @@ KEYS = ("plain", "a/b/c", "a b+c&d=e?f#g%20", "ключ/鍵/🔑 – é", "dots/
 
 def content(size: int, seed: int = 0) -> bytes:
     """Random bytes, which cannot be compressed; the same for the same seed."""
-    return random.Random(seed).randbytes(size)
+    return Random(seed).randbytes(size)
 
 
 def new_name(purpose: str) -> str:

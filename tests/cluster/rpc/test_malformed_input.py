@@ -1,9 +1,9 @@
 """Malformed input on a listener affects no other connection and leaks nothing."""
 
 import gc
-import random
 import tracemalloc
 from collections.abc import Iterator
+from random import Random
 
 import pytest
 import trio
@@ -26,7 +26,7 @@ def service() -> Service:
     return Service("test", handlers=handlers, inline=world.inline, one_way=world.one_way, transfers=transfers)
 
 
-def frames(rng: random.Random) -> Iterator[bytes]:
+def frames(rng: Random) -> Iterator[bytes]:
     """Valid frames, corrupt ones, and random bytes."""
     while True:
         method = rng.choice([ECHO, FAIL, HANG, INLINE, LATER, NOTE, 999])
@@ -46,7 +46,7 @@ def frames(rng: random.Random) -> Iterator[bytes]:
         yield bytes(frame)
 
 
-async def abuse(pair: Pair, rng: random.Random, mode: Mode | None) -> None:
+async def abuse(pair: Pair, rng: Random, mode: Mode | None) -> None:
     """One connection that sends some frames, or until the server closes it."""
     connection = await dial(pair.address, "server", pair.me)
     try:
@@ -66,7 +66,7 @@ async def abuse(pair: Pair, rng: random.Random, mode: Mode | None) -> None:
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("mode", [None, "mux", "transfer"])
 async def test_malformed_input_ends_its_connection_and_nothing_else(seed: int, mode: Mode | None) -> None:
-    rng = random.Random(seed)
+    rng = Random(seed)
     async with running(service()) as pair:
         channel = await pair.channel()
         before = open_files()

@@ -24,7 +24,7 @@ from tests.cluster.rpc.service import (
     calls_waiting,
     soon,
 )
-from tests.polling import until
+from tests.polling import PATIENCE_S, until
 
 TRANSPORTS: list[Transport] = ["unix", "tls"]
 
@@ -218,7 +218,7 @@ async def test_a_channel_connects_again_when_the_server_is_back() -> None:
             assert channel._session is not None
             channel._session._connection.close()
             await until(lambda: not channel.connected)
-            with trio.fail_after(5):
+            with trio.fail_after(PATIENCE_S):
                 await channel.wait_connected()
             assert await channel.call(ECHO, b"back", deadline=soon()) == b"back"
 

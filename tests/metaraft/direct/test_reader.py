@@ -28,6 +28,7 @@ from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
 from tests.polling import PATIENCE_S, until
+from tests.seeded import random_bytes
 
 pytestmark = pytest.mark.probe
 
@@ -164,7 +165,7 @@ async def test_a_database_that_outgrows_the_limit_is_left_to_the_leader() -> Non
     async with running(msgspec.structs.replace(SMALL, direct_read_bytes_max=1_000_000)) as world:
         await world.wait_direct()
         for number in range(300):
-            await world.writer.commit(put(f"large/{number}", os.urandom(4096)), deadline=soon())
+            await world.writer.commit(put(f"large/{number}", random_bytes(4096)), deadline=soon())
         await until(world.writer.status, equal_rows)
         assert not world.is_direct()
         assert await world.read() == b"first"

@@ -1,6 +1,5 @@
 """The metadata client against scripted members, over real sockets."""
 
-import secrets
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from functools import partial
@@ -26,11 +25,12 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries import QueryRequest
 from metaraft.protocol.queries.buckets import BucketsFound, ListBuckets
 from metaraft.protocol.results import Failed
-from metaraft.protocol.retry import ATTEMPT_S, Members, Read, Send
+from metaraft.protocol.retry import Members, Read, Send
 from metaraft.server.proposals import not_leader
 from tests.folders import short_folder
 from tests.metaraft.cluster import identity, soon
 from tests.polling import PATIENCE_S
+from tests.seeded import random_bytes
 
 NOW_MS = 5_000_000
 
@@ -123,7 +123,7 @@ async def facing(*members: Scripted, down: tuple[int, ...] = ()) -> AsyncIterato
     with short_folder() as folder:
         config = Config(
             format=1,
-            cluster_id=secrets.token_hex(16),
+            cluster_id=random_bytes(16).hex(),
             member=tuple(
                 MemberConfig(
                     name=f"meta-{member.slot}",
@@ -189,17 +189,16 @@ async def test_all_attempts_of_a_commit_have_the_same_key_and_not_after() -> Non
         assert len(set(shaky.envelopes)) == 1
 
 
-async def test_calls_move_from_a_silent_leader_to_the_newly_elected_one() -> None:
+async def test_calls_move_from_a_silent_leader_to_the_newly_elected_one(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("metaraft.protocol.retry.ATTEMPT_S", 3600.0)  # no attempt ends before the deadline of its call
     stopped, elected, third = Scripted(1, done, silent), Scripted(2, done), Scripted(3, error(not_leader(2)))
     async with facing(stopped, elected, third) as client:
         client.leads(1)
         await commit(client)
         elected.follows = third.follows = 2
-        began = trio.current_time()
         async with trio.open_nursery() as nursery:
             for _ in range(5):
                 nursery.start_soon(commit, client)
-        assert trio.current_time() - began < ATTEMPT_S
         assert client.leader == 2
         assert set(stopped.envelopes[1:]) == set(elected.envelopes)
 

@@ -8,9 +8,9 @@ extension point. Messages are received at the end of a tick, as from its own pol
 
 import contextlib
 import logging
-import random
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from random import Random
 from typing import Any, Protocol
 
 import msgspec
@@ -249,7 +249,7 @@ def unguarded_cluster(size: int, *, start: bool = True, **settings: Any) -> Iter
     real = library.monotonicTime, library.random
     logger = logging.getLogger("pysyncobj.serializer")
     logger.disabled = True  # it logs missing dumps thousands of times
-    library.monotonicTime, library.random = clock, random.Random(7)
+    library.monotonicTime, library.random = clock, Random(7)
     try:
         for slot in cluster.slots if start else ():
             cluster.start(slot)
@@ -310,7 +310,7 @@ class GuardedCluster:
             journal=self.journals[slot],
             applied=applied,
             now=self.now,
-            random=random.Random(slot),
+            random=Random(slot),
             timings=Timings(),
             limits=self.limits,
         )

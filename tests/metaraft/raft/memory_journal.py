@@ -1,7 +1,7 @@
 """An in-memory journal, on a disk that loses at a power failure what was not synced."""
 
-import random
 from collections.abc import Callable, Sequence
+from random import Random
 
 from metaraft.raft.log import Entry
 
@@ -101,7 +101,7 @@ class MemoryJournal:
             del self._log[: below - self.first_index]
             self.disk.apply(("cut", below, None, b""))
 
-    def power_cut(self, random: random.Random) -> MemoryDisk:
+    def power_cut(self, random: Random) -> MemoryDisk:
         """The disk after a power failure: a part of the unsynced changes may have reached it, in order."""
         for change in self._unsynced[: random.randint(0, len(self._unsynced))]:
             self.disk.apply(change)

@@ -13,8 +13,8 @@ acknowledged before they started. At the end, without faults: one leader, equal 
 
 import heapq
 import itertools
-import random
 from collections.abc import Callable
+from random import Random
 
 from cluster.limits import Timings
 from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
@@ -29,7 +29,7 @@ class SimulatedCluster:
     """Members, links, clients, faults; `run` advances the time."""
 
     def __init__(self, seed: int, size: int) -> None:
-        self.random = random.Random(seed)
+        self.random = Random(seed)
         self.slots = tuple(range(size))
         self.first_membership = membership_of(self.slots)
         self.mixed = self.random.random() < 0.7  # else only faults that make elections collide

@@ -1,7 +1,7 @@
 """Members of a simulated cluster (real cores on disks in memory), and the checker of its invariants."""
 
-import random
 from dataclasses import dataclass, field
+from random import Random
 from typing import TYPE_CHECKING
 
 from cluster.limits import Limits
@@ -127,7 +127,7 @@ class SimulatedMember:
             journal=self.journal,
             applied=self.applied,
             now=self.cluster.now,
-            random=random.Random(self.cluster.random.random()),
+            random=Random(self.cluster.random.random()),
             timings=self.cluster.timings,
             limits=LIMITS,
         )

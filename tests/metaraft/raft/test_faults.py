@@ -7,8 +7,8 @@ does not have it. For faults in the journal, the ready loop or the store, the te
 import contextlib
 import importlib
 import pickle
-import random
 import socket
+from random import Random
 from typing import Any, NoReturn
 
 import pysyncobj.pickle as library_pickle
@@ -363,7 +363,7 @@ def test_invalid_settings_are_refused(slot: int, slots: tuple[int, ...], timings
             journal=MemoryJournal(),
             applied=0,
             now=0.0,
-            random=random.Random(0),
+            random=Random(0),
             timings=timings,
             limits=Limits(),
         )

@@ -6,10 +6,10 @@ Each scenario runs twice: the `unguarded` test shows the fault, the `guarded` on
 
 import math
 import os
-import random
 import struct
 from collections import Counter
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pysyncobj.journal as library_journal
@@ -101,7 +101,7 @@ def test_guarded_acknowledged_value_survives_a_power_failure_of_all_members() ->
     settle(cluster, 0, 1, 2)
     assert cluster.acknowledged == [1]
     for slot in cluster.slots:
-        cluster.journals[slot] = MemoryJournal(cluster.journals[slot].power_cut(random.Random(slot)))
+        cluster.journals[slot] = MemoryJournal(cluster.journals[slot].power_cut(Random(slot)))
         cluster.start(slot)
     drop(cluster, *cluster.slots)
     assert [cluster.term(slot) for slot in cluster.slots] == [1, 1, 1]
@@ -113,7 +113,7 @@ def test_guarded_vote_survives_a_power_failure() -> None:
     cluster = GuardedCluster(3)
     request = RequestVote(5, 1, 0)
     assert cluster.step(1, inbox=((0, request),)).messages == [(0, VoteResponse(5, True, "0.0"))]
-    cluster.journals[1] = MemoryJournal(cluster.journals[1].power_cut(random.Random(0)))
+    cluster.journals[1] = MemoryJournal(cluster.journals[1].power_cut(Random(0)))
     cluster.start(1)
     assert cluster.step(1, inbox=((2, request),)).messages == [(2, VoteResponse(5, False, "2.0"))]
     assert cluster.step(1, inbox=((0, request),)).messages == [(0, VoteResponse(5, True, "0.0"))]
@@ -167,7 +167,7 @@ def test_guarded_single_member_commits_only_synced_entries() -> None:
         journal=journal,
         applied=0,
         now=0.0,
-        random=random.Random(0),
+        random=Random(0),
         timings=Timings(),
         limits=Limits(),
     )

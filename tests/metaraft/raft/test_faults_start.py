@@ -4,8 +4,8 @@ Each scenario runs twice, as in `test_faults_log.py`.
 """
 
 import copy
-import random
 from pathlib import Path
+from random import Random
 
 import msgspec
 import pytest
@@ -156,7 +156,7 @@ def test_guarded_start_refuses_a_gap_between_journal_and_state(applied: int, cod
             journal=journal,
             applied=applied,
             now=0.0,
-            random=random.Random(0),
+            random=Random(0),
             timings=Timings(),
             limits=Limits(),
         )

@@ -3,7 +3,7 @@
 `test_simulated_cluster.py` tests the same under faults.
 """
 
-import random
+from random import Random
 
 import pytest
 from hypothesis import given
@@ -438,7 +438,7 @@ def test_an_unassigned_incarnation_stays_a_follower() -> None:
         journal=MemoryJournal(),
         applied=0,
         now=0.0,
-        random=random.Random(0),
+        random=Random(0),
         timings=Timings(),
         limits=Limits(),
     )

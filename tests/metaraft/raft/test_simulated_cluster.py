@@ -5,8 +5,8 @@ the first seed to try: a simulation that did not find it would prove nothing. A 
 seed does, and the rarest mutant is found by one seed in 250: then the search takes longer, until its seed is updated.
 """
 
-import random
 from collections.abc import Callable
+from random import Random
 from typing import Any
 
 import msgspec
@@ -90,7 +90,7 @@ def _sends_before_the_sync(real: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _loses_what_it_adds(real: Callable[..., Any]) -> Callable[..., Any]:
-    def power_cut(self: MemoryJournal, source: random.Random) -> MemoryDisk:
+    def power_cut(self: MemoryJournal, source: Random) -> MemoryDisk:
         disk: MemoryDisk = real(self, source)
         del disk.log[max(1, len(disk.log) - 2) :]
         return disk

@@ -207,9 +207,7 @@ async def test_commits_continue_under_a_new_leader_and_no_acknowledged_one_is_lo
             async with trio.open_nursery() as nursery:
                 for worker in range(8):
                     nursery.start_soon(write, worker)
-                with trio.fail_after(60):
-                    while len(acknowledged) < 30:
-                        await client.status()
+                await until(client.status, lambda _: len(acknowledged) >= 30)
                 leader = client.leader
                 assert leader is not None
                 await members.stop(leader)

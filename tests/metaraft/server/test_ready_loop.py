@@ -1,12 +1,12 @@
 """The order of the Ready loop: it syncs before it acknowledges, executes before it responds, applies before it reads,
 and does not wait for a slow database; with a real core and journal, and two members that agree to everything."""
 
-import random
 import threading
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
+from random import Random
 
 import msgspec
 import pytest
@@ -176,7 +176,7 @@ async def leading(folder: Path) -> AsyncIterator[World]:
         journal=journal,
         applied=0,
         now=trio.current_time(),
-        random=random.Random(1),
+        random=Random(1),
         timings=QUICK,
         limits=Limits(),
     )

@@ -1,7 +1,6 @@
 """A member created from a snapshot file has the old rows under a new cluster id, with revisions far ahead; or it is not
 created."""
 
-import secrets
 import shutil
 from pathlib import Path
 
@@ -28,6 +27,7 @@ from tests.metaraft.databases import faults_of_file, open_store
 from tests.metaraft.metadata import START_MS, LogEntry, batch, envelope, key_of, results
 from tests.metaraft.snapshot.snapshot_files import LATER_MS, some_snapshot
 from tests.polling import until
+from tests.seeded import random_bytes
 
 SMALL = Limits(map_bytes=64 * MIB, free_bytes_min=0)
 NEW = "fedcba9876543210"
@@ -37,7 +37,11 @@ def config_in(folder: Path, limits: Limits = SMALL) -> Config:
     """A cluster of three that is to be restored."""
     members = tuple(
         MemberConfig(
-            name=f"meta-{n}", slot=n, incarnation=secrets.token_hex(16), listen=f"unix:s/{n}", directory=f"new/meta-{n}"
+            name=f"meta-{n}",
+            slot=n,
+            incarnation=random_bytes(16).hex(),
+            listen=f"unix:s/{n}",
+            directory=f"new/meta-{n}",
         )
         for n in (1, 2, 3)
     )

@@ -33,6 +33,7 @@ from metaraft.snapshot.save import Watcher, fetch, save
 from metaraft.snapshot.snapshot_file import SnapshotInfo, create_snapshot, open_snapshot
 from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, identity, members_of, soon
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 class Usage(NamedTuple):
@@ -359,19 +360,17 @@ async def test_a_client_that_disconnects_stops_the_snapshot(tmp_path: Path) -> N
         async with members_of(config) as (members, client):
             await fill(client, 1)
             for number in range(40):
-                big = PutObject("b", 1, f"big{number}", 16_000, "e", "t", Inline(os.urandom(16_000)))
+                big = PutObject("b", 1, f"big{number}", 16_000, "e", "t", Inline(random_bytes(16_000)))
                 await client.commit(big, deadline=soon())
             folder = config.path(config.member[0].directory)
-            with trio.move_on_after(0.5) as scope, (tmp_path / "file").open("wb") as target:
-                await fetch(pool_of(config), "meta-1", 0, target.fileno(), Heard())
-            assert scope.cancelled_caught
+            with (tmp_path / "file").open("wb") as target:
+                async with trio.open_nursery() as nursery:
+                    nursery.start_soon(fetch, pool_of(config), "meta-1", 0, target.fileno(), Heard())
+                    await until(lambda: backup_stream.BACKUP_FILE in names_in(folder))
+                    assert nursery.child_tasks, "the transfer is in progress"
+                    nursery.cancel_scope.cancel()
             assert names_in(folder) == [backup_stream.BACKUP_FILE, "journal", "store"]
-
-            async def inside() -> list[str]:
-                await trio.lowlevel.checkpoint()
-                return names_in(folder)
-
-            await until(inside, lambda names: names == ["journal", "store"])
+            await until(lambda: names_in(folder), lambda names: names == ["journal", "store"])
             assert await saved(members, tmp_path / "next") == verify(tmp_path / "next")[0]
 
 
@@ -381,7 +380,7 @@ async def test_a_member_that_disconnects_during_the_transfer_is_skipped(tmp_path
         async with members_of(config) as (members, client):
             await fill(client, 1)
             for number in range(20):
-                big = PutObject("b", 1, f"big{number}", 16_000, "e", "t", Inline(os.urandom(16_000)))
+                big = PutObject("b", 1, f"big{number}", 16_000, "e", "t", Inline(random_bytes(16_000)))
                 await client.commit(big, deadline=soon())
             heard = Heard()
             done: list[Manifest] = []
@@ -389,14 +388,13 @@ async def test_a_member_that_disconnects_during_the_transfer_is_skipped(tmp_path
             async def try_it() -> None:
                 done.append(await saved(members, tmp_path / "file", heard=heard))
 
-            async def copying() -> list[int]:
-                await trio.lowlevel.checkpoint()
+            def copying() -> list[int]:
                 folders = {member.slot: config.path(member.directory) for member in config.member}
                 return [slot for slot, folder in folders.items() if backup_stream.BACKUP_FILE in names_in(folder)]
 
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(try_it)
-                (slot,) = await until(copying, bool)
+                (slot,) = await until(copying)
                 await members.stop(slot)
             assert [member for member, _ in heard.passed] == [f"meta-{slot}"]
             assert done == [verify(tmp_path / "file")[0]]

@@ -1,7 +1,6 @@
 """Damaged policy documents are refused, or are policies that decide without an error."""
 
 import json
-import time
 from random import Random
 
 import pytest
@@ -11,6 +10,7 @@ from api.access.policies.document import parse
 from api.access.policies.public_access import is_public
 from cluster.errors import Refused
 from tests.api.access import requests
+from tests.cpu_time import cpu_limit
 
 CPU_S_MAX = 1.0
 """Far above the slowest known document on a busy machine."""
@@ -77,18 +77,17 @@ def check(seeds):
         document = json.dumps(damage_values(random, requests.policy(random, kind))).encode()
         if seed % 2:
             document = damage_bytes(random, document)
-        began = time.process_time()
-        found = policy_or_refusal(document, kind)
-        if isinstance(found, Refused):
-            assert found.code == "MalformedPolicy", seed
-            assert len(found.message) < 1000, seed
-        else:
-            valid += 1
-            context = {"aws:username": "amy", "s3:prefix": "", "aws:sourceip": "10.0.0.1"}
-            found.allow("s3:GetObject", "arn:aws:s3:::photos/a", context)
-            found.deny("s3:GetObject", "arn:aws:s3:::photos/a", context)
-            assert kind != "bucket" or is_public(found) in (True, False)
-        assert time.process_time() - began < CPU_S_MAX, seed
+        with cpu_limit(CPU_S_MAX, seed):
+            found = policy_or_refusal(document, kind)
+            if isinstance(found, Refused):
+                assert found.code == "MalformedPolicy", seed
+                assert len(found.message) < 1000, seed
+            else:
+                valid += 1
+                context = {"aws:username": "amy", "s3:prefix": "", "aws:sourceip": "10.0.0.1"}
+                found.allow("s3:GetObject", "arn:aws:s3:::photos/a", context)
+                found.deny("s3:GetObject", "arn:aws:s3:::photos/a", context)
+                assert kind != "bucket" or is_public(found) in (True, False)
     return valid
 
 
@@ -106,6 +105,5 @@ def test_a_list_of_costly_action_patterns_is_cheap():
     patterns = ["s3:" + "".join(random.choices("?*", k=12)) + random.choice("etaob") + "*" for _ in range(900)]
     statement = {"Effect": "Allow", "Action": patterns, "Resource": "*"}
     matching_actions.cache_clear()
-    began = time.process_time()
-    assert parse(json.dumps({"Statement": [statement]}), "identity").allowing("s3:GetObject")
-    assert time.process_time() - began < CPU_S_MAX  # 0.03 s; it takes 3 s to match each pattern with each name
+    with cpu_limit(CPU_S_MAX):  # 0.03 s; it takes 3 s to match each pattern with each name
+        assert parse(json.dumps({"Statement": [statement]}), "identity").allowing("s3:GetObject")

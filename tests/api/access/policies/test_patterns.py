@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from api.access.policies.faults import PolicyFault
 from api.access.policies.patterns import ArnPatterns, Context, PatternSet, split_arn, tokens
+from tests.cpu_time import cpu_limit
 
 
 def matches(pattern: str, text: str, context: Context | None = None, *, variables: bool = True) -> bool:
@@ -59,9 +60,8 @@ def test_no_pattern_of_2_kb_takes_10_ms(pattern: str) -> None:
 
 def test_a_policy_of_patterns_takes_no_longer_for_a_long_header() -> None:
     compiled = PatternSet([tokens("*a?b*")] * 2500)
-    start = time.thread_time()
-    assert not compiled.matches("ab" * 4096, {})
-    assert time.thread_time() - start < 0.2  # 2 s if each pattern looked at each character
+    with cpu_limit(0.2):  # 2 s if each pattern looked at each character
+        assert not compiled.matches("ab" * 4096, {})
 
 
 USER = {"aws:username": "bob", "aws:principaltag/team": "*", "aws:tagkeys": ("a", "b")}

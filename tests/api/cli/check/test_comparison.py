@@ -24,9 +24,9 @@ from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
 from metaraft.snapshot.references import ChunkCount, UsageCount, WrongCounters
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, once, rows, settled, stop_daemon, stored
+from tests.seeded import random_bytes
 
 COPIES = Replicated(3)
 

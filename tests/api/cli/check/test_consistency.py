@@ -1,6 +1,5 @@
 """The consistency check: missing chunks are traced to the objects that reference them, and repaired."""
 
-import os
 import shutil
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from metaraft.protocol.queries.chunks import GetSpace, SpaceFound
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import delete, replicas, rows, settled, stop_daemon, stored
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 def files_of(o: LocalOperations, chunk: str) -> list[Path]:
@@ -75,7 +75,7 @@ async def test_a_missing_chunk_of_deleted_versions_only_is_no_loss(tmp_path: Pat
 
 async def test_parts_of_one_object_are_summed_over_pages(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
-        data = os.urandom(3 * 8 * 1024 * 1024)
+        data = random_bytes(3 * 8 * 1024 * 1024)
         await o.put("large", data)
         await settled(o)
         for chunk in replicas(o):

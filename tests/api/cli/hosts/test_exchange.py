@@ -1,6 +1,5 @@
 """Tokens, and the exchange between a joining host and an invitation, on loopback."""
 
-import secrets
 import time
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
@@ -27,6 +26,7 @@ from api.cli.hosts.protocol import (
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
 from tests.polling import until
+from tests.seeded import random_bytes
 
 TOKEN = Token("10.0.0.1", 9014, b"c" * 32, b"s" * 16, 2_000_000_000)
 NONCE = b"n" * NONCE_BYTES
@@ -80,7 +80,7 @@ class Invited:
     def __init__(self) -> None:
         certificate, key = self_signed("invitation")
         context = make_context(certificate, key)
-        self.token = Token("127.0.0.1", 0, fingerprint(certificate), secrets.token_bytes(16), int(time.time()) + 60)
+        self.token = Token("127.0.0.1", 0, fingerprint(certificate), random_bytes(16), int(time.time()) + 60)
         self.requests: list[Request] = []
         self.complete = trio.Event()
         self.server = InvitationServer(self.token, context, self.respond)

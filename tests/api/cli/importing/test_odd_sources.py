@@ -2,7 +2,6 @@
 
 import hashlib
 import json
-import os
 from pathlib import Path
 
 import pytest
@@ -16,6 +15,7 @@ from api.client.s3 import S3Client
 from tests.api.cli.importing.odd_source import Stored, odd_source
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.seeded import random_bytes
 
 
 def md5(body: bytes) -> str:
@@ -84,10 +84,10 @@ async def test_headers_that_are_not_printable_ascii_keep_their_bytes() -> None:
 
 async def test_each_object_is_verified() -> None:
     kms = {"x-amz-server-side-encryption": "aws:kms"}
-    large = os.urandom(11 << 20)
+    large = random_bytes(11 << 20)
     parts = [large[start : start + (5 << 20)] for start in range(0, len(large), 5 << 20)]
     of_parts = md5(b"".join(hashlib.md5(part).digest() for part in parts)) + "-3"
-    other = os.urandom(len(large))
+    other = random_bytes(len(large))
     objects = {
         "broken": Stored(b"0123456789", md5(b"0123456789"), broken=1),
         "encrypted": Stored(b"encrypted", "f" * 32, kms),

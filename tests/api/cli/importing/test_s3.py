@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import os
 import shutil
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
@@ -27,6 +26,7 @@ from cluster.errors import Refused, Unavailable
 from tests.api.cli.importing.buckets import content, put, put_parts
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.seeded import random_bytes
 
 KEYS = ("a b", "a+b", "../x", "ü/😀", "k" * 1024, "a//b", "%2F", "#?&=", "dir/", " ", "new\nline", "~-_.")
 
@@ -58,13 +58,13 @@ def fill(client: S3Client) -> None:
     for key in KEYS:
         put(client, "plain", key, key.encode(), x_amz_meta_name="=?UTF-8?B?w7w=?=", x_amz_tagging="a%20b=c%2Bd&e=")
     put(client, "plain", "empty", b"", content_type="text/css", cache_control="no-store", expires="0")
-    put(client, "plain", "large", os.urandom(3_000_000), content_encoding="gzip", content_language="de")
+    put(client, "plain", "large", random_bytes(3_000_000), content_encoding="gzip", content_language="de")
     put_parts(
         client,
         "plain",
         "parts",
-        os.urandom(5 << 20),
-        os.urandom(6 << 20),
+        random_bytes(5 << 20),
+        random_bytes(6 << 20),
         b"end",
         x_amz_meta_a="b",
         x_amz_tagging="t=1",
@@ -294,7 +294,7 @@ async def test_an_interrupted_object_continues_with_its_next_part() -> None:
         with S3Client(source) as ours, S3Client(target) as theirs, Record("a", "b") as record:
             ours.call("PUT", "/box").body()
             theirs.call("PUT", "/box").body()
-            put_parts(ours, "box", "x", *(os.urandom(5 << 20) for _ in range(3)))
+            put_parts(ours, "box", "x", *(random_bytes(5 << 20) for _ in range(3)))
             (version,) = versions_of(ours, "box", "x")
             sizes: list[int] = []
 

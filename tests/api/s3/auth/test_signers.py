@@ -4,10 +4,10 @@ The requests have unusual keys, queries and headers, encoded as clients encode t
 case of an escape, a folded space) do not count.
 """
 
-import random
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from random import Random
 from urllib.parse import quote, quote_plus, unquote_to_bytes, urlsplit
 
 import pytest
@@ -36,7 +36,7 @@ class Maker:
     """Generates signed requests from a seed."""
 
     def __init__(self, seed: int) -> None:
-        self.random = random.Random(seed)
+        self.random = Random(seed)
 
     def text(self, letters: str, most: int) -> str:
         return "".join(self.random.choices(letters, k=self.random.randint(0, most)))

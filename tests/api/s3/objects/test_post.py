@@ -3,9 +3,9 @@
 import base64
 import hashlib
 import itertools
-import random
 from collections.abc import Callable, Iterable
 from dataclasses import replace
+from random import Random
 from xml.etree import ElementTree
 
 import pytest
@@ -30,7 +30,7 @@ from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluste
 from tests.http_response import HttpResponse
 
 ROOT = Principal(ACCESS, "root")
-LARGE = random.Random(2).randbytes(9 * 1024 * 1024 + 17)
+LARGE = Random(2).randbytes(9 * 1024 * 1024 + 17)
 NAME = {"key": "a"}
 TRACE = "00" * 8
 

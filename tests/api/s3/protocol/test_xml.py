@@ -1,11 +1,10 @@
 """The XML parser: its time for hostile documents."""
 
-import time
-
 import pytest
 
 from api.s3.protocol import xml
 from cluster.errors import Refused
+from tests.cpu_time import cpu_limit
 
 CPU_S_MAX = 5.0
 """CPU time of this thread, so other load does not count. Far above the time that the parser needs, and far below the
@@ -15,9 +14,8 @@ time that joining the text piece by piece would need."""
 def test_text_between_many_elements_is_parsed_in_linear_time() -> None:
     body = b"<a>" + (b"<b/>" + b"x" * 80) * 90_000 + b"</a>"
     assert len(body) < xml.BODY_BYTES_MAX
-    began = time.thread_time()
-    found = xml.parse(body, "a")
-    assert time.thread_time() - began < CPU_S_MAX
+    with cpu_limit(CPU_S_MAX):
+        found = xml.parse(body, "a")
     assert found.text == "x" * 80 * 90_000
 
 
@@ -36,11 +34,10 @@ def test_text_between_many_elements_is_parsed_in_linear_time() -> None:
     ids=["attributes", "value", "comment", "end", "elements", "depth", "entities", "reference"],
 )
 def test_an_expensive_document_is_refused_early(body: bytes) -> None:
-    began = time.thread_time()
-    with pytest.raises(Refused) as caught:
-        xml.parse(body, "a")
-    assert caught.value.code == "MalformedXML"
-    assert time.thread_time() - began < CPU_S_MAX / 2
+    with cpu_limit(CPU_S_MAX / 2):
+        with pytest.raises(Refused) as caught:
+            xml.parse(body, "a")
+        assert caught.value.code == "MalformedXML"
 
 
 def test_long_valid_documents_are_parsed() -> None:

@@ -9,10 +9,10 @@ from api.steward.repair.rebuild import read_chunk, rebuild
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import ListedChunk
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.steward.local_steward import rows, stop_daemon, stored
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 async def with_corrupt_blocks(o: LocalOperations, *blocks: int) -> tuple[ListedChunk, bytes]:

@@ -1,7 +1,7 @@
 """Where the replicas of a chunk belong, which ones are missing, and which are surplus."""
 
-import random
 from collections import Counter
+from random import Random
 
 import msgspec
 import pytest
@@ -141,8 +141,7 @@ def test_a_new_disk_gets_no_more_than_its_share() -> None:
 
 
 def test_the_identity_changes_with_what_decides_the_places() -> None:
-    random.seed(1)
-    shuffled = random.sample(FIVE, 5)
+    shuffled = Random(1).sample(FIVE, 5)
     known = disks_of(*FIVE).identity
     assert disks_of(*shuffled).identity == known
     assert disks_of(*FIVE, disk("x", state="removed")).identity == known

@@ -14,10 +14,10 @@ from api.steward.repair.re_replication import ReReplication
 from chunkd.store import short_chunks
 from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from metaraft.protocol.commands.steward import CountUnderReplicated
-from tests.api.chunk_daemons import random_bytes
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, replicas, rows, settled, steward, stop_daemon
 from tests.polling import until
+from tests.seeded import random_bytes
 
 
 @asynccontextmanager

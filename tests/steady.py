@@ -1,0 +1,102 @@
+"""A pytest plugin that keeps the load of the machine from changing the outcome of tests that run in one process.
+
+Servers and clients of such a test share one event loop. When the system does not schedule the process for a second,
+all their timeouts would expire at once: followers would start an election, and calls would miss their deadlines. So
+the time of these tests stands still during a stall. Tests on real processes keep the system's clock.
+"""
+
+import gc
+import os
+import time
+from unittest.mock import patch
+
+import pytest
+import trio
+
+STEP_S = 0.05
+"""The most that the clock advances between two readings: half a heartbeat of Raft."""
+
+IDLE_S = 0.001
+"""The real time without any event after which the clock may skip a step."""
+
+REAL_TIME = ("probe", "clients", "long")
+"""Markers of the tests that keep the system's clock."""
+
+
+class SteadyClock(trio.abc.Clock):
+    """Real time without stalls. If `skips` is set, it also leaves out most of the time in which nothing works."""
+
+    def __init__(self) -> None:
+        self.skips = False
+        self.threads = 0
+        """Calls of `trio.to_thread.run_sync` in progress."""
+        self._now = 10_000.0
+        self._read_at = time.perf_counter()
+        self._skip_to: float | None = None
+
+    def start_clock(self) -> None:
+        """Begin at this moment."""
+        self._read_at = time.perf_counter()
+
+    def current_time(self) -> float:
+        """The time, which has advanced by `STEP_S` at most since the last call."""
+        read_at = time.perf_counter()
+        elapsed_s, self._read_at = read_at - self._read_at, read_at
+        self._now += min(elapsed_s, STEP_S)
+        if self._skip_to is not None and elapsed_s >= IDLE_S:
+            self._now = max(self._now, self._skip_to)
+        self._skip_to = None
+        return self._now
+
+    def deadline_to_sleep_time(self, deadline: float) -> float:
+        """How long trio waits for I/O. It reads the clock again afterwards."""
+        sleep_s = min(deadline - self.current_time(), STEP_S / 2)
+        if self.skips and sleep_s > IDLE_S and self._is_idle():
+            self._skip_to = self._now + sleep_s
+            return IDLE_S
+        return sleep_s
+
+    def _is_idle(self) -> bool:
+        """Whether no thread and no child process works for the test."""
+        if self.threads or trio.to_thread.current_default_thread_limiter().borrowed_tokens:
+            return False
+        try:
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+        except ChildProcessError:
+            return True
+        return False
+
+
+def skip_idle_time() -> None:
+    """Shorten the rest of this test's waits for trio's timers. A test that waits for the wall clock must not."""
+    clock = trio.lowlevel.current_clock()
+    if isinstance(clock, SteadyClock):
+        clock.skips = True
+
+
+def run(test, *, clock: trio.abc.Clock | None, instruments) -> object:
+    """`trio.run` on a steady clock, unless the test has a clock of its own."""
+    steady, run_sync = SteadyClock(), trio.to_thread.run_sync
+
+    async def counted(*arguments, **options):
+        steady.threads += 1
+        try:
+            return await run_sync(*arguments, **options)
+        finally:
+            steady.threads -= 1
+
+    trio._core._run._r.seed(os.environ.get("TRILITH_SIM_SEED"))  # the order of tasks that are ready at the same time
+    with patch.object(trio.to_thread, "run_sync", counted):
+        return trio.run(test, clock=clock or steady, instruments=instruments)
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Let pytest-trio use `run`."""
+    if item.get_closest_marker("trio") and not any(map(item.get_closest_marker, REAL_TIME)):
+        item.add_marker(pytest.mark.trio(run=run), append=False)
+
+
+def pytest_collection_finish() -> None:
+    """Hide the collected tests from the garbage collector, which would else pause for a second to examine them."""
+    gc.collect()
+    gc.freeze()

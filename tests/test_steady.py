@@ -1,0 +1,26 @@
+"""The clock of the tests: it leaves out stalls, and idle time only on request."""
+
+import time
+
+import trio
+
+from tests.steady import STEP_S, skip_idle_time
+
+
+async def test_a_stall_of_the_process_expires_no_timeout() -> None:
+    with trio.fail_after(5 * STEP_S):
+        time.sleep(10 * STEP_S)  # noqa: ASYNC251 - the stall
+        await trio.lowlevel.checkpoint()
+
+
+async def test_a_sleep_takes_its_real_time() -> None:
+    began = time.perf_counter()
+    await trio.sleep(3 * STEP_S)
+    assert time.perf_counter() - began >= 3 * STEP_S
+
+
+async def test_no_time_is_skipped_while_a_thread_works() -> None:
+    skip_idle_time()
+    began, real = trio.current_time(), time.perf_counter()
+    await trio.to_thread.run_sync(time.sleep, 4 * STEP_S, limiter=trio.CapacityLimiter(1))
+    assert trio.current_time() - began <= time.perf_counter() - real + 2 * STEP_S
