@@ -8,6 +8,8 @@ the time of these tests stands still during a stall. Tests on real processes kee
 import gc
 import os
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from unittest.mock import patch
 
 import pytest
@@ -72,6 +74,19 @@ def skip_idle_time() -> None:
     clock = trio.lowlevel.current_clock()
     if isinstance(clock, SteadyClock):
         clock.skips = True
+
+
+@contextmanager
+def skipping_idle_time() -> Iterator[None]:
+    """The same within a context."""
+    clock = trio.lowlevel.current_clock()
+    before = getattr(clock, "skips", False)
+    skip_idle_time()
+    try:
+        yield
+    finally:
+        if isinstance(clock, SteadyClock):
+            clock.skips = before
 
 
 def run(test, *, clock: trio.abc.Clock | None, instruments) -> object:

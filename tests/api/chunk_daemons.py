@@ -36,6 +36,7 @@ from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
 from tests.chunkd.sparse_disk import SparseDisk
 from tests.polling import until
+from tests.steady import skipping_idle_time
 
 BUCKET = Bucket(name="b", bucket_id=1, space=1, created_ms=0, owner="root", scheme=Replicated(3))
 
@@ -271,7 +272,8 @@ async def running_daemons(
                 for number in started:
                     if number < made.configured:
                         await made.clients[number].wait_connected()
-                await made.nodes.wait_registered()
+                with skipping_idle_time():  # daemons that are down are awaited for a while
+                    await made.nodes.wait_registered()
                 yield made
             finally:
                 for files in made.files:

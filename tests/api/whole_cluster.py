@@ -31,7 +31,7 @@ from tests.chunkd.sparse_disk import SparseDisk
 from tests.http_response import HttpResponse
 from tests.metaraft.memory_member import MemoryMember
 from tests.polling import PATIENCE_S, until
-from tests.steady import skip_idle_time
+from tests.steady import skip_idle_time, skipping_idle_time
 
 ACCESS, SECRET = "TESTACCESS", "test-secret-test-secret"
 CLUSTER_KEY = bytes(range(32))
@@ -40,9 +40,6 @@ BASIC = {"authorization": "Basic " + base64.b64encode(f"{ACCESS}:{SECRET}".encod
 
 TIMINGS = {"reconnect_s": 0.1, "failed_login_s": 0.0, "metadata_deadline_s": 30.0}
 """A busy machine must not cause a 503: a test that waits for the deadline sets a shorter one."""
-
-ALONE = {"election_timeout_min_s": 0.1, "election_timeout_max_s": 0.15, "heartbeat_s": 0.03}
-"""A single member waits for its only election. Several have the default timeouts."""
 
 
 class WholeCluster:
@@ -218,7 +215,7 @@ def make_config(
         metrics=metrics or MetricsConfig(),
         steward=tuple(StewardConfig(name=f"steward-{number}") for number in range(1, stewards + 1)),
         limits=limits or Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, map_bytes=1 << 30),
-        timings=Timings(**TIMINGS | (ALONE if members == 1 else {}) | timings),
+        timings=Timings(**TIMINGS | timings),
         base=str(root),
     )
 
@@ -270,7 +267,7 @@ async def running_cluster(
                 await nursery.start(part.run)
             nursery.start_soon(make_default_bucket, apps, ACCESS, config)
             if ready:
-                with trio.fail_after(PATIENCE_S):
+                with trio.fail_after(PATIENCE_S), skipping_idle_time():
                     await apps.process.bucket_made.wait()
                     await until(lambda: all(state.registered and state.connected for state in apps.nodes.status()))
             yield found

@@ -1,8 +1,8 @@
 """Finds the structs in a type, and draws seeded values of a type."""
 
-import random
 import typing
 from functools import cache
+from random import Random
 from types import NoneType, UnionType
 from typing import Any
 
@@ -20,7 +20,7 @@ def structs_in(kind: Any) -> set[type[msgspec.Struct]]:
     return set().union(*map(structs_in, typing.get_args(kind)))
 
 
-def drawn(kind: Any, draw: random.Random) -> Any:
+def drawn(kind: Any, draw: Random) -> Any:
     """A random value of the type. Defaults, zeros and empty values are frequent, because encoders treat them apart."""
     if isinstance(kind, typing.TypeAliasType):
         return drawn(kind.__value__, draw)

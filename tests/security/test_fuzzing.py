@@ -20,6 +20,7 @@ from tests.api.served_cluster import served
 from tests.api.whole_cluster import WholeCluster, make_config, running_cluster
 from tests.metaraft.cluster import client_of, one_leader
 from tests.polling import until
+from tests.steady import skipping_idle_time
 
 SEED = 1
 
@@ -54,7 +55,8 @@ async def running_nodes() -> AsyncIterator[Config]:
             for node in (*config.member, *config.chunkd):
                 await nodes.start(node.name)
             async with client_of(config) as client:
-                await until(client.status, one_leader)
+                with skipping_idle_time():
+                    await until(client.status, one_leader)
             yield config
             nursery.cancel_scope.cancel()
     finally:

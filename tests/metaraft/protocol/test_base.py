@@ -1,6 +1,6 @@
 """What each command declares about itself. The table has what the release bb3c8c7 computed."""
 
-import random
+from random import Random
 
 import pytest
 
@@ -83,7 +83,7 @@ def test_the_table_has_every_command() -> None:
 @pytest.mark.parametrize("name", ROWS)
 def test_a_command_declares_what_the_table_says(name: str) -> None:
     level, weight, grows, keys = ROWS[name]
-    draw = random.Random(name)
+    draw = Random(name)
     commands = [drawn(COMMANDS[name], draw) for _ in range(50)]
     for command in commands:
         assert (command.level_min, command.heavy) == (int(level), weight == "heavy")

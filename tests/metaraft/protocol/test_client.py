@@ -31,6 +31,7 @@ from tests.folders import short_folder
 from tests.metaraft.cluster import identity, soon
 from tests.polling import PATIENCE_S
 from tests.seeded import random_bytes
+from tests.steady import skip_idle_time
 
 NOW_MS = 5_000_000
 
@@ -120,6 +121,7 @@ class Scripted:
 @asynccontextmanager
 async def facing(*members: Scripted, down: tuple[int, ...] = ()) -> AsyncIterator[MetaClient]:
     """A client that is connected to all members except those that are down."""
+    skip_idle_time()
     with short_folder() as folder:
         config = Config(
             format=1,

@@ -1,7 +1,7 @@
 """The version that each command needs, and a check that no field was added without one."""
 
-import random
 import typing
+from random import Random
 from typing import Any, ClassVar
 
 import msgspec
@@ -195,7 +195,7 @@ def level_in_bb3c8c7(command: Any) -> int:
 
 
 def test_random_commands_need_the_level_that_the_last_release_computed() -> None:
-    draw = random.Random(1)
+    draw = Random(1)
     for _ in range(10_000):
         command = drawn(AnyCommand, draw)
         assert version_needed(command) == level_in_bb3c8c7(command), command

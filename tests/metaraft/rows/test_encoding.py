@@ -1,6 +1,6 @@
 """Rows have the bytes that earlier releases wrote, and no added field is lost."""
 
-import random
+from random import Random
 from typing import Any, ClassVar
 
 import msgspec
@@ -77,7 +77,7 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
 
 @pytest.mark.parametrize("kind", STORED, ids=lambda kind: kind.__name__)
 def test_random_rows_have_the_bytes_of_the_last_release_and_decode_to_themselves(kind: Any) -> None:
-    draw, decoder = random.Random(kind.__name__), msgspec.msgpack.Decoder(kind)
+    draw, decoder = Random(kind.__name__), msgspec.msgpack.Decoder(kind)
     for _ in range(300):
         value = drawn(kind, draw)
         assert encode_row(value) == encoded_by_bb3c8c7(value), value
@@ -102,7 +102,7 @@ class LaterVersion(Version, frozen=True):
 
 
 def test_a_field_that_is_added_after_the_acl_is_stored_only_when_it_is_used() -> None:
-    draw = random.Random(1)
+    draw = Random(1)
     for _ in range(300):
         later = drawn(LaterVersion, draw)
         assert decode(encode_row(later), type=LaterVersion) == later
@@ -136,7 +136,7 @@ def test_unused_added_fields_are_left_out_at_any_depth() -> None:
     assert encode_row(pieces) == encode([[1], [2, b"k"]])
     expected = {"type": "stored", "body": ["pieces", [[1], [2, b"k"]]], "by_name": {"a": [3]}}
     assert encode_row(Stored(Pieces(pieces), {"a": Piece(3)})) == encode(expected)
-    draw = random.Random(1)
+    draw = Random(1)
     for _ in range(300):
         value = drawn(Stored, draw)
         assert decode(encode_row(value), type=Stored) == value
