@@ -113,7 +113,7 @@ async def answered(s3: Composed, ask: Example, data: bytes | None = None) -> int
     context = (ask.method, ask.target[:200], headers, data and data[:80])
     assert answer.status < 500 or (answer.status, answer.code) == (501, "NotImplemented"), (context, answer.body)
     if answer.body and answer.headers.get("content-type") == "application/xml":
-        tree = replace(answer, body=_REFERENCE.sub(b"?", answer.body)).tree
+        tree = answer._replace(body=_REFERENCE.sub(b"?", answer.body)).tree
         assert answer.status < 400 or tree.value("Code"), context
     for name, value in answer.headers.items():
         assert name.isascii(), context
