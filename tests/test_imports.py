@@ -46,7 +46,7 @@ api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buck
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
 api.data < api.steward.repair < api.steward
-api.s3.auth < api.client
+api.native, api.s3.auth < api.client
 api.client, api.iam, api.operator, api.server < api.console
 api.console, api.s3 < api
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli

@@ -9,15 +9,15 @@ import msgspec
 
 from api.client import listings, objects
 from api.client.http import PIECE_BYTES, Client
-from api.client.listings import Entry
 from api.client.names import Name, as_folder
+from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import MIB
 
 _LONG_BYTES = 64 * MIB
 
 
-def finder(client: Client, target: Name) -> Callable[[Name], Entry | None]:
+def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]:
     """A function that finds an object below a folder of keys. It returns None for a missing one, and for all if the
     user may not list the keys. Raises Refused (NoSuchBucket).
 
@@ -33,10 +33,10 @@ def finder(client: Client, target: Name) -> Callable[[Name], Entry | None]:
     return _stat_finder(client) if page.cursor else lambda name: there.get(name.key)
 
 
-def _stat_finder(client: Client) -> Callable[[Name], Entry | None]:
-    def find(name: Name) -> Entry | None:
+def _stat_finder(client: Client) -> Callable[[Name], ObjectEntry | None]:
+    def find(name: Name) -> ObjectEntry | None:
         try:
-            return msgspec.convert(objects.stat(client, name), Entry)
+            return msgspec.convert(objects.stat(client, name), ObjectEntry)
         except Refused as error:
             if error.code not in ("NoSuchKey", "AccessDenied"):
                 raise
@@ -45,7 +45,7 @@ def _stat_finder(client: Client) -> Callable[[Name], Entry | None]:
     return find
 
 
-def has_bytes_of(client: Client, bucket: str, entry: Entry, file: Path) -> bool:
+def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
     """Whether an object has the bytes of a file. Reads the whole file if it has the object's size. False if the object
     has no checksum to compare, or was replaced since it was listed."""
     if file.stat().st_size != entry.size:

@@ -24,6 +24,7 @@ from urllib.parse import quote, urlencode, urlsplit
 import msgspec
 
 from api.client.endpoint import Access
+from api.native.schema import ErrorBody
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 
 PIECE_BYTES = 1024 * 1024
@@ -41,14 +42,6 @@ class Source(Protocol):
     def read(self, size: int, /) -> bytes:
         """Up to `size` bytes, empty at the end."""
         ...
-
-
-class ErrorBody(msgspec.Struct):
-    """The JSON body of an error response."""
-
-    code: str
-    message: str = ""
-    request_id: str = ""
 
 
 class Response:

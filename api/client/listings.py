@@ -3,100 +3,26 @@
 from collections.abc import Iterator
 from typing import Protocol
 
-import msgspec
-
 from api.client.http import Client, decode
 from api.client.names import Name
 from api.client.paths import bucket_path, uploads_path
+from api.native.schema import BucketEntry, BucketPage, ObjectEntry, ObjectPage, UploadEntry, UploadPage, VersionPage
 
 LIST_PAGE = 1000
 
 
-class Entry(msgspec.Struct):
-    """An object in a listing."""
-
-    key: str
-    size: int
-    etag: str
-    created: str
-    sha256: str | None = None
-    content_type: str | None = None
-    revision: int | str | None = None
-
-
-class Page(msgspec.Struct):
-    """One page of objects."""
-
-    objects: list[Entry]
-    prefixes: list[str]
-    cursor: str | None
-
-
-class VersionEntry(msgspec.Struct):
-    """A version or delete marker in a listing."""
-
-    key: str
-    version_id: str
-    latest: bool
-    delete_marker: bool
-    size: int
-    created: str
-    etag: str | None = None
-    sha256: str | None = None
-    revision: int | str | None = None
-
-
-class VersionPage(msgspec.Struct):
-    """One page of versions."""
-
-    versions: list[VersionEntry]
-    prefixes: list[str]
-    cursor: str | None
-
-
-class UploadEntry(msgspec.Struct):
-    """An upload in progress."""
-
-    upload_id: str
-    bucket: str
-    key: str
-    created: str
-
-
-class UploadPage(msgspec.Struct):
-    """One page of uploads."""
-
-    uploads: list[UploadEntry]
-    prefixes: list[str]
-    cursor: str | None
-
-
-class BucketEntry(msgspec.Struct):
-    """A bucket in the list of buckets."""
-
-    name: str
-    created: str
-
-
-class Buckets(msgspec.Struct):
-    """One page of buckets."""
-
-    buckets: list[BucketEntry]
-    cursor: str | None = None
-
-
 def buckets(client: Client) -> Iterator[BucketEntry]:
     """All buckets by name."""
-    for page in pages(client, "/buckets", Buckets, {"limit": str(LIST_PAGE)}):
+    for page in pages(client, "/buckets", BucketPage, {"limit": str(LIST_PAGE)}):
         yield from page.buckets
 
 
-def objects(client: Client, name: Name, delimiter: str = "") -> Iterator[Page]:
+def objects(client: Client, name: Name, delimiter: str = "") -> Iterator[ObjectPage]:
     """All pages of the objects whose key begins with the name's key."""
-    return pages(client, bucket_path(name.bucket) + "/objects", Page, _query(name, delimiter))
+    return pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name, delimiter))
 
 
-def keys(client: Client, name: Name) -> Iterator[Entry]:
+def keys(client: Client, name: Name) -> Iterator[ObjectEntry]:
     """All objects whose key begins with the name's key."""
     for page in objects(client, name):
         yield from page.objects
@@ -104,7 +30,7 @@ def keys(client: Client, name: Name) -> Iterator[Entry]:
 
 def first_key(client: Client, name: Name) -> str | None:
     """The first key that begins with the name's key, None if there is none."""
-    found = pages(client, bucket_path(name.bucket) + "/objects", Page, _query(name) | {"limit": "1"})
+    found = pages(client, bucket_path(name.bucket) + "/objects", ObjectPage, _query(name) | {"limit": "1"})
     return next((entry.key for page in found for entry in page.objects), None)
 
 

@@ -21,10 +21,11 @@ from api.client.endpoint import Access
 from api.client.http import Client, decode
 from api.client.listings import LIST_PAGE, pages
 from api.client.names import Name
-from api.client.parts import ATTEMPTS, JOBS, PartEntry, Sender, Upload, part_bytes_for, pieces
+from api.client.parts import ATTEMPTS, JOBS, Sender, Upload, part_bytes_for, pieces
 from api.client.paths import upload_path, uploads_path
 from api.client.progress import Meter
 from api.client.resume_state import ResumeFile, State
+from api.native.schema import PartEntry, UploadEntry, UploadMetadata
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
 from cluster.limits import MIB
 
@@ -42,13 +43,6 @@ class UploadOptions:
     part_bytes: int | None = None
     jobs: int = JOBS
     resume: bool = True
-
-
-class PartPage(msgspec.Struct):
-    """One page of an upload's parts."""
-
-    parts: list[PartEntry]
-    cursor: str | None
 
 
 def put_file(
@@ -158,7 +152,7 @@ def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry]
     """The parts of an upload on the server, None if the upload is gone."""
     query = {"key": target.key, "limit": str(LIST_PAGE)}
     try:
-        found = pages(client, upload_path(target.bucket, upload_id), PartPage, query)
+        found = pages(client, upload_path(target.bucket, upload_id), UploadMetadata, query)
         return {part.number: part for page in found for part in page.parts}
     except Refused as error:
         if error.code not in _GONE:
@@ -168,7 +162,7 @@ def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry]
 
 def _begin(client: Client, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
     response = client.call("POST", uploads_path(target.bucket), query={"key": target.key}, headers=headers)
-    return Upload(target, str(decode(response, dict[str, Any])["upload_id"]), part_bytes, {})
+    return Upload(target, decode(response, UploadEntry).upload_id, part_bytes, {})
 
 
 def _complete(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[str, Any]:

@@ -12,13 +12,12 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
 from typing import NamedTuple
 
-import msgspec
-
 from api.client.endpoint import Access
 from api.client.http import PIECE_BYTES, Client, decode
 from api.client.names import Name
 from api.client.paths import part_path
 from api.client.progress import Meter
+from api.native.schema import PartEntry
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 
@@ -34,15 +33,6 @@ JOBS = 4
 
 ATTEMPTS = 8
 """Attempts per request, over some 35 s: enough for a killed server to restart, whose backoff is 10 s at most."""
-
-
-class PartEntry(msgspec.Struct, frozen=True):
-    """A part on the server."""
-
-    number: int
-    size: int
-    etag: str
-    sha256: str | None = None
 
 
 class Piece(NamedTuple):

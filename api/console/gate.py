@@ -25,8 +25,8 @@ from api.http.messages import Handler, Request, Response, parse_query
 from api.iam.dialect import BODY_BYTES_MAX
 from api.iam.protocol.responses import VERSIONS
 from api.native.bodies import json_response, read_whole
-from api.native.errors import ErrorBody
 from api.native.routes import match_path
+from api.native.schema import ErrorBody
 from api.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.identity import Credentials

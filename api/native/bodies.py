@@ -3,7 +3,7 @@
 import msgspec
 
 from api.http.messages import Request, Response
-from api.native.schema import stored
+from api.native.descriptions import stored
 from api.operations.values import Written
 from cluster.errors import Refused
 from cluster.text import decode_json

@@ -5,7 +5,7 @@ from typing import Literal
 import msgspec
 
 from api.http.messages import Response
-from api.native import schema
+from api.native import descriptions, schema
 from api.native.bodies import json_response, read_json, read_whole
 from api.native.cursors import Cursors
 from api.native.headers import page_limit
@@ -61,7 +61,7 @@ class BucketHandlers:
             await self._check(copies, request)
         scheme = None if copies is None else Replicated(copies)
         bucket = await self._buckets.create(request.bucket, request.call, scheme)
-        return json_response(201, schema.bucket_entry(bucket))
+        return json_response(201, descriptions.bucket_entry(bucket))
 
     async def _check(self, copies: int, request: NativeRequest) -> None:
         """Raise Refused (InvalidArgument) for a number with which no write could succeed, because it needs most of the
@@ -78,7 +78,7 @@ class BucketHandlers:
     async def get(self, request: NativeRequest) -> Response:
         """A bucket with its usage; also HEAD."""
         found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, schema.bucket_metadata(found, await self._buckets.disks(request.call)))
+        return json_response(200, descriptions.bucket_metadata(found, await self._buckets.disks(request.call)))
 
     async def delete(self, request: NativeRequest) -> Response:
         """Delete an empty bucket: 204."""
@@ -95,12 +95,14 @@ class BucketHandlers:
         full = len(found.buckets) == limit  # `next_after` may then be another owner's bucket: do not reveal its name
         last = found.buckets[-1].name if found.more and full else found.next_after
         cursor = None if last is None else self._cursors.seal(scope, last)
-        return json_response(200, schema.BucketPage([schema.bucket_entry(bucket) for bucket in found.buckets], cursor))
+        return json_response(
+            200, schema.BucketPage([descriptions.bucket_entry(bucket) for bucket in found.buckets], cursor)
+        )
 
     async def get_copies(self, request: NativeRequest) -> Response:
         """The number of replicas in a bucket, and whether a change is in progress."""
         found = await self._buckets.find(request.bucket, request.call)
-        return json_response(200, schema.bucket_copies(found, await self._buckets.disks(request.call)))
+        return json_response(200, descriptions.bucket_copies(found, await self._buckets.disks(request.call)))
 
     async def put_copies(self, request: NativeRequest) -> Response:
         """Change the number of replicas."""

@@ -6,6 +6,7 @@ import msgspec
 
 from api.access.bearer import CHALLENGES
 from api.http.messages import Request, Response
+from api.native.schema import ErrorBody
 from cluster.errors import Kind, Refused, TrilithError
 
 STATUS: dict[str, int] = {
@@ -58,15 +59,6 @@ _DETAIL_HEADERS = (
 _RETRY_AFTER_S = 1
 
 
-class ErrorBody(msgspec.Struct, omit_defaults=True):
-    """The JSON of an error."""
-
-    code: str
-    message: str
-    request_id: str
-    limit: dict[str, int | float | str] | None = None
-
-
 def status_of(error: TrilithError) -> int:
     """The HTTP status of an error."""
     return STATUS.get(error.code, KIND_STATUS[error.kind])
@@ -81,7 +73,7 @@ def error_response(error: TrilithError, request_id: str) -> Response:
     """The response for an error."""
     status = status_of(error)
     code = error_code(error)
-    body = msgspec.json.encode(ErrorBody(code, error.message, request_id, error.limit))
+    body = msgspec.json.encode(ErrorBody(code, error.message, request_id, error.limit or msgspec.UNSET))
     headers: list[tuple[str, str]] = [("content-type", "application/json"), ("x-error-code", code)]
     if status == 401:
         headers += [("www-authenticate", challenge) for challenge in CHALLENGES]

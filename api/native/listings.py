@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from api.http.messages import Response
-from api.native import schema
+from api.native import descriptions, schema
 from api.native.bodies import json_response
 from api.native.cursors import Cursors
 from api.native.headers import page_limit
@@ -43,7 +43,9 @@ class ListingHandlers:
             request.bucket, page.prefix, page.delimiter, page.marker, page.limit, request.call
         )
         cursor = None if found.next_after is None else self._cursors.seal(page.scope, found.next_after)
-        return json_response(200, schema.ObjectPage(list(map(schema.entry, found.objects)), found.prefixes, cursor))
+        return json_response(
+            200, schema.ObjectPage(list(map(descriptions.entry, found.objects)), found.prefixes, cursor)
+        )
 
     async def versions(self, request: NativeRequest) -> Response:
         """Versions and delete markers, the newest of a key first."""
@@ -57,7 +59,7 @@ class ListingHandlers:
         if found.next_after is not None:
             last, at = found.next_after
             cursor = self._cursors.seal(page.scope, f"{last}{_KEY_END}{'' if at is None else at}")
-        entries = list(map(schema.version_entry, found.versions))
+        entries = list(map(descriptions.version_entry, found.versions))
         return json_response(200, schema.VersionPage(entries, found.prefixes, cursor))
 
     async def uploads(self, request: NativeRequest) -> Response:
@@ -71,7 +73,7 @@ class ListingHandlers:
         if found.next_after is not None:
             last, at = found.next_after
             cursor = self._cursors.seal(page.scope, f"{last}{_KEY_END}{at.hex()}")
-        entries = [schema.upload_entry(request.bucket, upload) for upload in found.uploads]
+        entries = [descriptions.upload_entry(request.bucket, upload) for upload in found.uploads]
         return json_response(200, schema.UploadPage(entries, found.prefixes, cursor))
 
     def _page(self, request: NativeRequest, what: str) -> _Page:

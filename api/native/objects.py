@@ -14,7 +14,7 @@ from api.http.conditions import (
 )
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
-from api.native import schema
+from api.native import descriptions
 from api.native.bodies import json_response, refuse_body, version_headers, written_response
 from api.native.headers import (
     COPY_SOURCE,
@@ -108,7 +108,7 @@ class ObjectHandlers:
                         break
         if as_json:
             tag = ("etag", f'"{version.etag}"')
-            return json_response(200, schema.metadata(key, found), tag, *_version_headers(found))
+            return json_response(200, descriptions.metadata(key, found), tag, *_version_headers(found))
         span: Span | None = None
         if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
             span = parse_range(headers["range"], version.size)
@@ -171,8 +171,8 @@ def _representation(found: ObjectFound) -> list[tuple[str, str]]:
 
 def _digest(version: Version) -> list[tuple[str, str]]:
     """A full-object checksum: the SHA-256, or the CRC if the object was uploaded in parts."""
-    sha256 = schema.repr_digest(version.checksums)
+    sha256 = descriptions.repr_digest(version.checksums)
     if sha256 is not None:
         return [("repr-digest", sha256)]
-    crc = schema.hex_of(version.checksums, "CRC64NVME")
+    crc = descriptions.hex_of(version.checksums, "CRC64NVME")
     return [] if crc is None else [("x-crc64nvme", crc)]

@@ -12,6 +12,7 @@ from api.http.messages import Response
 from api.http.ranges import Span, parse_range
 from api.native.bodies import json_response, read_json, refuse_body, written_response
 from api.native.cursors import Cursors
+from api.native.descriptions import part_entry, upload_entry, upload_metadata
 from api.native.headers import (
     COPY_SOURCE,
     body_size,
@@ -22,7 +23,6 @@ from api.native.headers import (
     part_number,
 )
 from api.native.request import NativeRequest
-from api.native.schema import part_entry, upload_entry, upload_metadata
 from api.operations.operations import Operations
 from api.operations.values import NamedPart, NewObject, PartStored, parse_upload_id
 from cluster.errors import Refused

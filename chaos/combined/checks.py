@@ -6,8 +6,8 @@ import msgspec
 import trio
 
 from api.client.endpoint import Access
-from api.client.listings import Page
 from api.client.paths import bucket_path
+from api.native.schema import ObjectPage
 from chaos.combined.site import Site
 from chaos.harness.http_client import Connection, ConnectionFailed
 
@@ -17,7 +17,7 @@ RECOVERED_S_MAX = 300.0
 
 _ATTEMPTS = 20
 
-_decode_page = msgspec.json.Decoder(Page).decode
+_decode_page = msgspec.json.Decoder(ObjectPage).decode
 
 
 async def wait_recovered(site: Site) -> None:
@@ -76,7 +76,7 @@ async def _list_all(access: Access, path: str) -> list[Any] | None:
         found = await _get(access, f"{path}?cursor={cursor}" if cursor else path)
         if found is None:
             return None
-        page = msgspec.convert(found, Page)
+        page = msgspec.convert(found, ObjectPage)
         objects += page.objects
         cursor = page.cursor
     return objects

@@ -15,9 +15,9 @@ import msgspec
 import trio
 
 from api.client.endpoint import Access
-from api.client.listings import Page
 from api.client.names import Name
 from api.client.paths import bucket_path, copy_headers, object_path, part_path, upload_path, uploads_path
+from api.native.schema import ObjectPage
 from chaos.harness.http_client import Connection, ConnectionFailed, NotSent, Response
 from chaos.load.contents import Contents
 from chaos.load.history import ABSENT, History, Operation
@@ -56,7 +56,7 @@ _PAUSE_S = 0.02  # after a response that allows a retry
 _READ_BACK_S = 60.0  # without a response for any key, after which the rest is not read
 
 
-_decode_page = msgspec.json.Decoder(Page).decode
+_decode_page = msgspec.json.Decoder(ObjectPage).decode
 
 
 async def next_tick(interval_s: float) -> None:
@@ -324,7 +324,7 @@ class Load:
             else:
                 self._end_read(operation, "LIST", found.get(operation.key))
 
-    async def _page(self, connection: Connection, prefix: str) -> Page | None:
+    async def _page(self, connection: Connection, prefix: str) -> ObjectPage | None:
         target = f"{bucket_path(self.bucket)}/objects?prefix={quote(prefix, safe='')}"
         response = await self._send(connection, "LIST", "GET", target)
         if response is None or not self._succeeded(response, f"LIST {prefix}"):

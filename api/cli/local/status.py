@@ -8,11 +8,13 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 
 from api.cli.options import json_option
 from api.cli.output import command, human_bytes, human_seconds, print_json
 from api.client.endpoint import directory_of, find
 from api.client.http import Client, decode
+from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
 from cluster.errors import Unavailable
 from cluster.exit_codes import CommandExit
@@ -63,9 +65,9 @@ def _show(folder: str | None, endpoint: str | None, *, as_json: bool) -> dict[st
     if endpoint is None:
         facts["processes"] = list(processes(directory_of(folder)))
     if as_json:
-        print_json(facts)
+        print_json(facts)  # also the fields of newer servers
     else:
-        _print_status(facts)
+        _print_status(msgspec.convert(facts, StatusFacts), facts.get("processes", []))
     return facts
 
 
@@ -93,81 +95,80 @@ def _process(name: str, pid_file: Path, run: Path, place: Address | None) -> dic
     return {"name": name, "pid": pid, "state": state, "reason": why}
 
 
-def _print_status(facts: dict[str, Any]) -> None:
-    leader = facts["leader"] or "none"
-    click.echo(f"cluster {facts['cluster_id']}  {facts['state']}  leader {leader}  term {facts['term']}")
-    if facts.get("level_max", 0) > facts.get("level", 0):
-        click.echo(f"  level {facts['level_max']} is available: trilith level --raise (when all programs are upgraded)")
-    for reason in facts.get("reasons", []):
-        click.echo(f"  {reason}")
-    if facts.get("repair"):
-        for line in _repair(facts["repair"]):
-            click.echo(f"  {line}")
-    stopped = {process["name"] for process in facts.get("processes", []) if process["state"] == "stopped"}
-    nodes = [*((node, _member) for node in facts["members"]), *((node, _chunkd) for node in facts["chunkds"])]
-    is_spread = len({node.get("host") for node, _ in nodes} - {None, ""}) > 1
-    for node, describe in nodes:
-        state = describe(node) if node["up"] else "stopped" if node["name"] in stopped else "down"
-        where = f"  on {node['host']}" if is_spread and node["host"] else ""
-        click.echo(f"  {node['name']:<10} {state}{where}")
-    if is_spread and facts.get("processes"):
+def _print_status(facts: StatusFacts, local: list[dict[str, Any]]) -> None:
+    """Print the state of the cluster, and of the `local` processes."""
+    click.echo(f"cluster {facts.cluster_id}  {facts.state}  leader {facts.leader or 'none'}  term {facts.term}")
+    if facts.level_max > facts.level:
+        click.echo(f"  level {facts.level_max} is available: trilith level --raise (when all programs are upgraded)")
+    for line in (*facts.reasons, *(_repair(facts.repair) if facts.repair else ())):
+        click.echo(f"  {line}")
+    stopped = {process["name"] for process in local if process["state"] == "stopped"}
+    nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]
+    is_spread = len({node.host for node in nodes} - {""}) > 1
+    for node in nodes:
+        state = "stopped" if node.name in stopped else "down"
+        if node.up:
+            state = _member(node) if isinstance(node, MemberFacts) else _chunkd(node)
+        where = f"  on {node.host}" if is_spread and node.host else ""
+        click.echo(f"  {node.name:<10} {state}{where}")
+    if is_spread and local:
         click.echo("processes of this host (APIs and stewards of other hosts are not shown):")
-    _print_processes(facts.get("processes", []))
+    _print_processes(local)
 
 
-def _member(member: dict[str, Any]) -> str:
+def _member(member: MemberFacts) -> str:
     """The state of a member that is up."""
     return (
-        f"{member['role']:<10} term {member['term']}  commit {member['commit']}"
-        f"  applied {member['applied']}  log {human_bytes(member['log_bytes'])}{_scrub(member)}"
+        f"{member.role:<10} term {member.term}  commit {member.commit}"
+        f"  applied {member.applied}  log {human_bytes(member.log_bytes)}{_scrub(member)}"
     )
 
 
-def _chunkd(chunkd: dict[str, Any]) -> str:
+def _chunkd(chunkd: ChunkdFacts) -> str:
     """The state of a chunk daemon that is up."""
     return (
-        f"{chunkd['state']:<10} {chunkd['chunks']} chunks"
-        f"  {human_bytes(chunkd['bytes_free'])} free of {human_bytes(chunkd['bytes_total'])}"
+        f"{chunkd.state:<10} {chunkd.chunks} chunks"
+        f"  {human_bytes(chunkd.bytes_free)} free of {human_bytes(chunkd.bytes_total)}"
         f"{''.join(f'  {fact}' for fact in _disk_facts(chunkd))}{_draining(chunkd)}"
     )
 
 
-def _repair(repair: dict[str, Any]) -> Iterator[str]:
+def _repair(repair: RepairFacts) -> Iterator[str]:
     """Lines about the steward's work on the replicas."""
-    if repair["step"] != "done":
-        left = f"{repair['left']} ({human_bytes(repair['left_bytes'])}) left"
-        rate = f", {human_bytes(repair['bytes_per_s'])}/s" if repair["bytes_per_s"] else ""
-        time_left = f", about {human_seconds(repair['seconds_left'])}" if repair["seconds_left"] else ""
-        yield f"{repair['step']} replicas: {repair['made']} made, {left}{rate}{time_left}"
-    if repair["garbage_bytes"]:
-        yield f"{human_bytes(repair['garbage_bytes'])} of deleted objects will be freed"
+    if repair.step != "done":
+        left = f"{repair.left} ({human_bytes(repair.left_bytes)}) left"
+        rate = f", {human_bytes(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
+        time_left = f", about {human_seconds(repair.seconds_left)}" if repair.seconds_left else ""
+        yield f"{repair.step} replicas: {repair.made} made, {left}{rate}{time_left}"
+    if repair.garbage_bytes:
+        yield f"{human_bytes(repair.garbage_bytes)} of deleted objects will be freed"
 
 
-def _scrub(member: dict[str, Any]) -> str:
+def _scrub(member: MemberFacts) -> str:
     """The progress of a member's scrub, if one runs."""
-    scrubbed, rows = member["walk_rows"], member["rows"]
+    scrubbed, rows = member.walk_rows, member.rows
     return f"  rows checked {100 * scrubbed // rows} %" if 0 < scrubbed < rows else ""
 
 
-def _disk_facts(chunkd: dict[str, Any]) -> Iterator[str]:
+def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
     """Latency, faults and scrub of a daemon, as far as it has any."""
-    if chunkd.get("latency_ms"):
-        yield f"{chunkd['latency_ms']:g} ms"
-    if chunkd.get("errors"):
-        yield f"{chunkd['errors']} errors"
-    if chunkd["bad"]:
-        yield f"{chunkd['bad']} corrupt"
-    if chunkd.get("scrub_seconds_left"):
-        yield f"scrub {chunkd['scrub_percent']:.0f} %, {human_seconds(chunkd['scrub_seconds_left'])} left"
-    if chunkd.get("scrubbed_ms"):
-        yield f"last scrub {time.strftime('%Y-%m-%d', time.localtime(chunkd['scrubbed_ms'] / 1000))}"
+    if chunkd.latency_ms:
+        yield f"{chunkd.latency_ms:g} ms"
+    if chunkd.errors:
+        yield f"{chunkd.errors} errors"
+    if chunkd.bad:
+        yield f"{chunkd.bad} corrupt"
+    if chunkd.scrub_seconds_left:
+        yield f"scrub {chunkd.scrub_percent:.0f} %, {human_seconds(chunkd.scrub_seconds_left)} left"
+    if chunkd.scrubbed_ms:
+        yield f"last scrub {time.strftime('%Y-%m-%d', time.localtime(chunkd.scrubbed_ms / 1000))}"
 
 
-def _draining(chunkd: dict[str, Any]) -> str:
+def _draining(chunkd: ChunkdFacts) -> str:
     """How far a draining disk is."""
-    if not chunkd.get("is_draining"):
+    if not chunkd.is_draining:
         return ""
-    left = chunkd["draining"]
+    left = chunkd.draining
     return "  drained" if left == 0 else "  draining" if left is None else f"  draining, {left} chunks left"
 
 

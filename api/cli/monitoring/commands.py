@@ -7,12 +7,13 @@ from urllib.parse import urlsplit
 import click
 
 from api.cli.monitoring.dashboard import dashboard as build_dashboard
-from api.cli.monitoring.targets import Places, find_targets, listens_on_all_addresses, unreachable
+from api.cli.monitoring.targets import Node, find_targets, hosts_of, listens_on_all_addresses, unreachable
 from api.cli.options import dir_option
 from api.cli.output import command, print_json, say
 from api.client.endpoint import directory_of, find
 from api.client.http import Client, decode
 from api.operator.metrics.token import PREFIX, derived_tokens
+from api.operator.schema import StatusFacts
 from cluster.config import FILE_NAME, Config, load
 from cluster.disk import write_file
 from cluster.errors import Unavailable
@@ -99,7 +100,7 @@ def _targets(folder: Path, config: Config, running: str) -> list[str]:
     """The operator port of each host once. Reports what keeps Prometheus from them."""
     host, port = parse_listen(running)
     is_open = listens_on_all_addresses(port)
-    targets = find_targets(config, _read_places(folder), running, is_open=is_open)
+    targets = find_targets(config, _read_nodes(folder), running, is_open=is_open)
     how = _HOW_TO_OPEN.format(port=port)
     if is_loopback(host) and not is_open:
         say(f"the operator port of this host listens on loopback only ({running}). To open it to other hosts, {how}")
@@ -111,14 +112,15 @@ def _targets(folder: Path, config: Config, running: str) -> list[str]:
     return targets
 
 
-def _read_places(folder: Path) -> Places:
+def _read_nodes(folder: Path) -> list[Node]:
     """Where the members and disks are, as far as that is known."""
     try:
         with Client(find(str(folder), None, operator=True)) as client:
-            places = decode(client.call("GET", "/status", repeatable=False), Places)
+            facts = decode(client.call("GET", "/status", repeatable=False), StatusFacts)
     except Unavailable as error:
         say(f"hosts may be missing, because the API of this host does not respond: {error.message}")
-        return Places()
-    if places.hosts and not all(node.host for node in places.chunkds):
+        return []
+    nodes: list[Node] = [*facts.members, *facts.chunkds]
+    if hosts_of(nodes) and not all(node.host for node in facts.chunkds):
         say("hosts may be missing, because the address of a disk is not known; see `trilith status`")
-    return places
+    return nodes

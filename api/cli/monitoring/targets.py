@@ -10,8 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
 
-import msgspec
-
+from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import Config
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.ports import is_loopback, join_listen, parse_listen
@@ -22,38 +21,26 @@ _LISTEN = "0A"  # TCP_LISTEN in /proc/net/tcp
 _REACH_S = 3.0
 """Timeout of a connection to an operator port (chosen)."""
 
-
-class Node(msgspec.Struct, frozen=True):
-    """A member or chunk daemon. `host` is empty for a Unix socket, or if it is not known."""
-
-    name: str
-    host: str = ""
+type Node = MemberFacts | ChunkdFacts
 
 
-class Places(msgspec.Struct, frozen=True):
-    """The part of `GET /status` that says where the nodes are."""
-
-    members: tuple[Node, ...] = ()
-    chunkds: tuple[Node, ...] = ()
-
-    @property
-    def hosts(self) -> list[str]:
-        """Each host once, without loopback addresses."""
-        return sorted({node.host for node in self.members + self.chunkds if node.host and not is_loopback(node.host)})
+def hosts_of(nodes: Collection[Node]) -> list[str]:
+    """Each host of these nodes once, without loopback addresses."""
+    return sorted({node.host for node in nodes if node.host and not is_loopback(node.host)})
 
 
-def find_targets(config: Config, places: Places, running: str, *, is_open: bool) -> list[str]:
+def find_targets(config: Config, nodes: Collection[Node], running: str, *, is_open: bool) -> list[str]:
     """`HOST:PORT` of each operator port once, that of this host first. `running`: where this host reaches its own;
     `is_open`: that port listens on all addresses."""
     host, port = parse_listen(running)
-    own = [name for name in places.hosts if is_this_host(name)]
-    others = _other_ports(config, places, own, port)
+    own = [name for name in hosts_of(nodes) if is_this_host(name)]
+    others = _other_ports(config, nodes, own, port)
     if is_loopback(host) and (is_open or others):
         host = own[0] if own else _host_name() if is_open else host
     return list(dict.fromkeys([join_listen(host, port), *others]))
 
 
-def _other_ports(config: Config, places: Places, own: Collection[str], port: int) -> list[str]:
+def _other_ports(config: Config, nodes: Collection[Node], own: Collection[str], port: int) -> list[str]:
     local = local_nodes_only(config)
     found, is_complete = [], True
     for api in config.api:
@@ -66,12 +53,13 @@ def _other_ports(config: Config, places: Places, own: Collection[str], port: int
             is_complete = False  # it runs where its key is
         else:
             found.append(join_listen(host, its_port))
-    hosts = set(places.hosts)
+    hosts = set(hosts_of(nodes))
     if is_complete and (local.api, local.chunkd) != (config.api, config.chunkd):
         # Set up by hand: the file names all APIs, and other hosts have none, except for those that joined later.
+        chunkds = [node for node in nodes if isinstance(node, ChunkdFacts)]
         configured = {node.name for node in config.chunkd}
-        hosts &= {node.host for node in places.chunkds if node.name not in configured}
-        hosts -= {node.host for node in places.chunkds if node.name in configured}
+        hosts &= {node.host for node in chunkds if node.name not in configured}
+        hosts -= {node.host for node in chunkds if node.name in configured}
     named = {parse_listen(target)[0] for target in found}
     return found + [join_listen(host, port) for host in sorted(hosts.difference(own, named))]
 

@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import click
 
@@ -16,6 +15,7 @@ from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
 from api.client.endpoint import find
 from api.client.http import Client, decode
+from api.operator.schema import StatusFacts
 from cluster import identity
 from cluster.config import CHUNK_DAEMON, Config, role_of
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -165,7 +165,7 @@ def _refuse_outage(config: Config, name: str) -> None:
         nonlocal why
         try:
             with Client(find(config.base, None, operator=True), timeout_s=_STATUS_S, attempts=1) as client:
-                why = _outage(config, name, decode(client.call("GET", "/status"), dict[str, Any]))
+                why = _outage(config, name, decode(client.call("GET", "/status"), StatusFacts))
         except TrilithError as error:
             why = f"the state of the other nodes is not known: {error.message}"
         return why is None
@@ -174,11 +174,15 @@ def _refuse_outage(config: Config, name: str) -> None:
         raise Refused("WouldStopWrites", f"{why}; start the others first, or add --force")
 
 
-def _outage(config: Config, name: str, facts: dict[str, Any]) -> str | None:
+def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     """Why writes would stop without a node, or None."""
-    for kind, needed in (("members", len(config.member) // 2 + 1), ("chunkds", config.copies // 2 + 1)):
-        up = [node["name"] for node in facts[kind] if node["up"]]
+    for kind, nodes, count in (
+        ("members", facts.members, len(config.member)),
+        ("chunkds", facts.chunkds, config.copies),
+    ):
+        needed = count // 2 + 1
+        up = [node.name for node in nodes if node.up]
         others = [other for other in up if other != name and not _file(config, other, STOPPED_SUFFIX).exists()]
-        if len(others) < needed and any(node["name"] == name for node in facts[kind]):
-            return f"without {name}, {len(others)} of {len(facts[kind])} {kind} would be up, and writes need {needed}"
+        if len(others) < needed and any(node.name == name for node in nodes):
+            return f"without {name}, {len(others)} of {len(nodes)} {kind} would be up, and writes need {needed}"
     return None

@@ -14,6 +14,7 @@ from api.client import objects as store
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
+from api.native.schema import ObjectEntry, VersionEntry
 from cluster.errors import Refused
 
 _STATES = {"enable": "enabled", "suspend": "suspended"}
@@ -91,13 +92,13 @@ def ls(name: str, recursive: bool, versions: bool, directory: str | None, endpoi
 def _list_buckets(client: Client, *, as_json: bool) -> None:
     found = list(listings.buckets(client))
     if as_json:
-        print_json({"buckets": found})
+        print_json({"buckets": [{"name": bucket.name, "created": bucket.created} for bucket in found]})
     for bucket in [] if as_json else found:
         click.echo(f"{bucket.created}  {bucket.name}")
 
 
 def _list_objects(client: Client, where: names.Name, delimiter: str, *, as_json: bool) -> None:
-    objects: list[listings.Entry] = []
+    objects: list[ObjectEntry] = []
     prefixes: list[str] = []
     for page in listings.objects(client, where, delimiter):
         if as_json:
@@ -113,7 +114,7 @@ def _list_objects(client: Client, where: names.Name, delimiter: str, *, as_json:
 
 
 def _list_versions(client: Client, where: names.Name, delimiter: str, *, as_json: bool) -> None:
-    versions: list[listings.VersionEntry] = []
+    versions: list[VersionEntry] = []
     prefixes: list[str] = []
     for page in listings.versions(client, where, delimiter):
         if as_json:

@@ -15,6 +15,7 @@ from api.client import comparison, listings, multipart, names, objects, parts
 from api.client.endpoint import find
 from api.client.http import Client
 from api.client.progress import shown
+from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
 
@@ -226,7 +227,7 @@ def _require_folder(folder: Path, *, exists: bool = False) -> None:
             raise Refused("NotAFolder", f"{path} is neither a folder nor a link to one; move it, or mount its disk")
 
 
-def keys_of_files(client: Client, name: names.Name) -> Iterator[listings.Entry]:
+def keys_of_files(client: Client, name: names.Name) -> Iterator[ObjectEntry]:
     """All objects that can be files. Some programs store an empty object for a folder, with a slash at its end."""
     return (entry for entry in listings.keys(client, name) if entry.size or not entry.key.endswith("/"))
 

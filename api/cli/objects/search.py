@@ -13,8 +13,8 @@ from api.cli.output import command, human_bytes, print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names, objects
 from api.client.http import Client
-from api.client.listings import Entry
 from api.client.progress import shown
+from api.native.schema import ObjectEntry
 
 
 @click.command()
@@ -33,7 +33,7 @@ def find(where: str, directory: str | None, endpoint: str | None, as_json: bool,
     Prints those below BUCKET[/PREFIX] that meet all conditions, one BUCKET/KEY a line.
     """
     name, now_s = names.parse(where), time.time()
-    found: list[Entry] = []
+    found: list[ObjectEntry] = []
     with client_of(directory, endpoint) as client:
         for entry in listings.keys(client, name):
             if not _meets(entry, now_s, **conditions):
@@ -47,7 +47,7 @@ def find(where: str, directory: str | None, endpoint: str | None, as_json: bool,
 
 
 def _meets(
-    entry: Entry,
+    entry: ObjectEntry,
     now_s: float,
     *,
     pattern: str | None,

@@ -30,9 +30,9 @@ from api.cli.shell.names import complete_name_or_file
 from api.client import comparison, multipart, names, objects
 from api.client.endpoint import Access, find
 from api.client.http import Client
-from api.client.listings import Entry
 from api.client.names import Name
 from api.client.progress import Meter, shown
+from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 
 LONG_UPLOAD_S = 150
@@ -186,7 +186,9 @@ def _store(access: Access, client: Client, file: Path, name: Name, progress: Met
     raise Refused("FileChanged", f"{file} changed whenever it was stored; sync it later")
 
 
-def _is_uploaded(client: Client, bucket: str, entry: Entry, file: Path, options: Options, equal: EqualFiles) -> bool:
+def _is_uploaded(
+    client: Client, bucket: str, entry: ObjectEntry, file: Path, options: Options, equal: EqualFiles
+) -> bool:
     facts = file.stat()
     if facts.st_size != entry.size:
         return False
@@ -226,7 +228,7 @@ def _download(client: Client, source: Name, folder: Path, options: Options, resu
         _delete_files(folder, kept, options, result)
 
 
-def _is_downloaded(client: Client, bucket: str, entry: Entry, file: Path, options: Options) -> bool:
+def _is_downloaded(client: Client, bucket: str, entry: ObjectEntry, file: Path, options: Options) -> bool:
     facts = file.stat()
     if facts.st_size != entry.size:
         return False
@@ -255,12 +257,12 @@ def _delete_files(folder: Path, kept: list[Path], options: Options, result: Resu
             root.rmdir()
 
 
-def _objects_below(client: Client, target: Name) -> dict[str, Entry]:
+def _objects_below(client: Client, target: Name) -> dict[str, ObjectEntry]:
     below = Name(target.bucket, names.as_folder(target.key))
     return {entry.key: entry for entry in keys_of_files(client, below)}
 
 
-def _created_s(entry: Entry) -> float:
+def _created_s(entry: ObjectEntry) -> float:
     return datetime.fromisoformat(entry.created).timestamp()
 
 

@@ -1,7 +1,6 @@
 """`trilith policy`: policies of buckets, and what decides about a request."""
 
 import io
-from typing import Any
 
 import click
 
@@ -20,6 +19,7 @@ from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
+from api.operator.schema import Explanation, PolicyChecked
 
 
 @click.group(cls=Aliases)
@@ -78,8 +78,8 @@ def check(file: str, bucket: str | None, directory: str | None, endpoint: str | 
     document = read_document(file, "policy")
     with operator_client(directory, endpoint) as client:
         query = {} if bucket is None else {"bucket": bucket}
-        found = decode(_send(client, "POST", "/access/check", document, query), dict[str, Any])
-    print_json(found) if as_json else click.echo(f"valid, statements: {found['statements']}")
+        found = decode(_send(client, "POST", "/access/check", document, query), PolicyChecked)
+    print_json(found) if as_json else click.echo(f"valid, statements: {found.statements}")
 
 
 @policy.command()
@@ -114,10 +114,10 @@ def explain(
         query[name] = value
     document = b"" if file is None else read_document(file, "policy")
     with operator_client(directory, endpoint) as client:
-        found = decode(_send(client, "POST", "/access/explain", document, query), dict[str, Any])
-    print_json(found) if as_json else click.echo(shown(found["reason"]))
-    if "note" in found and not as_json:
-        click.echo(f"note: {shown(found['note'])}", err=True)
+        found = decode(_send(client, "POST", "/access/explain", document, query), Explanation)
+    print_json(found) if as_json else click.echo(shown(found.reason))
+    if found.note and not as_json:
+        click.echo(f"note: {shown(found.note)}", err=True)
 
 
 def _path(bucket: str) -> str:

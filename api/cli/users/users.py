@@ -6,7 +6,6 @@ from typing import Any
 from urllib.parse import quote
 
 import click
-import msgspec
 
 from api.cli.options import TEXT, Aliases, operator_client, reaches_operator
 from api.cli.output import command, print_json
@@ -22,39 +21,7 @@ from api.cli.users.keys import (
 )
 from api.client.http import Client, decode
 from api.client.progress import shown
-
-
-class _Key(msgspec.Struct):
-    """An access key in a listing."""
-
-    access_key: str
-    active: bool
-    created: str
-    expires: str | None
-    used: str | None
-    description: str
-    rights: str | None
-
-
-class _User(msgspec.Struct):
-    """A user in a listing."""
-
-    name: str
-    id: str
-    display_name: str
-    email: str
-    created: str
-    access_keys: list[str]
-    rights: list[str] | None
-    keys: list[_Key]
-    arn: str = ""
-
-
-class _Page(msgspec.Struct):
-    """One page of users."""
-
-    users: list[_User]
-    next: str | None
+from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 
 
 @click.group(cls=Aliases)
@@ -147,7 +114,7 @@ def rm(name: str, directory: str | None, endpoint: str | None, as_json: bool) ->
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
 
 
-def _facts(access_key: _Key) -> Iterator[str]:
+def _facts(access_key: KeyDetails) -> Iterator[str]:
     yield access_key.access_key
     if not access_key.active:
         yield "inactive"
@@ -161,10 +128,10 @@ def _facts(access_key: _Key) -> Iterator[str]:
         yield f"({access_key.description})"
 
 
-def _users(client: Client) -> Iterator[_User]:
+def _users(client: Client) -> Iterator[DetailedUserEntry]:
     after: str | None = ""
     while after is not None:
         query = {"details": "true"} | ({"after": after} if after else {})
-        page = decode(client.call("GET", "/users", query=query), _Page)
+        page = decode(client.call("GET", "/users", query=query), UserPage[DetailedUserEntry])
         yield from page.users
         after = page.next

@@ -9,8 +9,8 @@ import pytest
 from api.client import comparison
 from api.client.endpoint import Access
 from api.client.http import Client
-from api.client.listings import Entry
 from api.client.names import Name
+from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 from tests.api.client.http_script import Script, answering, error, scripted
 
@@ -37,12 +37,19 @@ def test_the_bytes_of_a_file_are_compared_with_the_checksum_of_the_object(tmp_pa
     ):
         steps = [answering(200, json.dumps(FACTS | {"crc64nvme": crc}).encode())] if digest is None else []
         with scripted(*steps) as script, client_of(script) as client:
-            assert comparison.has_bytes_of(client, "box", Entry("a", size, "e-1", WHEN, digest), file) is equal
+            assert (
+                comparison.has_bytes_of(
+                    client, "box", ObjectEntry(key="a", size=size, etag="e-1", created=WHEN, sha256=digest), file
+                )
+                is equal
+            )
     with (
         scripted(answering(200, json.dumps(FACTS | {"crc64nvme": CRC}).encode())) as script,
         client_of(script) as client,
     ):
-        assert not comparison.has_bytes_of(client, "box", Entry("a", 9, "replaced-1", WHEN), file)
+        assert not comparison.has_bytes_of(
+            client, "box", ObjectEntry(key="a", size=9, etag="replaced-1", created=WHEN), file
+        )
 
 
 def test_one_page_answers_for_a_small_prefix_and_requests_for_a_large_one() -> None:

@@ -20,13 +20,13 @@ from api.client.parts import (
     PART_BYTES,
     PART_BYTES_MAX,
     PART_BYTES_MIN,
-    PartEntry,
     Sender,
     Upload,
     part_bytes_for,
     pieces,
 )
 from api.client.progress import Meter
+from api.native.schema import PartEntry
 from cluster.errors import Corrupt, Refused
 from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 from tests.api.client.http_script import Script, Seen, Step, answering, error, scripted

@@ -12,20 +12,20 @@ from api.cli.hosts.invitation import config_for
 from api.cli.hosts.places import MemberPlace
 from api.cli.main import main
 from api.cli.monitoring import targets
-from api.cli.monitoring.targets import Node, Places, find_targets, listens_on_all_addresses, unreachable
+from api.cli.monitoring.targets import find_targets, listens_on_all_addresses, unreachable
 from api.operator.metrics.token import derived_tokens
+from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
 from cluster.identity import make_cluster_key, make_credentials, read_token
 from cluster.local import hosts
 from cluster.local.endpoints import Endpoints, write_endpoints
+from tests.api.cli.status_facts import facts_of
 
 HOSTS = ("192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4")
 """They are only compared; nothing connects to them."""
 
-PLACES = Places(
-    members=tuple(Node(f"meta-{number}", host) for number, host in enumerate(HOSTS[:3], 1)),
-    chunkds=tuple(Node(f"chunk-{number}", host) for number, host in enumerate(HOSTS, 1)),
-)
+MEMBERS = [facts_of(MemberFacts, name=f"meta-{number}", host=host) for number, host in enumerate(HOSTS[:3], 1)]
+CHUNKDS = [facts_of(ChunkdFacts, name=f"chunk-{number}", host=host) for number, host in enumerate(HOSTS, 1)]
 
 
 @pytest.fixture
@@ -40,12 +40,12 @@ def second_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Config:
     first = Config(format=1, cluster_id="c", member=members, api=(ApiConfig(name="api-1"),), base=str(tmp_path))
     (tmp_path / "tls").mkdir()
     (tmp_path / "tls" / "api-2.key").touch()
-    return config_for(first, HOSTS[1], 2, [MemberPlace(one.name, TcpAddress(one.host, 9011)) for one in PLACES.members])
+    return config_for(first, HOSTS[1], 2, [MemberPlace(one.name, TcpAddress(one.host, 9011)) for one in MEMBERS])
 
 
 @pytest.mark.parametrize("is_open", [False, True])
 def test_each_host_of_a_member_or_a_disk_is_a_target(second_host: Config, is_open: bool) -> None:
-    found = find_targets(second_host, PLACES, "127.0.0.1:9001", is_open=is_open)
+    found = find_targets(second_host, MEMBERS + CHUNKDS, "127.0.0.1:9001", is_open=is_open)
     assert found == ["192.0.2.2:9001", "192.0.2.1:9001", "192.0.2.3:9001", "192.0.2.4:9001"]
 
 
@@ -53,7 +53,7 @@ def test_each_host_of_a_member_or_a_disk_is_a_target(second_host: Config, is_ope
 def test_a_single_host_is_named_by_its_address_if_its_port_is_open(
     second_host: Config, is_open: bool, target: str
 ) -> None:
-    alone = Places((Node("meta-1", HOSTS[1]),), (Node("chunk-1", HOSTS[1]),))
+    alone = [MEMBERS[1], CHUNKDS[1]]
     assert find_targets(second_host, alone, "127.0.0.1:9001", is_open=is_open) == [target]
 
 
@@ -65,10 +65,10 @@ def test_a_cluster_set_up_by_hand_has_the_configured_apis_and_those_of_joined_ho
     )
     chunkds = tuple(
         ChunkdConfig(name=node.name, disk_id="1", listen=f"tcp:{node.host}:9010", directory="c", zone="z")
-        for node in PLACES.chunkds[:3]
+        for node in CHUNKDS[:3]
     )
     config = msgspec.structs.replace(second_host, api=apis, chunkd=chunkds)
-    found = find_targets(config, PLACES, "127.0.0.1:7001", is_open=False)
+    found = find_targets(config, MEMBERS + CHUNKDS, "127.0.0.1:7001", is_open=False)
     assert found == ["192.0.2.2:7001", "192.0.2.3:9003", "192.0.2.4:7001"]  # the first host has no API
 
 

@@ -1,6 +1,5 @@
 """`trilith node stop start restart`, with small programs instead of the roles, and what `trilith status` says of it."""
 
-import json
 from pathlib import Path
 
 import msgspec
@@ -12,9 +11,11 @@ from api.cli.local.status import processes
 from api.cli.main import main
 from api.cli.nodes import node as nodes
 from api.client.endpoint import Access
+from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
 from cluster.config import FILE_NAME, dump
 from cluster.errors import Refused
 from cluster.local.supervisor import locked
+from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.local.test_supervisor import Messages, config, shell, supervisor
 from tests.polling import until
@@ -84,18 +85,19 @@ def test_a_node_that_was_just_stopped_does_not_count(tmp_path: Path) -> None:
     assert nodes._outage(config(tmp_path), "chunk-1", status("")) is not None
 
 
-def status(down: str) -> dict[str, list[dict[str, object]]]:
+def status(down: str) -> StatusFacts:
     """The state of six nodes, of which one may be down."""
-    return {
-        kind: [{"name": f"{prefix}-{number}", "up": f"{prefix}-{number}" != down} for number in (1, 2, 3)]
-        for kind, prefix in (("members", "meta"), ("chunkds", "chunk"))
-    }
+    members, chunkds = (
+        [facts_of(kind, name=f"{prefix}-{number}", up=f"{prefix}-{number}" != down) for number in (1, 2, 3)]
+        for kind, prefix in ((MemberFacts, "meta"), (ChunkdFacts, "chunk"))
+    )
+    return status_of(members, chunkds)
 
 
 def test_the_state_of_the_others_is_asked_again_before_a_refusal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    steps = [answering(200, json.dumps(status(down)).encode()) for down in ("chunk-2", "chunk-2", "")]
+    steps = [answering(200, msgspec.json.encode(status(down))) for down in ("chunk-2", "chunk-2", "")]
     with scripted(*steps) as script:
         monkeypatch.setattr(nodes, "find", lambda *_, **__: Access(script.endpoint, "AK", "SK"))
         nodes._refuse_outage(config(tmp_path), "chunk-1")

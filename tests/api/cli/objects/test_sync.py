@@ -11,7 +11,7 @@ import pytest
 from api.cli.objects import equal_files
 from api.cli.objects import sync as module
 from api.client.http import Client
-from api.client.listings import Entry
+from api.native.schema import ObjectEntry
 from tests.api.cli.served import commands
 
 
@@ -29,7 +29,7 @@ def compared(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     found: list[str] = []
     has_bytes_of = module.comparison.has_bytes_of
 
-    def noting(client: Client, bucket: str, entry: Entry, file: Path) -> bool:
+    def noting(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
         found.append(file.name)
         return has_bytes_of(client, bucket, entry, file)
 

@@ -1,0 +1,176 @@
+"""Describes buckets, objects, uploads and parts as the JSON types of `api.native.schema`."""
+
+import base64
+from collections.abc import Mapping
+
+import msgspec
+
+from api.data.segments import parts_count
+from api.http.timestamps import iso_time
+from api.http.version_ids import version_id
+from api.native.schema import (
+    BucketCopies,
+    BucketEntry,
+    BucketMetadata,
+    ObjectEntry,
+    ObjectMetadata,
+    ObjectStored,
+    PartEntry,
+    UploadEntry,
+    UploadMetadata,
+    VersionEntry,
+)
+from api.operations.values import PartStored, Written, shown_version, upload_id
+from metaraft.protocol.model import (
+    Bucket,
+    Checksum,
+    ChecksumAlgorithm,
+    Coded,
+    PartHead,
+    Replicated,
+    Scheme,
+    Upload,
+)
+from metaraft.protocol.queries.buckets import BucketFound
+from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectFound
+from metaraft.protocol.queries.uploads import PartsListed
+
+
+def hex_of(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:
+    """A full-object checksum in hex."""
+    found = checksums.get(algorithm)
+    return None if found is None or found.type != "FULL_OBJECT" else found.value.hex()
+
+
+def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
+    """The SHA-256 as the value of Repr-Digest (RFC 9530)."""
+    found = checksums.get("SHA256")
+    if found is None or found.type != "FULL_OBJECT":
+        return None
+    return f"sha-256=:{base64.b64encode(found.value).decode()}:"
+
+
+def metadata(key: str, found: ObjectFound) -> ObjectMetadata:
+    """A version with all its metadata."""
+    version = found.version
+    return ObjectMetadata(
+        bucket=found.bucket.name,
+        key=key,
+        size=version.size,
+        content_type=version.content_type,
+        metadata=version.user_metadata,
+        headers=version.headers,
+        created=iso_time(version.created_ms),
+        etag=version.etag,
+        sha256=hex_of(version.checksums, "SHA256"),
+        blake3=hex_of(version.checksums, "BLAKE3"),
+        crc64nvme=hex_of(version.checksums, "CRC64NVME"),
+        revision=version.revision,
+        version_id=shown_version(found.bucket, version),
+        parts=parts_count(version),
+    )
+
+
+def stored(written: Written) -> ObjectStored:
+    """The object that a request wrote."""
+    return ObjectStored(
+        bucket=written.bucket,
+        key=written.key,
+        size=written.size,
+        etag=written.etag,
+        sha256=hex_of(written.checksums, "SHA256"),
+        blake3=hex_of(written.checksums, "BLAKE3"),
+        created=iso_time(written.created_ms),
+        revision=written.revision,
+        version_id=written.version_id,
+    )
+
+
+def entry(listed: ListedObject) -> ObjectEntry:
+    """An object in a listing."""
+    return ObjectEntry(
+        key=listed.key,
+        size=listed.size,
+        etag=listed.etag,
+        sha256=None if listed.sha256 is None else listed.sha256.hex(),
+        content_type=listed.content_type,
+        created=iso_time(listed.created_ms),
+        revision=listed.revision,
+    )
+
+
+def version_entry(listed: ListedVersion) -> VersionEntry:
+    """A version or delete marker in a listing."""
+    return VersionEntry(
+        key=listed.key,
+        version_id=version_id(listed.revision, listed.null),
+        latest=listed.latest,
+        delete_marker=listed.delete_marker,
+        size=listed.size,
+        etag=None if listed.delete_marker else listed.etag,
+        sha256=hex_of(listed.checksums, "SHA256"),
+        created=iso_time(listed.created_ms),
+        revision=listed.revision,
+    )
+
+
+def bucket_entry(bucket: Bucket) -> BucketEntry:
+    """A bucket without its usage."""
+    return BucketEntry(
+        bucket.name, iso_time(bucket.created_ms), bucket.owner, _copies(bucket.scheme), bucket.versioning
+    )
+
+
+def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
+    """A bucket with its usage."""
+    return BucketMetadata(
+        **msgspec.structs.asdict(bucket_entry(found.bucket)),
+        objects=found.usage.objects,
+        bytes=found.usage.bytes,
+        converting=found.converting,
+        disks=disks,
+    )
+
+
+def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
+    """The number of replicas in a bucket."""
+    return BucketCopies(_copies(found.bucket.scheme), found.converting, disks)
+
+
+def _copies(scheme: Scheme) -> int | None:
+    match scheme:
+        case Replicated(n):
+            return n
+        case Coded():
+            return None
+
+
+def upload_entry(bucket: str, upload: Upload) -> UploadEntry:
+    """An upload without its parts."""
+    return UploadEntry(upload_id(upload.upload_id), bucket, upload.key, iso_time(upload.created_ms))
+
+
+def upload_metadata(bucket: str, listed: PartsListed, cursor: str | None) -> UploadMetadata:
+    """An upload with one page of its parts."""
+    upload = listed.upload
+    return UploadMetadata(
+        **msgspec.structs.asdict(upload_entry(bucket, upload)),
+        content_type=upload.content_type,
+        metadata=upload.user_metadata,
+        headers=upload.headers,
+        parts=[part_entry(head.number, head) for head in listed.parts],
+        cursor=cursor,
+    )
+
+
+def part_entry(number: int, part: PartHead | PartStored) -> PartEntry:
+    """A part of an upload."""
+    return PartEntry(
+        number=number,
+        size=part.size,
+        etag=part.etag,
+        sha256=hex_of(part.checksums, "SHA256"),
+        blake3=hex_of(part.checksums, "BLAKE3"),
+        crc64nvme=hex_of(part.checksums, "CRC64NVME"),
+        created=iso_time(part.created_ms),
+    )
