@@ -202,7 +202,7 @@ def test_a_large_object_is_stored_in_one_request(proxy: Proxy, bucket: str, chun
     access = proxy.store.access
     url = proxy.url(f"/buckets/{bucket.rpartition('/')[2]}/objects/large")  # S3 requires the length, REST does not
     bearer = {"Authorization": f"Bearer {access.access_key}:{access.secret_key}"}
-    assert proxy.send("PUT", url, iter(pieces) if chunked else body, bearer)[0] == 200
+    assert proxy.send("PUT", url, iter(pieces) if chunked else body, bearer)[0] == 201
     assert proxy.signed("GET", f"{bucket}/large")[2] == body
 
 
@@ -264,8 +264,8 @@ def test_the_console_has_its_own_host_name_and_a_secure_cookie(proxy: Proxy) -> 
     assert status == 200
     assert headers["Set-Cookie"].endswith("; Secure")
     cookie = {"x-console": "1", "Cookie": headers["Set-Cookie"].partition(";")[0]}
-    url = proxy.url("/console/api/rest/buckets/default/objects/uploaded", "console.localhost")
-    assert proxy.send("PUT", url, content(2 * MIB), cookie)[0] == 200
+    url = proxy.url(f"/console/api/rest/buckets/default/objects/{new_name('file')}", "console.localhost")
+    assert proxy.send("PUT", url, content(2 * MIB), cookie)[0] == 201
 
 
 def test_only_nginx_refuses_a_path_that_leads_above_the_root(proxy: Proxy, bucket: str) -> None:
