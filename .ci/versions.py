@@ -4,6 +4,7 @@ cluster serve.
 Run by `make versions` with the Python that is to be tried. What is installed goes to a temporary folder.
 """
 
+import hashlib
 import os
 import re
 import subprocess
@@ -14,7 +15,7 @@ import venv
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-DATA = os.urandom(300_000)
+DATA = hashlib.shake_128(b"versions").digest(300_000)
 
 
 def lowest(requirement: str) -> str:
