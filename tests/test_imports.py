@@ -45,7 +45,7 @@ api.native, api.server < api.operator < api.operator.metrics < api
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
-api.data < api.steward.repair < api.steward
+api.data, api.steward.jobs < api.steward.repair < api.steward
 api.native, api.s3.auth < api.client
 api.client, api.iam, api.operator, api.server < api.console
 api.console, api.s3 < api
@@ -172,7 +172,7 @@ def violation(root: Path, importer: str, module: str) -> str | None:
 @cache
 def folder(root: Path, module: str) -> str:
     """The layer of a module: its package, unless it is a package or has a place of its own in LAYERS."""
-    if module.endswith(".base"):
+    if module.endswith(".base") or module == "api.steward.jobs":
         return module
     if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries")):
         return "metaraft.protocol"  # they import its model, and its client imports them

@@ -1,1 +1,1 @@
-"""Background worker: garbage collection, consistency check."""
+"""The steward: background jobs for garbage collection, orphans, repair and conversion of buckets."""

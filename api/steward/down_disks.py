@@ -1,16 +1,20 @@
-"""Notes in the metadata since when the daemon of a disk is down.
+"""Records in the metadata since when each disk has been down.
 
-After `timings.absent_after_s` its replicas are made elsewhere (`api.steward.repair.replica_plan`). The time is in
-the metadata, so it does not begin again with another steward. A daemon that has returned counts as up once it is
-reliable again (`chunkd.protocol.failure_detector`). One that reports a failed disk, or is on another disk, counts as
-down.
+After `timings.absent_after_s` the replicas of such a disk are made elsewhere (`api.steward.repair.replica_plan`).
+Because the metadata has the time, a change of steward does not restart that wait.
+
+A disk counts as up again once its daemon is reliable (`chunkd.protocol.failure_detector`). It still counts as down if
+the daemon reports a failure, or serves another disk.
 """
+
+from functools import partial
 
 import trio
 
 from api.data.nodes import Nodes, NodeState
+from api.steward.jobs import Job
 from chunkd.protocol.failure_detector import DOWN_S
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import TimedMetadata
@@ -20,7 +24,7 @@ _log = get_logger("steward")
 
 
 class DownDisks:
-    """Works while this process is the steward."""
+    """Compares the state of the daemons with the metadata, and records each change."""
 
     def __init__(self, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
         self._meta = meta
@@ -28,15 +32,17 @@ class DownDisks:
         self._timings = timings
         self._unknown: dict[bytes, float] = {}  # disks without a node, and when that was first seen
 
-    async def run(self, epoch: int) -> None:
-        """Note changes until cancelled."""
-        while True:
-            try:
-                await self.note(epoch)
-            except TrilithError as error:
-                if error.code != "LevelTooLow":  # at level 1 the metadata has no such note
-                    _log.info("down_disks_not_noted", code=error.code, reason=error.message)
-            await trio.sleep(self._timings.reconnect_s)
+    def job(self, epoch: int) -> Job:
+        """The job for the steward of that epoch."""
+        return Job("down_disks", partial(self._step, epoch), self._timings.reconnect_s)
+
+    async def _step(self, epoch: int) -> float:
+        try:
+            await self.note(epoch)
+        except Refused as error:
+            if error.code != "LevelTooLow":  # at level 1 the metadata cannot store that a disk is down
+                raise
+        return self._timings.reconnect_s
 
     async def note(self, epoch: int) -> None:
         """Note the disks whose state has changed. Raises what the metadata raises."""
@@ -70,6 +76,6 @@ class DownDisks:
 
 
 def _serves(state: NodeState) -> bool:
-    """The daemon has responded, on this disk."""
+    """Whether the daemon has reported that it serves this disk, and that the disk has not failed."""
     status = state.status
     return status is not None and status.disk_id == state.disk_id and status.state != "failed"

@@ -26,7 +26,9 @@ readers their time. A daemon that refuses (the chunk was put or renewed after z)
 if the chunk is still garbage then; one that is down, when it is back.
 """
 
+import math
 from collections.abc import Iterable
+from functools import partial
 from itertools import batched
 
 import msgspec
@@ -34,6 +36,7 @@ import trio
 
 from api.data.nodes import Nodes
 from api.steward.horizon import Horizon, period_s
+from api.steward.jobs import Job
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, TrilithError
@@ -79,37 +82,26 @@ class GarbageCollector:
         self._timings = timings
         self._logged: dict[str, str] = {}
         self._failed: set[bytes] = set()  # disks, in this round
+        self._began = -math.inf  # when the last complete round began
 
-    async def run(self, epoch: int) -> None:
-        """Collect round after round as the steward of that epoch; returns when there is another one. A round that fails
-        is retried, with exponential backoff."""
-        logged, backoff_s = "", self._timings.reconnect_s
-        while True:
-            round_s = period_s(self._timings, nearly_full=self._horizon.nearly_full)
-            until = trio.current_time() + round_s
+    def job(self, epoch: int) -> Job:
+        """The job for the steward of that epoch. Its first round begins at once."""
+        self._began = -math.inf
+        return Job("garbage_collection", partial(self._step, epoch), period_s(self._timings, nearly_full=True))
+
+    async def _step(self, epoch: int) -> float:
+        """Run a round if one is due. Steps are more frequent than rounds: a nearly full disk makes one due sooner."""
+        round_s, now = period_s(self._timings, nearly_full=self._horizon.nearly_full), trio.current_time()
+        if now >= self._began + round_s:
             tally = Tally()
+            self._began = -math.inf  # a round that fails stays due
             try:
                 await self.round(epoch, tally)
-                logged, backoff_s = "", self._timings.reconnect_s
-            except TrilithError as error:
-                if error.code != logged:
-                    _log.warning("gc_round_failed", epoch=epoch, code=error.code, reason=error.message)
-                if error.code == "StaleSteward":
-                    return
-                until = trio.current_time() + backoff_s
-                logged, backoff_s = error.code, min(2 * backoff_s, round_s)
+                self._began = now
             finally:
                 if tally.uploads or tally.references or tally.deleted:
                     _log.info("gc_round_done", epoch=epoch, **msgspec.structs.asdict(tally))
-            await self._wait(until, round_s)
-
-    async def _wait(self, until: float, round_s: float) -> None:
-        """Wait for the next round; it is due sooner once a disk is nearly full."""
-        while (now := trio.current_time()) < until:
-            often_s = period_s(self._timings, nearly_full=True)
-            if self._horizon.nearly_full and round_s > often_s:
-                return
-            await trio.sleep_until(min(until, now + often_s))
+        return min(self._began + round_s - trio.current_time(), period_s(self._timings, nearly_full=True))
 
     async def round(self, epoch: int, tally: Tally) -> None:
         """Do all that can be done now, counted into `tally`.
@@ -194,7 +186,7 @@ class GarbageCollector:
     async def _delete_chunks(
         self, node: ChunkClient, chunks: tuple[GarbageChunk, ...], horizon: int
     ) -> list[GarbageChunk] | None:
-        """The chunks that the daemon no longer has; None if it fails."""
+        """Ask a daemon to delete chunks. Returns those that are gone, or None if the call failed."""
         try:
             answers = await node.delete([chunk.chunk_id for chunk in chunks], horizon, deadline=self._deadline())
         except TrilithError as error:

@@ -1,11 +1,11 @@
 """Deletes orphans: replicas on a disk that no row names, once they are old enough.
 
-A write that ended before its commit leaves some, and so does one whose last replicas arrived when no process was left
-to report them. A garbage chunk that was referenced again without one of its disks leaves that disk's. So this lists the
-chunks of each daemon, and queries the metadata for each.
+Orphans come from writes that ended before their commit, and from late replicas that no process was left to report. A
+replica also becomes an orphan when its garbage chunk is referenced again without that disk. The sweep lists the chunks
+of each daemon, and looks each one up in the metadata.
 
-An orphan of a referenced chunk is kept while too few holders have the chunk: the steward adds it to the row then
-(`api.steward.repair.replicas`). So it is after the restore of an older backup, whose rows name the disks of that
+An orphan of a referenced chunk is kept while that chunk has too few replicas. The steward then adds it to the chunk's
+row (`api.steward.repair.replicas`). This happens after restoring an older backup, whose rows name the disks of that
 time.
 
 Why no replica is deleted that a row names, or will name: the metadata reads that no row names the disk for the chunk
@@ -25,6 +25,7 @@ import trio
 
 from api.data.nodes import Nodes
 from api.steward.horizon import full_s
+from api.steward.jobs import Job
 from api.steward.repair.replicas import find_replicas
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
@@ -54,28 +55,29 @@ class OrphanSweep:
         self._due = math.inf
 
     def sweep_soon(self) -> None:
-        """Sweep all disks as soon as replicas that are orphans by now may be deleted."""
+        """Schedule a sweep of all disks for the time when the present orphans are old enough to be deleted."""
         self._due = min(self._due, trio.current_time() + self._timings.horizon_s)
 
-    async def run(self) -> None:
-        """Sweep until cancelled. A daemon that is down, or fails, is left for the next time."""
+    def job(self) -> Job:
+        """The job for a steward that has just acquired the lease."""
         self.sweep_soon()
-        while True:
-            await trio.sleep(full_s(self._timings))
-            disks = {node.disk_id for node in self._nodes.status() if node.nearly_full}
-            is_due = trio.current_time() >= self._due
-            if is_due:
-                self._due = trio.current_time() + HORIZONS * self._timings.horizon_s
-            for node in self._nodes.responding():
-                if not is_due and node.disk_id not in disks:
-                    continue
-                try:
-                    deleted = await self.sweep(node)
-                except TrilithError as error:
-                    _log.warning("orphan_sweep_failed", node=node.name, code=error.code, reason=error.message)
-                else:
-                    if deleted:
-                        _log.info("orphans_deleted", node=node.name, replicas=deleted)
+        return Job("orphans", self._step, full_s(self._timings), delay_s=full_s(self._timings))
+
+    async def _step(self) -> float:
+        """Sweep the nearly full disks, or all disks if that is due. A disk that fails is left for the next sweep."""
+        disks = {node.disk_id for node in self._nodes.status() if node.nearly_full}
+        is_due = trio.current_time() >= self._due
+        if is_due:
+            self._due = trio.current_time() + HORIZONS * self._timings.horizon_s
+        for node in self._nodes.responding():
+            if not is_due and node.disk_id not in disks:
+                continue
+            try:
+                if deleted := await self.sweep(node):
+                    _log.info("orphans_deleted", node=node.name, replicas=deleted)
+            except TrilithError as error:
+                _log.warning("orphan_sweep_failed", node=node.name, code=error.code, reason=error.message)
+        return full_s(self._timings)
 
     async def sweep(self, node: ChunkClient) -> int:
         """Sweep one disk; returns how many replicas were deleted. Raises what daemon and metadata raise."""
@@ -103,7 +105,7 @@ class OrphanSweep:
         return sum(await node.delete(chunk_ids, found.horizon, deadline=self._deadline()))
 
     async def _short(self, needed: Mapping[bytes, tuple[int, tuple[bytes, ...]]]) -> set[bytes]:
-        """Those of the chunks that too few of their holders have."""
+        """The chunks in `needed` that have too few replicas on the disks that their rows name."""
         wanted = {
             node: [chunk_id for chunk_id, (_, holders) in needed.items() if node.disk_id in holders]
             for node in self._nodes.responding()

@@ -1,7 +1,8 @@
-"""One steward process: what must run, and its work while it holds the lease."""
+"""One steward process: its connections, and the jobs that it runs while it holds the lease."""
 
 import os
 import signal
+from functools import partial
 
 import trio
 
@@ -10,11 +11,11 @@ from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDisks
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
+from api.steward.jobs import Job, run_jobs
 from api.steward.lease import StewardLease
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.re_replication import ReReplication
 from cluster.config import Config, StewardConfig
-from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -55,7 +56,7 @@ async def run_steward(
 
 
 async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes) -> None:
-    """All work of the steward `name` on the space, whenever it holds the lease, until cancelled."""
+    """Run the jobs of the steward `name` whenever it holds the lease, until cancelled."""
     timings = config.timings
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
@@ -65,33 +66,28 @@ async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes)
     down_disks = DownDisks(meta, nodes, timings)
 
     async def work(epoch: int) -> None:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(down_disks.run, epoch)
-            nursery.start_soon(orphans.run)
-            nursery.start_soon(re_replication.run, epoch)
-            nursery.start_soon(conversion.run, epoch)
-            await garbage.run(epoch)
-            nursery.cancel_scope.cancel()
+        jobs = [
+            down_disks.job(epoch),
+            orphans.job(),
+            *re_replication.jobs(epoch),
+            conversion.job(epoch),
+            garbage.job(epoch),
+        ]
+        await run_jobs(jobs, timings)
 
+    # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
+    sampling = Job("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(sample_horizon, horizon, meta, nodes, timings)
+        nursery.start_soon(run_jobs, [sampling], timings)
         await StewardLease(name, meta, timings).hold(work)
 
 
-async def sample_horizon(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> None:
-    """Sample the newest revision, with the lease or without: so a new holder need not wait for `horizon_s` to pass."""
-    logged = ""
-    while True:
-        began = trio.current_time()
-        try:
-            space = await nodes.space.read(since=began)
-            nearly_full = any(node.nearly_full for node in nodes.status())
-            if nearly_full != horizon.nearly_full:
-                _log.info("disk_nearly_full" if nearly_full else "no_disk_nearly_full")
-            horizon.note(meta.state_time_ms, space.revision, nearly_full=nearly_full)
-            logged = ""
-        except TrilithError as error:
-            if error.code != logged:
-                _log.info("revision_not_read", code=error.code, reason=error.message)
-            logged = error.code
-        await trio.sleep_until(began + period_s(timings, nearly_full=True))
+async def _sample(horizon: Horizon, meta: TimedMetadata, nodes: Nodes, timings: Timings) -> float:
+    """Add the newest revision to the samples of the horizon. Returns the seconds until the next sample."""
+    began = trio.current_time()
+    space = await nodes.space.read(since=began)
+    nearly_full = any(node.nearly_full for node in nodes.status())
+    if nearly_full != horizon.nearly_full:
+        _log.info("disk_nearly_full" if nearly_full else "no_disk_nearly_full")
+    horizon.note(meta.state_time_ms, space.revision, nearly_full=nearly_full)
+    return began + period_s(timings, nearly_full=True) - trio.current_time()

@@ -1,4 +1,6 @@
-"""When all chunks are counted because some may be short that no report names. Pure: the caller passes the time.
+"""Decides when the steward scans all chunks for missing replicas. Pure: the caller passes the time.
+
+Such a scan is called a count. It finds the chunks with too few replicas (short chunks) that nobody has reported.
 
 | event | a count follows |
 |---|---|

@@ -22,19 +22,20 @@ from collections.abc import Awaitable, Callable, Sequence, Set
 from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import batched
-from typing import Any, Literal
+from typing import Any
 
 import msgspec
 import trio
 
 from api.data.nodes import Nodes
+from api.steward.jobs import Job
 from api.steward.repair.count_triggers import CountTriggers
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet, ReplicaPlan
 from api.steward.repair.replicas import Located, Replicas, Work, read_rows
 from api.steward.repair.short_reports import restore_short
 from api.steward.repair.throttle import throttled
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Refused
 from cluster.limits import Timings
 from cluster.log import get_logger
 from metaraft.protocol.base import Command
@@ -121,8 +122,17 @@ class Count:
                 self.single.append(chunk)
 
 
+@dataclass(slots=True)
+class _Attempt:
+    """The last attempt to repair all chunks: the identity of its disks, its time, and the pause before the next."""
+
+    disks: bytes = b""
+    at: float = 0.0
+    pause_s: float = PAUSE_S
+
+
 class ReReplication:
-    """Works while this process is the steward. `on_surplus` is called when replicas have become orphans."""
+    """The repair jobs, and the progress that they share. `on_surplus` is called when replicas have become orphans."""
 
     def __init__(
         self,
@@ -150,58 +160,52 @@ class ReReplication:
         """Check all chunks again, because the number of copies of some has changed, or some are lost."""
         self._check_soon = True
 
-    async def run(self, epoch: int) -> None:
-        """Repair until cancelled, as the steward of that epoch."""
+    def jobs(self, epoch: int) -> list[Job]:
+        """The jobs for the steward of that epoch."""
         self._triggers = CountTriggers()
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(self._watch_nodes)
-            nursery.start_soon(self._repair_all, epoch)
-            nursery.start_soon(self._restore_short)
-            errors = _ErrorLog()
-            while True:
-                with errors:
-                    await self.repair_reported()
-                await trio.sleep(POLL_S)
+        # Storing the progress of an interrupted pass would use its old epoch, and that refusal would end this lease.
+        self._progress = RepairProgress(b"", "done", 0, 0)
+        return [
+            Job("watch_disks", self._watch_nodes, POLL_S),
+            Job("repair_all", partial(self._repair_if_due, epoch, _Attempt()), POLL_S),
+            Job("repair_short", self._restore_short, POLL_S),
+            Job("repair_reported", self._restore_reported, POLL_S),
+        ]
 
-    async def _watch_nodes(self) -> None:
-        while True:
-            self._triggers.note_nodes(self._nodes.status())
-            await trio.sleep(POLL_S)
+    async def _watch_nodes(self) -> float:
+        self._triggers.note_nodes(self._nodes.status())
+        return POLL_S
 
-    async def _restore_short(self) -> None:
-        errors = _ErrorLog()
-        while True:
-            with errors:
-                if await restore_short(self._nodes, self._timings, self._restore_named, self._triggers.note_left_short):
-                    continue
-            await trio.sleep(POLL_S)
+    async def _restore_short(self) -> float:
+        more = await restore_short(self._nodes, self._timings, self._restore_named, self._triggers.note_left_short)
+        return 0.0 if more else POLL_S
 
-    async def _repair_all(self, epoch: int) -> None:
-        """Work on all chunks when it is time. While that does not help, the pauses grow."""
+    async def _restore_reported(self) -> float:
+        await self.repair_reported()
+        return POLL_S
+
+    async def _repair_if_due(self, epoch: int, tried: _Attempt) -> float:
+        """Work on all chunks if that is due. The pause between attempts doubles while they do not help."""
         longest_s = HORIZONS * self._timings.horizon_s
-        tried, tried_at, pause_s = b"", 0.0, PAUSE_S
-        errors = _ErrorLog()
-        while True:
-            with errors:
-                space = await self._nodes.space.read()
-                disks, last = self._disks(space), space.repair or self._progress
-                identity = disks.identity
-                interval_s = min(longest_s, DRAINING_S) if disks.draining else longest_s
-                is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
-                triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
-                if is_done:
-                    due = self._meta.state_time_ms >= last.changed_ms + interval_s * 1000
-                else:
-                    due = identity != tried or trio.current_time() >= tried_at + pause_s
-                if due or triggered or self._check_soon:
-                    self._check_soon = False
-                    is_new = triggered or identity != tried
-                    pause_s = PAUSE_S if is_new else min(2 * pause_s, max(longest_s, PAUSE_S))
-                    tried, tried_at = identity, trio.current_time()
-                    if await self.repair_all(epoch):
-                        pause_s = PAUSE_S
-                    tried_at = trio.current_time()
-            await trio.sleep(POLL_S)
+        space = await self._nodes.space.read()
+        disks, last = self._disks(space), space.repair or self._progress
+        identity = disks.identity
+        interval_s = min(longest_s, DRAINING_S) if disks.draining else longest_s
+        is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
+        triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
+        if is_done:
+            due = self._meta.state_time_ms >= last.changed_ms + interval_s * 1000
+        else:
+            due = identity != tried.disks or trio.current_time() >= tried.at + tried.pause_s
+        if due or triggered or self._check_soon:
+            self._check_soon = False
+            is_new = triggered or identity != tried.disks
+            tried.pause_s = PAUSE_S if is_new else min(2 * tried.pause_s, max(longest_s, PAUSE_S))
+            tried.disks, tried.at = identity, trio.current_time()
+            if await self.repair_all(epoch):
+                tried.pause_s = PAUSE_S
+            tried.at = trio.current_time()
+        return POLL_S
 
     # ---- chunks that daemons report
 
@@ -237,8 +241,8 @@ class ReReplication:
     # ---- all chunks
 
     async def repair_all(self, epoch: int) -> bool:
-        """Do what there is to do, or what an earlier steward left of it. Returns whether that helped, or nothing was to
-        do. Raises what the metadata raises."""
+        """Repair all chunks, continuing where an earlier steward stopped. Returns True if that made progress or no work
+        was needed. Raises what the metadata raises."""
         self._epoch = epoch
         try:
             return await self._repair_for(await self._nodes.space.read(since=trio.current_time()))
@@ -246,7 +250,7 @@ class ReReplication:
             return True
 
     async def _repair_for(self, space: SpaceInfo) -> bool:
-        """Pass after pass, while each leaves less to do than the one before."""
+        """Repeat passes over all chunks as long as each pass leaves less to do than the one before."""
         disks, last = self._disks(space), space.repair or self._progress
         has_place = last.step == "moving" or (last.step == "restoring" and last.cursor != b"")
         resumed = last.disks == disks.identity and has_place
@@ -453,22 +457,3 @@ class ReReplication:
 
     def _deadline(self) -> float:
         return trio.current_time() + self._timings.metadata_deadline_s
-
-
-class _ErrorLog:
-    """Suppresses the errors of work that is tried again, and logs each code once until the work succeeds."""
-
-    def __init__(self) -> None:
-        self._code = ""
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> Literal[True] | None:
-        if isinstance(error, TrilithError):
-            if error.code != self._code:
-                _log.info("repair_interrupted", code=error.code, reason=error.message)
-            self._code = error.code
-            return True
-        self._code = ""
-        return None

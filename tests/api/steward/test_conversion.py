@@ -9,6 +9,7 @@ import trio
 
 from api.steward import conversion
 from api.steward.conversion import BucketConversion
+from api.steward.jobs import run_jobs
 from api.steward.repair import re_replication
 from api.steward.repair.re_replication import ReReplication
 from cluster.errors import Refused, Unavailable
@@ -136,7 +137,7 @@ async def test_a_failed_step_is_repeated_and_a_replaced_steward_stops(tmp_path: 
 
 async def test_the_steward_works_only_when_there_is_something_to_convert(tmp_path: Path) -> None:
     async with converting(tmp_path) as (o, s, converter), trio.open_nursery() as nursery:
-        nursery.start_soon(converter.conversion.run, s.epoch)
+        nursery.start_soon(run_jobs, [converter.conversion.job(s.epoch)], o.disks.config.timings)
         await o.put("k", random_bytes(DATA_BYTES))
         await trio.testing.wait_all_tasks_blocked()
         assert not any(isinstance(command, Convert) for command in o.meta.commits)

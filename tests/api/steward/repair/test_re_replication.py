@@ -9,6 +9,7 @@ import pytest
 import trio
 from structlog.testing import capture_logs
 
+from api.steward.jobs import run_jobs
 from api.steward.orphans import OrphanSweep
 from api.steward.repair import re_replication
 from api.steward.repair import repair as repair_module
@@ -21,10 +22,19 @@ from metaraft.protocol.base import Query
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropSurplus, StoredChunk
 from metaraft.protocol.commands.disks import ChangeDisk, NoteDown, ReplaceDisk
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
-from metaraft.protocol.model import Disk, Replicated, UnderReplicated
+from metaraft.protocol.model import STEWARD_LEASE_MS, Disk, Replicated, UnderReplicated
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from tests.api.local_operations import LocalOperations
-from tests.api.steward.local_steward import DATA_BYTES, assert_whole, delete, replicas, rows, steward, stored
+from tests.api.steward.local_steward import (
+    DATA_BYTES,
+    acquire_lease,
+    assert_whole,
+    delete,
+    replicas,
+    rows,
+    steward,
+    stored,
+)
 from tests.polling import until
 
 NEW = Disk(b"an empty disk...", "n1", "z", 1)
@@ -211,7 +221,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
         o.meta.after = notice
         async with trio.open_nursery() as nursery:
             repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
-            nursery.start_soon(repair.run, s.epoch)
+            nursery.start_soon(run_jobs, repair.jobs(s.epoch), o.disks.config.timings)
             await o.meta.commit(ReplaceDisk(old, Disk(new, "n1", "z", 1), ()), deadline=trio.current_time() + 5)
             with trio.fail_after(60):
                 await repaired.wait()
@@ -308,7 +318,9 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
         for chunk_id in chunk_ids:
             o.disks.chunk_file(0, chunk_id).unlink()
         o.meta.after = notice
-        nursery.start_soon(ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).run, s.epoch)
+        nursery.start_soon(
+            run_jobs, ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
+        )
         await until(lambda: {*replicas(o).values()} == {3})
         assert not held
         nursery.cancel_scope.cancel()
@@ -438,7 +450,33 @@ async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monke
                 lost.set()
 
         o.meta.after = notice
-        nursery.start_soon(repair.run, s.epoch)
+        nursery.start_soon(run_jobs, repair.jobs(s.epoch), o.disks.config.timings)
         with trio.fail_after(60):
             await lost.wait()
         nursery.cancel_scope.cancel()
+
+
+async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for name in ("SETTLE_S", "REPORT_S"):
+        monkeypatch.setattr(re_replication, name, 0.0)
+
+    async def fail(command: object) -> None:
+        if isinstance(command, ReportRepair) and command.progress.step == "restoring":
+            raise Unavailable("NoQuorum", "the lease ends here")
+
+    async with steward(tmp_path) as (o, s):
+        await stored(o, "k")
+        (chunk_id,) = map(bytes.fromhex, rows(o))
+        o.disks.chunk_file(0, chunk_id).unlink()
+        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        o.meta.before = fail
+        with pytest.raises(Unavailable):
+            await repair.repair_all(s.epoch)
+        o.meta.before = None
+        o.meta.state.now_ms += STEWARD_LEASE_MS
+        repair.jobs(await acquire_lease(o, "s"))
+        await o.disks.clients[0].report(chunk_id, deadline=trio.current_time() + 30)
+        await until(lambda: any(node.status and node.status.missing for node in o.disks.nodes.status()))
+        assert await repair.repair_reported() == 1

@@ -9,6 +9,7 @@ import pytest
 import trio
 
 from api.data import late_acks
+from api.steward.jobs import run_jobs
 from api.steward.repair import re_replication
 from api.steward.repair.re_replication import ReReplication
 from chunkd.store import short_chunks
@@ -33,7 +34,9 @@ async def repairing(root: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerat
 
     async with steward(root) as (o, s), trio.open_nursery() as nursery:
         o.meta.after = note
-        nursery.start_soon(ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).run, s.epoch)
+        nursery.start_soon(
+            run_jobs, ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
+        )
         await until(lambda: counts)
         counts.clear()
         yield o, counts

@@ -8,6 +8,7 @@ import pytest
 import trio
 
 from api.steward.down_disks import DownDisks
+from api.steward.jobs import run_jobs
 from api.steward.repair import re_replication
 from api.steward.repair.re_replication import ReReplication
 from api.steward.repair.replicas import Replicas
@@ -150,6 +151,6 @@ async def test_chunks_are_counted_again_while_a_disk_is_draining(
             )
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(repair(o).run, s.epoch)
+            nursery.start_soon(run_jobs, repair(o).jobs(s.epoch), o.disks.config.timings)
             await until(lambda: counts() >= 3)
             nursery.cancel_scope.cancel()
