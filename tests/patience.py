@@ -6,27 +6,24 @@ seconds fails a request. Tests that measure what the defaults achieve do not use
 
 from dataclasses import replace
 
-import msgspec
-
-from cluster.config import FILE_NAME, dump, load
-from cluster.limits import Timings
+from cluster.config import FILE_NAME
 from cluster.local.create import Shape, create
 from cluster.ports import free_ports
 
-PATIENT = Timings(
-    election_timeout_min_s=1.5,
-    election_timeout_max_s=3.0,
-    leader_fallback_s=3.0,
-    metadata_deadline_s=25.0,
-    memory_wait_s=25.0,
-    connect_s=10.0,
-)
+PATIENT = {
+    "election_timeout_min_s": 1.5,
+    "election_timeout_max_s": 3.0,
+    "leader_fallback_s": 3.0,
+    "metadata_deadline_s": 25.0,
+    "memory_wait_s": 25.0,
+    "connect_s": 10.0,
+}
 
 
 def be_patient(folder, **timings):
-    """Give a cluster that is not running the patient timings, and these others."""
-    changed = msgspec.structs.replace(load(folder / FILE_NAME), timings=msgspec.structs.replace(PATIENT, **timings))
-    (folder / FILE_NAME).write_text(dump(changed))
+    """Add the patient timings, and these others, to a configuration without timings. It may be an old release's."""
+    with (folder / FILE_NAME).open("a") as file:
+        file.write("\n[timings]\n" + "".join(f"{name} = {value}\n" for name, value in (PATIENT | timings).items()))
 
 
 def patient(folder, shape=None, **timings):

@@ -26,6 +26,7 @@ from cluster.config import FILE_NAME
 from cluster.ports import free_ports
 from metaraft.rows.schema import LEVEL
 from tests.load import load_in_threads
+from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
@@ -116,7 +117,7 @@ class Clients:
         return 0, b""
 
 
-@pytest.fixture(params=RELEASES)
+@pytest.fixture
 def release(request: pytest.FixtureRequest, folder: Path) -> Path:
     """The source of a release, in a folder named after its commit. Skips the test in a clone without history."""
     commit = request.param
@@ -132,7 +133,7 @@ def release(request: pytest.FixtureRequest, folder: Path) -> Path:
     return source
 
 
-@pytest.fixture(params=["loopback", pytest.param("namespaces", marks=NEEDED)])
+@pytest.fixture
 def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterator[Roles]:
     """Three hosts with an earlier release."""
     init = ("init", str(folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
@@ -146,6 +147,8 @@ def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterat
             held.enter_context(connected_hosts(CLIENT_HOST))
             held.enter_context(entered(CLIENT_HOST))
         file.write_text(text)
+        if request.node.get_closest_marker("guarantee"):
+            be_patient(folder)
         made = Roles(folder)
         held.callback(made.end)
         for host in HOSTS:
@@ -204,6 +207,16 @@ def s3(api: Http, method: str, target: str, body: bytes = b"", *, again: int = 2
     return response.body
 
 
+@pytest.mark.parametrize(
+    ("release", "roles"),
+    [
+        ("4288a60", "loopback"),
+        pytest.param("4288a60", "namespaces", marks=NEEDED),
+        pytest.param("bb3c8c7", "loopback", marks=pytest.mark.guarantee),
+        pytest.param("bb3c8c7", "namespaces", marks=NEEDED),
+    ],
+    indirect=True,
+)
 def test_no_request_fails_while_the_hosts_are_upgraded_and_the_level_is_raised(roles: Roles, release: Path) -> None:
     load, former_level = Clients(roles), RELEASES[release.name]
     with load.running():

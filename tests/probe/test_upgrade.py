@@ -11,8 +11,8 @@ from botocore.exceptions import ClientError
 
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
-from cluster.config import FILE_NAME
 from cluster.exit_codes import CommandExit
+from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.stored import make, unpack
@@ -25,8 +25,7 @@ def stored_cluster(name: str, folder: Path) -> LocalCluster:
     """A stored cluster, not yet started. It keeps its unfinished uploads, which are older than the default allows."""
     folder.mkdir()
     unpack(name, folder)
-    with (folder / FILE_NAME).open("a") as config:
-        config.write(f"\n[timings]\nupload_abandoned_s = {50 * 365 * 86400}\n")
+    be_patient(folder, upload_abandoned_s=50 * 365 * 86400)
     return LocalCluster(folder)
 
 
@@ -37,6 +36,7 @@ def upgraded(folder: Path) -> Iterator[LocalCluster]:
         yield running
 
 
+@pytest.mark.guarantee
 def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: LocalCluster) -> None:
     http, root = Http(upgraded.access()), make.Cluster(str(upgraded.folder))
     check_replicas(upgraded)
@@ -69,6 +69,7 @@ def test_earlier_users_keep_their_buckets_and_get_no_others(folder: Path) -> Non
         check_owners(cluster)
 
 
+@pytest.mark.guarantee
 def test_a_folder_of_level_2_keeps_all_data_settings_and_rights(folder: Path) -> None:
     recorded = json.loads(Path(make.__file__).with_name("contents-2.json").read_text())
     with stored_cluster("cluster-2", folder) as cluster:
