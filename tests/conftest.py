@@ -17,7 +17,6 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 import pytest
-import trio.testing
 from hypothesis import settings
 from xdist.scheduler import LoadScopeScheduling
 
@@ -82,12 +81,6 @@ def tmp_path(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Path]:
     disks = [*tmp_path.glob("*/space-*"), *tmp_path.glob("*/*/space-*")]
     if disks and request.session.testsfailed == failed:  # pytest keeps the folders of tests that failed
         subprocess.run(["rm", "-rf", "--", *disks], check=True)
-
-
-@pytest.fixture
-def clock() -> trio.testing.MockClock:
-    """Runs as time does, and can jump."""
-    return trio.testing.MockClock(rate=1.0)
 
 
 @pytest.fixture(scope="session", autouse=True)

@@ -14,9 +14,13 @@ from unittest.mock import patch
 
 import pytest
 import trio
+import trio.testing
 
 STEP_S = 0.05
-"""The most that the clock advances between two readings: half a heartbeat of Raft."""
+"""The most that the clock advances between two readings, besides trio's wait for I/O: half a heartbeat of Raft."""
+
+SLEEP_S_MAX = 0.25
+"""The longest wait for I/O. A stall during the wait cannot be told from the wait."""
 
 IDLE_S = 0.001
 """The real time without any event after which the clock may skip a step."""
@@ -34,29 +38,40 @@ class SteadyClock(trio.abc.Clock):
         """Calls of `trio.to_thread.run_sync` in progress."""
         self._now = 10_000.0
         self._read_at = time.perf_counter()
-        self._skip_to: float | None = None
+        self._sleep_s = 0.0
+        self._skipping = False
 
     def start_clock(self) -> None:
         """Begin at this moment."""
         self._read_at = time.perf_counter()
 
     def current_time(self) -> float:
-        """The time, which has advanced by `STEP_S` at most since the last call."""
+        """The time, without stalls since the last call."""
         read_at = time.perf_counter()
         elapsed_s, self._read_at = read_at - self._read_at, read_at
-        self._now += min(elapsed_s, STEP_S)
-        if self._skip_to is not None and elapsed_s >= IDLE_S:
-            self._now = max(self._now, self._skip_to)
-        self._skip_to = None
+        if self._skipping and elapsed_s >= IDLE_S:
+            self._now += self._sleep_s
+        else:
+            self._now += min(elapsed_s, self._sleep_s + STEP_S)
+        self._sleep_s, self._skipping = 0.0, False
         return self._now
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """How long trio waits for I/O. It reads the clock again afterwards."""
-        sleep_s = min(deadline - self.current_time(), STEP_S / 2)
-        if self.skips and sleep_s > IDLE_S and self._is_idle():
-            self._skip_to = self._now + sleep_s
-            return IDLE_S
-        return sleep_s
+        sleep_s = max(0.0, deadline - self.current_time())
+        self._skipping = self.skips and sleep_s > IDLE_S and self._is_idle()
+        self._sleep_s = min(sleep_s, STEP_S if self._skipping else SLEEP_S_MAX)
+        return IDLE_S if self._skipping else self._sleep_s
+
+    def jump(self, seconds: float) -> None:
+        """Advance the time at once."""
+        self._now += seconds
+
+    async def settle(self, cushion_s: float = 0.01) -> None:
+        """Wait until all other tasks are blocked and no thread works: a jump would else end their work by a timeout."""
+        await trio.testing.wait_all_tasks_blocked(cushion_s)
+        while self.threads:
+            await trio.testing.wait_all_tasks_blocked(cushion_s)
 
     def _is_idle(self) -> bool:
         """Whether no thread and no child process works for the test."""
@@ -69,8 +84,15 @@ class SteadyClock(trio.abc.Clock):
         return False
 
 
+@pytest.fixture
+def clock() -> SteadyClock:
+    """The clock of the test, for jumps."""
+    return SteadyClock()
+
+
 def skip_idle_time() -> None:
-    """Shorten the rest of this test's waits for trio's timers. A test that waits for the wall clock must not."""
+    """Shorten the rest of this test's waits for trio's timers. Not for a test that waits for the wall clock, or
+    that calls `SteadyClock.settle`."""
     clock = trio.lowlevel.current_clock()
     if isinstance(clock, SteadyClock):
         clock.skips = True
@@ -91,7 +113,8 @@ def skipping_idle_time() -> Iterator[None]:
 
 def run(test, *, clock: trio.abc.Clock | None, instruments) -> object:
     """`trio.run` on a steady clock, unless the test has a clock of its own."""
-    steady, run_sync = SteadyClock(), trio.to_thread.run_sync
+    steady = clock if isinstance(clock, SteadyClock) else SteadyClock()
+    run_sync = trio.to_thread.run_sync
 
     async def counted(*arguments, **options):
         steady.threads += 1

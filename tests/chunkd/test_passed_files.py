@@ -6,7 +6,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-import trio.testing
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
 from chunkd.protocol.client import ChunkClient
@@ -22,6 +21,7 @@ from tests.chunkd.daemon import daemon, make_config, soon
 from tests.chunkd.transfers import file_of, get, get_into, put
 from tests.cluster.rpc.connection_pair import open_files
 from tests.seeded import random_bytes
+from tests.steady import SteadyClock
 
 type SetCached = Callable[[int], None]
 
@@ -163,9 +163,7 @@ async def test_a_file_that_could_shrink_or_is_too_short_is_refused(tmp_path: Pat
     os.close(plain)
 
 
-async def test_a_slow_disk_that_gets_memory_may_take_until_the_deadline(
-    tmp_path: Path, clock: trio.testing.MockClock
-) -> None:
+async def test_a_slow_disk_that_gets_memory_may_take_until_the_deadline(tmp_path: Path, clock: SteadyClock) -> None:
     class Slow(Disk):
         def write(self, fd: int, buffers: Sequence[Buffer], offset: int) -> int:
             clock.jump(2)  # in a thread of the daemon

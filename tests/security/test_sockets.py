@@ -15,6 +15,7 @@ from cluster.process import allow_open_files
 from tests.api.server.local_server import GET, Edge, edge, read_answer
 from tests.api.test_process import configuration, running, status
 from tests.polling import until
+from tests.steady import SteadyClock
 
 BEGUN = (
     b"",
@@ -36,7 +37,7 @@ def threads(process: int) -> int:
     return len(os.listdir(f"/proc/{process}/task"))
 
 
-async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: trio.testing.MockClock) -> None:
+async def test_s26_idle_sockets_leave_no_task_and_no_descriptor(clock: SteadyClock) -> None:
     """The server ends all of them, and serves others meanwhile."""
     limits = Limits()
     async with edge() as server:

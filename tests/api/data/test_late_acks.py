@@ -16,6 +16,7 @@ from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Result
 from tests.chunkd.daemon import make_config
+from tests.steady import SteadyClock
 
 
 class AckRecorder:
@@ -44,7 +45,7 @@ def chunk(number: int) -> StoredChunk:
     return StoredChunk(number.to_bytes(32), 1, (Ack(b"d" * 16, 1),))
 
 
-async def later(clock: trio.testing.MockClock, seconds: int) -> None:
+async def later(clock: SteadyClock, seconds: int) -> None:
     """Advance the clock in steps, each time until all tasks wait."""
     for _ in range(10 * seconds):
         clock.jump(0.1)

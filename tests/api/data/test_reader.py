@@ -29,6 +29,7 @@ from metaraft.protocol.queries.objects import ObjectFound
 from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
 from tests.polling import until
 from tests.seeded import random_bytes
+from tests.steady import SteadyClock, skip_idle_time
 
 SIZE = 2 * CHUNK_BYTES + 3 * MIB
 
@@ -197,7 +198,7 @@ async def test_a_read_continues_when_a_daemon_dies_in_the_middle(tmp_path: Path)
 
 
 async def test_a_piece_that_arrives_as_its_replica_is_given_up_is_not_lost(
-    tmp_path: Path, clock: trio.testing.MockClock, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, clock: SteadyClock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def late(*args: Any) -> int | None:
         clock.jump(5)  # more than slow_replica_s, in a thread that cannot be cancelled
@@ -254,9 +255,7 @@ async def restart_after(w: ChunkDaemons, logs: Sequence[Mapping[str, Any]], even
         await w.start(number)
 
 
-async def test_a_read_after_a_long_pause_is_cut_only_if_the_object_is_gone(
-    tmp_path: Path, clock: trio.testing.MockClock
-) -> None:
+async def test_a_read_after_a_long_pause_is_cut_only_if_the_object_is_gone(tmp_path: Path, clock: SteadyClock) -> None:
     async with running_daemons(tmp_path, most_s=1e6) as w:
         data = random_bytes(SIZE)
         found = await store_everywhere(w, data)
@@ -272,6 +271,7 @@ async def test_a_read_after_a_long_pause_is_cut_only_if_the_object_is_gone(
                 w.meta.gone = False
 
             w.nursery.start_soon(elect)
+            skip_idle_time()
             read += bytes(await anext(pieces))
             assert data.startswith(read)
             pieces.take_back(0)

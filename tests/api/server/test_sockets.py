@@ -22,6 +22,7 @@ from cluster.identity import make_ca, make_node_certificate
 from cluster.limits import Limits
 from cluster.ports import check_exposure, parse_listen
 from tests.api.server.local_server import echo, in_json
+from tests.steady import skip_idle_time
 
 
 @pytest.mark.parametrize("listen", ["127.0.0.1:0", "127.9.9.9:9000", "[::1]:9000", "localhost:9000"])
@@ -97,6 +98,7 @@ async def test_tls_serves_and_offers_no_http2(tmp_path: Path) -> None:
 
 async def test_connections_that_wait_when_the_server_stops_are_served() -> None:
     """As when several processes share a port: the kernel has given these clients to this one."""
+    skip_idle_time()
     ids, limits, stopping = request_ids(), Limits(), trio.Event()
     app = ObjectPort(echo, in_json, limits, ids, deadline_s=5)
     with bind("127.0.0.1:0", shared=True) as bound:

@@ -20,6 +20,7 @@ from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.server.local_server import Edge, Handler, edge, read_answer
 from tests.polling import until
 from tests.seeded import random_bytes
+from tests.steady import SteadyClock
 
 HOURS_S = 5 * 3600.0
 YEAR_S = 365 * 86400.0
@@ -84,11 +85,11 @@ def content_of(o: LocalOperations) -> Handler:
     return handler
 
 
-async def stalled(server: Edge, clock: trio.testing.MockClock, count: int) -> None:
+async def stalled(server: Edge, clock: SteadyClock, count: int) -> None:
     """Wait until the server has found out that so many clients have stopped reading."""
     with trio.fail_after(600):
         while len(server.connections.stalls) < count:
-            await trio.testing.wait_all_tasks_blocked(0.02)  # what the sockets take, they take at once
+            await clock.settle(0.02)  # what the sockets take, they take at once
             clock.jump(STALL_S / 2)
 
 
@@ -122,7 +123,7 @@ SHAPES = {
 @pytest.mark.parametrize("shape", SHAPES)
 async def test_a_pause_longer_than_every_timeout_costs_no_byte(
     tmp_path: Path,
-    clock: trio.testing.MockClock,
+    clock: SteadyClock,
     tls: tuple[ssl.SSLContext | None, ssl.SSLContext | None],
     shape: str,
 ) -> None:
@@ -135,21 +136,23 @@ async def test_a_pause_longer_than_every_timeout_costs_no_byte(
             await o.upload("a", *parts)
         async with edge(content_of(o), tls=tls[0]) as server, client(server, tls[1]) as reader:
             await reader.send(ASKING)
+            await until(lambda: server.seen)
             for number, least in enumerate((0, len(data) // 3, 2 * len(data) // 3)):
                 assert data.startswith(await reader.read(least))
                 if len(data) - len(reader.body) > MIB:
                     await stalled(server, clock, 1)
                     await nothing_held(o)
                     await o.disks.stop(number)  # it may be the one that was read from
+                await clock.settle()
                 clock.jump(HOURS_S)
-                await trio.testing.wait_all_tasks_blocked(0.01)
+                await clock.settle()
                 if len(data) - len(reader.body) > MIB:
                     await o.disks.start(number)
             assert await reader.read(len(data)) == data
 
 
 async def test_a_client_that_asks_ahead_and_stalls_holds_nothing_and_gets_all(
-    tmp_path: Path, clock: trio.testing.MockClock
+    tmp_path: Path, clock: SteadyClock
 ) -> None:
     data = random_bytes(MIB)
     async with running_operations(tmp_path, most_s=YEAR_S) as o:
@@ -164,9 +167,7 @@ async def test_a_client_that_asks_ahead_and_stalls_holds_nothing_and_gets_all(
             assert [answer.partition(b"\r\n\r\n")[2] or answer for answer in answers] == [data] * 3
 
 
-async def test_more_stalled_clients_than_memory_leave_others_all_of_it(
-    tmp_path: Path, clock: trio.testing.MockClock
-) -> None:
+async def test_more_stalled_clients_than_memory_leave_others_all_of_it(tmp_path: Path, clock: SteadyClock) -> None:
     limits = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=2 * CHUNK_BYTES)
     data, count = random_bytes(MIB), 40
     async with running_operations(tmp_path, limits=limits, most_s=YEAR_S) as o:
@@ -214,7 +215,7 @@ async def body_of(_request: Request) -> Response:
     ids=lambda value: "-".join(value) if isinstance(value, dict) else "",
 )
 async def test_who_has_stalled_longest_is_ended_first_in_favour_of_others(
-    clock: trio.testing.MockClock, limits: dict[str, Any], most: int, ended: int
+    clock: SteadyClock, limits: dict[str, Any], most: int, ended: int
 ) -> None:
     async with (
         edge(body_of, **limits) as server,
@@ -227,7 +228,7 @@ async def test_who_has_stalled_longest_is_ended_first_in_favour_of_others(
             await until(lambda number=number: len(server.seen) >= number)
             await stalled(server, clock, min(number, most))
         clock.jump(STALL_S)
-        await trio.testing.wait_all_tasks_blocked(0.01)
+        await clock.settle()
         async with client(server) as other:
             await other.send(ASKING)
             assert len(await other.read(16 * MIB)) == 16 * MIB
@@ -235,14 +236,14 @@ async def test_who_has_stalled_longest_is_ended_first_in_favour_of_others(
         assert [size < 16 * MIB for size in found] == [True] * ended + [False] * (3 - ended)
 
 
-async def test_a_client_that_has_not_stalled_is_not_ended_for_a_new_one(clock: trio.testing.MockClock) -> None:
+async def test_a_client_that_has_not_stalled_is_not_ended_for_a_new_one(clock: SteadyClock) -> None:
     async with edge(connections_max=1) as server, await server.connect() as one:
         await one.send_all(b"GET /a HTTP/1.1\r\nHost: x\r\n\r\n")
         assert (await read_answer(one))[0] == 200
         assert (await server.say(b"")).startswith(b"HTTP/1.1 503 ")
 
 
-async def test_a_client_may_read_nothing_for_send_idle_s(clock: trio.testing.MockClock) -> None:
+async def test_a_client_may_read_nothing_for_send_idle_s(clock: SteadyClock) -> None:
     async with edge(body_of, send_idle_s=600.0) as server, client(server) as reader:
         await reader.send(ASKING)
         for _ in range(3):
@@ -252,16 +253,16 @@ async def test_a_client_may_read_nothing_for_send_idle_s(clock: trio.testing.Moc
             assert len(await reader.read(before + MIB)) > before
         await stalled(server, clock, 1)
         clock.jump(601)
-        await trio.testing.wait_all_tasks_blocked(0.01)
+        await clock.settle()
         assert len(await reader.read(16 * MIB)) < 16 * MIB
 
 
-async def test_the_end_does_not_wait_for_who_has_stalled_for_long(clock: trio.testing.MockClock) -> None:
+async def test_the_end_does_not_wait_for_who_has_stalled_for_long(clock: SteadyClock) -> None:
     async with edge(body_of, graceful_s=30) as server, client(server) as reader:
         await reader.send(ASKING)
         await stalled(server, clock, 1)
         clock.jump(60)
         server.stopping.set()
         with trio.fail_after(20):
-            await trio.testing.wait_all_tasks_blocked(0.01)
+            await clock.settle()
             assert len(await reader.read(16 * MIB)) < 16 * MIB

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from chunkd.store.locks import GroupFsync, NameLocks
+from tests.polling import PATIENCE_S, block_until
 
 
 def test_a_lock_excludes_other_holders_of_its_name_only() -> None:
@@ -16,7 +17,7 @@ def test_a_lock_excludes_other_holders_of_its_name_only() -> None:
     def first() -> None:
         with locks.hold("a"):
             entered.set()
-            leave.wait(10)
+            leave.wait(PATIENCE_S)
             inside.append("first")
 
     def second() -> None:
@@ -25,13 +26,13 @@ def test_a_lock_excludes_other_holders_of_its_name_only() -> None:
 
     threads = [threading.Thread(target=first), threading.Thread(target=second)]
     threads[0].start()
-    assert entered.wait(10)
+    assert entered.wait(PATIENCE_S)
     threads[1].start()
     with locks.hold("b"):
         assert inside == []
     leave.set()
     for thread in threads:
-        thread.join(10)
+        thread.join(PATIENCE_S)
     assert inside == ["first", "second"]
     assert len(locks) == 0
 
@@ -44,7 +45,7 @@ def test_threads_that_ask_during_an_fsync_share_the_next_one() -> None:
         started.append(len(done))
         if len(started) == 1:
             running.set()
-            leave.wait(10)
+            leave.wait(PATIENCE_S)
 
     syncs = GroupFsync(sync_directory)
     done: list[int] = []
@@ -55,16 +56,15 @@ def test_threads_that_ask_during_an_fsync_share_the_next_one() -> None:
 
     first = threading.Thread(target=sync, args=(0,))
     first.start()
-    assert running.wait(10)
+    assert running.wait(PATIENCE_S)
     others = [threading.Thread(target=sync, args=(number,)) for number in range(1, 9)]
     for thread in others:
         thread.start()
-    while syncs.waiting(Path("x")) < 8:
-        threading.Event().wait(0.001)
+    block_until(lambda: syncs.waiting(Path("x")) >= 8)
     assert done == []
     leave.set()
     for thread in (first, *others):
-        thread.join(10)
+        thread.join(PATIENCE_S)
     assert len(started) == 2
     assert sorted(done) == list(range(9))
 
@@ -79,7 +79,7 @@ def test_a_failed_fsync_fails_for_all_threads_that_share_it(error: Exception) ->
         count += 1
         if count == 1:
             running.set()
-            leave.wait(10)
+            leave.wait(PATIENCE_S)
             return
         raise error
 
@@ -94,14 +94,13 @@ def test_a_failed_fsync_fails_for_all_threads_that_share_it(error: Exception) ->
 
     threads = [threading.Thread(target=sync) for _ in range(4)]
     threads[0].start()
-    assert running.wait(10)
+    assert running.wait(PATIENCE_S)
     for thread in threads[1:]:
         thread.start()
-    while syncs.waiting(Path("x")) < 3:
-        threading.Event().wait(0.001)
+    block_until(lambda: syncs.waiting(Path("x")) >= 3)
     leave.set()
     for thread in threads:
-        thread.join(10)
+        thread.join(PATIENCE_S)
     assert len(failures) == 3
     assert count == 2
 
@@ -113,7 +112,7 @@ def test_after_a_failed_fsync_the_next_one_fails_without_being_tried() -> None:
     def sync_directory(folder: Path) -> None:
         synced.append(folder)
         running.set()
-        leave.wait(10)
+        leave.wait(PATIENCE_S)
         if len(synced) == 1:
             raise OSError(5, "EIO")
 
@@ -128,13 +127,12 @@ def test_after_a_failed_fsync_the_next_one_fails_without_being_tried() -> None:
 
     threads = [threading.Thread(target=sync) for _ in range(3)]
     threads[0].start()
-    assert running.wait(10)
+    assert running.wait(PATIENCE_S)
     for thread in threads[1:]:
         thread.start()
-    while syncs.waiting(Path("x")) < 2:
-        threading.Event().wait(0.001)
+    block_until(lambda: syncs.waiting(Path("x")) >= 2)
     leave.set()
     for thread in threads:
-        thread.join(10)
+        thread.join(PATIENCE_S)
     assert failures == [5, 5, 5]
     assert len(synced) == 1

@@ -28,6 +28,7 @@ from tests.api.s3.browser_forms import BOUNDARY, CONTENT_TYPE, Condition, body, 
 from tests.api.s3.example_requests import TAGS
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
 from tests.http_response import HttpResponse
+from tests.steady import skip_idle_time
 
 ROOT = Principal(ACCESS, "root")
 LARGE = Random(2).randbytes(9 * 1024 * 1024 + 17)
@@ -424,9 +425,10 @@ async def test_v2_signatures_are_accepted_only_if_enabled() -> None:
 
 async def test_the_deadline_excludes_the_time_to_receive_the_fields() -> None:
     form = body(signed("default", NAME), b"hi")
-    slow = Pieces([form[:500], form[500:1000], form[1000:]], wait_s=0.2)
+    slow = Pieces([form[:500], form[500:1000], form[1000:]], wait_s=2)
     async with running_cluster(chunkds=0) as cluster:
-        in_time = replace(request(slow), deadline=trio.current_time() + 0.3)
+        skip_idle_time()
+        in_time = replace(request(slow), deadline=trio.current_time() + 3)
         assert (await posts(cluster).handle(in_time, "default")).status == 204
 
 
