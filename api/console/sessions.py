@@ -5,7 +5,6 @@ session ends when its key is removed, deactivated or gets another secret, and af
 """
 
 import time
-from collections.abc import Callable
 
 import msgspec
 
@@ -50,22 +49,14 @@ class SessionFacts(msgspec.Struct):
 
 
 class Sessions:
-    """Creates and opens sessions. `lasts_s` is their length, `now` the wall clock."""
+    """Creates and opens sessions. `lasts_s` is how long a session lasts."""
 
-    def __init__(
-        self,
-        keyring: Keyring,
-        sealer: Sealer,
-        cluster_id: str,
-        lasts_s: float,
-        now: Callable[[], float] = time.time,
-    ) -> None:
+    def __init__(self, keyring: Keyring, sealer: Sealer, cluster_id: str, lasts_s: float) -> None:
         self._keyring = keyring
         self._authenticator = Authenticator(keyring)
         self._sealer = sealer
         self._cookie = f"trilith-{cluster_id[:8]}"  # browsers send a cookie to all ports of a host
         self._lasts_s = int(lasts_s)
-        self._now = now
 
     async def sign_in(self, request: Request) -> Response:
         """Check a key and set the cookie. Raises Refused (InvalidCredentials, MalformedJSON), Unavailable."""
@@ -80,7 +71,7 @@ class Sessions:
         )
         request.notes.user, request.notes.access_key = principal.display_name, principal.access_key
         parent, mark = self._keyring.mark(principal)
-        now = int(self._now())
+        now = int(time.time())
         session = Session("", now, now + self._lasts_s, parent, mark)
         token = seal_session(self._sealer, _BOUND_TO, session)
         cookie = self._header(request, token, self._lasts_s)
@@ -108,7 +99,7 @@ class Sessions:
         if not token:
             raise Refused("Unauthorized", "sign in with an access key and its secret key")
         try:
-            session = open_session(self._sealer, _BOUND_TO, token, self._now())
+            session = open_session(self._sealer, _BOUND_TO, token, time.time())
         except Refused:
             raise Refused("Unauthorized", "the session has ended; sign in again") from None
 

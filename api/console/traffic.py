@@ -7,7 +7,7 @@ them itself.
 
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from itertools import accumulate
 from operator import sub
 
@@ -39,12 +39,11 @@ class Sample(msgspec.Struct, frozen=True):
 
 
 class Traffic:
-    """Makes the samples. `now` is the wall clock."""
+    """Takes and keeps the samples."""
 
-    def __init__(self, counters: RequestCounters, nodes: Nodes, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, counters: RequestCounters, nodes: Nodes) -> None:
         self._counters = counters
         self._nodes = nodes
-        self._now = now
         self._samples: deque[Sample] = deque(maxlen=KEPT_S // STEP_S)
         self._before = self._totals()
 
@@ -74,7 +73,7 @@ class Traffic:
         disks = [node.status for node in self._nodes.status() if node.status is not None]
         total = sum(disk.bytes_total for disk in disks)
         sample = Sample(
-            at_s=int(self._now()),
+            at_s=int(time.time()),
             requests=round(requests / seconds, 2),
             errors=round(errors / seconds, 2),
             received_bytes=round(received / seconds, 2),

@@ -78,7 +78,7 @@ class Status:
         leaders = sorted((member for member in members if member.role == "leader"), key=lambda member: member.term)
         leader = leaders[-1] if leaders else None
         differing = {} if leader is None else leader.differing
-        under_replicated = None if space is None else space.under_replicated
+        found = None if space is None else space.under_replicated
         blocked, degraded = self._reasons(members, leader, chunkds, space)
         return StatusFacts(
             cluster_id=self._config.cluster_id,
@@ -92,9 +92,7 @@ class Status:
             api=self._process.facts(),
             level=max((member.level for member in members), default=0),
             level_max=0 if leader is None else leader.level_max,
-            under_replicated=None
-            if under_replicated is None
-            else UnderReplicatedFacts(under_replicated.chunks, under_replicated.lost),
+            under_replicated=None if found is None else UnderReplicatedFacts(found.chunks, found.lost),
             reasons=[*blocked, *degraded],
             repair=None if space is None or space.repair is None else _repair(space.repair),
         )

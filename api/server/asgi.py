@@ -25,6 +25,7 @@ from api.http.messages import (
     parse_headers,
 )
 from api.server.connection_limits import HAS_BODY_BYTES, LATE_HEADERS, TAKE_BACK, TLS_VERSION, ClientGone, ErrorResponse
+from api.server.forwarded import TrustedProxies
 from api.server.request_log import RequestLog
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import Limits
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
 RATE_WINDOW_S = 60.0
 """The window in which the minimum rate of a body is measured."""
 
+
+_NO_PROXIES = TrustedProxies(())
 
 _log = get_logger("http")
 
@@ -124,10 +127,7 @@ class ObjectPort:
         stalled: Callable[[], int] = lambda: 0,
         requests_max: Callable[[], int] | None = None,
         audit: Callable[[Request, int, str], object] = lambda _request, _status, _code: None,
-        origin: Callable[[str, str, Mapping[str, str]], tuple[str, str]] = lambda peer, scheme, _headers: (
-            peer,
-            scheme,
-        ),
+        origin: Callable[[str, str, Mapping[str, str]], tuple[str, str]] = _NO_PROXIES.origin,
         polled: Container[bytes] = (),
         counters: RequestCounters | None = None,
         spans: "SpanExporter | None" = None,

@@ -113,11 +113,7 @@ class Metrics:
         return await trio.to_thread.run_sync(self._rendered, accept, processes, facts, usage)
 
     def _rendered(
-        self,
-        accept: str,
-        processes: dict[str, ProcessMetrics | None],
-        facts: StatusFacts,
-        usage: dict[str, UsageFound],
+        self, accept: str, processes: dict[str, ProcessMetrics | None], facts: StatusFacts, usage: dict[str, UsageFound]
     ) -> tuple[bytes, str]:
         # Imported at the first scrape: it takes as long as a third of the start of this process.
         from prometheus_client.core import Metric
