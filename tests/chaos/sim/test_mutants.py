@@ -7,8 +7,13 @@ from click.testing import CliRunner
 
 from chaos.__main__ import main
 from chaos.sim import mutation_test, report
+from chaos.sim.faults.figure_eight import FigureEight
+from chaos.sim.faults.late_answers import LateAnswers
+from chaos.sim.faults.reelection import Reelection
 from chaos.sim.mutants import MUTANTS, Mutant
+from chaos.sim.oracle.invariants import Violation
 from chaos.sim.unguarded import cluster
+from tests.chaos.sim.scripted import Restart, StaleReader, play
 
 FOUND_FAST = (
     "truncates what matches",
@@ -17,7 +22,20 @@ FOUND_FAST = (
     "forgets results",
     "forgets its vote",
 )
-"""Found within few seeds, so every run of the tests plants them."""
+"""Random faults find these within few seeds."""
+
+FOUND_BY_SCENARIO = [
+    ("truncates what matches", FigureEight, 3.0, "log matching"),
+    ("commits old terms by counting", FigureEight, 3.0, "leader completeness"),
+    ("acks without term", Reelection, 3.0, "log matching"),
+    ("acks before the sync", Restart, 3.0, "log matching"),
+    ("forgets its vote", Restart, 3.0, "durability"),
+    ("reads at a deposed leader", StaleReader, 3.0, "linearizability"),
+    ("forgets results", LateAnswers, 8.0, "exactly once"),
+    ("leader denies the uncertain", LateAnswers, 3.0, "outcomes"),
+    ("client denies the uncertain", LateAnswers, 3.0, "outcomes"),
+]
+"""A mutant, the scenario that exposes it with any seed, the timeout of the clients, and the violated invariant."""
 
 
 def test_mutants_have_unique_names_and_restore_the_code() -> None:
@@ -28,6 +46,14 @@ def test_mutants_have_unique_names_and_restore_the_code() -> None:
         with mutant.planted():
             assert all(vars(owner)[name] is not each for (owner, name), each in zip(places, original, strict=True))
         assert all(vars(owner)[name] is each for (owner, name), each in zip(places, original, strict=True))
+
+
+@pytest.mark.parametrize(("name", "scenario", "timeout_s", "invariant"), FOUND_BY_SCENARIO)
+def test_a_planted_fault_is_found_by_its_scenario(name: str, scenario: type, timeout_s: float, invariant: str) -> None:
+    assert play(scenario, 1, timeout_s)[scenario.succeeded] == 1
+    (mutant,) = mutation_test.named([name])
+    with mutant.planted(), pytest.raises(Violation, match=f"^{invariant}: "):
+        play(scenario, 1, timeout_s)
 
 
 @pytest.mark.exhaustive
@@ -43,16 +69,19 @@ def test_each_planted_fault_is_found_within_200_seeds(mutant: Mutant) -> None:
     assert mutation_test.run(mutant, range(mutation_test.SEEDS)).invariant
 
 
+@pytest.mark.exhaustive
 def test_the_unguarded_library_loses_acknowledged_commands_at_power_cuts() -> None:
     lost = [cluster.simulate(seed, power=True, compacts=False).broken.get("acknowledged lost") for seed in range(5)]
     assert any(lost)
 
 
+@pytest.mark.exhaustive
 def test_a_seed_of_the_unguarded_library_always_gives_the_same_history() -> None:
     first, again = (cluster.simulate(3, power=False, compacts=True) for _ in range(2))
     assert first == again
 
 
+@pytest.mark.exhaustive
 def test_the_command_unguarded_has_its_former_name_as_a_hidden_alias() -> None:
     names = ("unguarded", "bare")
     now, before = (CliRunner().invoke(main, [name, "--seeds", "0-0"], catch_exceptions=False) for name in names)

@@ -3,6 +3,7 @@
 import os
 import subprocess
 import sys
+from collections import Counter
 from pathlib import Path
 
 import click
@@ -13,6 +14,7 @@ from click.testing import CliRunner
 from chaos.__main__ import main
 from chaos.sim import campaign
 from chaos.sim.campaign import Tally, run, together
+from chaos.sim.cluster import environment
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import FAULTS_S, simulate
 from metaraft.raft.engine import Member
@@ -23,9 +25,18 @@ ROOT = Path(__file__).resolve().parents[3]
 _HISTORY = """
 from chaos.sim.simulate import simulate
 from chaos.sim.cluster.transcript import Transcript
+from tests.chaos.sim.scripted import Absence, play
 
-print(simulate(3, seconds=6.0, transcript=Transcript(echo=print)))  # a snapshot is sent
+print(simulate(3, 3, seconds=6.0, transcript=Transcript(echo=print)))
+print(play(Absence, 3, transcript=Transcript(echo=print)))  # a snapshot is sent
 """
+
+
+@pytest.fixture
+def three_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Every seed draws three members, which are neither scripted nor have colliding elections."""
+    for name, value in {"SIZES": (3,), "COLLIDING": 0.0, "SCRIPTED": 0.0}.items():
+        monkeypatch.setattr(environment, name, value)
 
 
 def test_a_seed_gives_the_same_transcript_in_every_process() -> None:
@@ -52,10 +63,15 @@ def test_different_seeds_give_different_histories() -> None:
 
 @pytest.mark.parametrize("size", [1, 3, pytest.param(5, marks=pytest.mark.exhaustive)])
 def test_no_invariant_is_violated_under_any_fault(size: int) -> None:
-    outcomes = [simulate(seed, size) for seed in (11, 12, 13)]
-    assert [outcome.broken for outcome in outcomes] == [""] * 3
-    for counted in ("acknowledged commands", "reads"):
-        assert sum(outcome.counts[counted] for outcome in outcomes) > 150
+    """The faults of a seed may stall the cluster throughout, so seeds are added until they have checked enough."""
+    counts: Counter[str] = Counter()
+    for done, seed in enumerate(range(11, 31), 1):
+        outcome = simulate(seed, size)
+        assert outcome.broken == "", seed
+        counts.update(outcome.counts)
+        if done >= 3 and counts["acknowledged commands"] > 150 and counts["reads"] > 150:
+            return
+    pytest.fail(f"too few calls have succeeded: {counts}")
 
 
 def test_no_invariant_is_violated_by_a_few_fresh_seeds() -> None:
@@ -65,7 +81,7 @@ def test_no_invariant_is_violated_by_a_few_fresh_seeds() -> None:
     assert tally.seeds == 5
 
 
-@pytest.mark.probe
+@pytest.mark.exhaustive
 def test_no_invariant_is_violated_by_200_fresh_seeds() -> None:
     first = int(os.environ[SIM_SEED]) + 5
     command = [sys.executable, "-P", "-m", "chaos", "sim", "--seeds", f"{first}-{first + 199}", "--jobs", "2"]
@@ -74,6 +90,7 @@ def test_no_invariant_is_violated_by_200_fresh_seeds() -> None:
     assert "200 seeds" in ended.stdout
 
 
+@pytest.mark.usefixtures("three_members")
 def test_a_violation_is_reported_with_the_last_events(monkeypatch: pytest.MonkeyPatch) -> None:
     def commit_all(member: Member) -> None:
         member._SyncObj__raftCommitIndex = member.log.last_index
@@ -88,6 +105,7 @@ def test_a_violation_is_reported_with_the_last_events(monkeypatch: pytest.Monkey
     assert reports[0].endswith(f"seed 0 violated {tally.broken['0']}")
 
 
+@pytest.mark.usefixtures("three_members")
 def test_trace_prints_a_whole_history_and_a_violation_exits_with_1(monkeypatch: pytest.MonkeyPatch) -> None:
     good = CliRunner().invoke(main, ["sim", "--seed", "4", "--seconds", "1", "--trace"])
     assert good.exit_code == 0

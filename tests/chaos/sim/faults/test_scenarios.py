@@ -1,5 +1,6 @@
-"""The scripted scenarios reach their goal when seeds consist of them alone."""
+"""The scripted scenarios reach their goal: always on a prepared cluster, and in some of the random seeds."""
 
+import os
 from collections import Counter
 
 import pytest
@@ -14,8 +15,22 @@ from chaos.sim.faults.reelection import Reelection
 from chaos.sim.faults.scenario import Scenario
 from chaos.sim.faults.stale_reads import StaleReads
 from chaos.sim.simulate import simulate
+from tests.chaos.sim.scripted import Absence, play
+from tests.conftest import SIM_SEED
 
 SCENARIOS: tuple[type[Scenario], ...] = (FigureEight, LateAnswers, LateSnapshot, Reelection, StaleReads)
+
+
+@pytest.mark.parametrize("seeds", [1, pytest.param(20, marks=pytest.mark.exhaustive)])
+@pytest.mark.parametrize("scenario", SCENARIOS)
+def test_a_scenario_succeeds_on_a_prepared_cluster_and_violates_nothing(scenario: type[Scenario], seeds: int) -> None:
+    first = int(os.environ[SIM_SEED])
+    for seed in range(first, first + seeds):
+        assert play(scenario, seed)[scenario.succeeded] == 1, seed
+
+
+def test_a_member_that_was_away_for_long_installs_a_snapshot() -> None:
+    assert play(Absence, 1)["snapshots installed"] == 1
 
 
 @pytest.mark.exhaustive
