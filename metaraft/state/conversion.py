@@ -43,8 +43,8 @@ _decode_conversion = msgspec.msgpack.Decoder(Conversion).decode
 
 
 def convert(counters: Counters, space: int, command: Convert) -> Result:
-    """Give the rows that CONVERSION rows name the scheme of their bucket. To look at a row or part counts as moving a
-    reference, and the last part may exceed the limit."""
+    """Convert the versions and uploads that the CONVERSION rows name to the scheme of their bucket. Reading a row or a
+    part counts against the limit like moving a reference, and the last part may exceed the limit."""
     start = space_key(space, Kind.CONVERSION)
     stop = successor(start)
     row = counters.rows.first(start, stop)
@@ -91,8 +91,8 @@ class _ConversionStep:
         return None
 
     def _convert_row(self, bucket: Bucket, key: bytes, value: bytes, done: int) -> int | None:
-        """Convert a version or upload, whose parts are done up to a number. Returns up to which they are now, or None
-        if all are."""
+        """Convert a version or upload whose parts are converted up to the number `done`. Returns the number of the last
+        converted part, or None if no part is left."""
         if key[0] == Kind.UPLOAD:
             upload_id = key[-UPLOAD_ID_BYTES:]
             stop = successor(parts_key(self._space, upload_id))
@@ -122,7 +122,8 @@ class _ConversionStep:
             self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=Parts(converted))))
 
     def _convert_parts(self, bucket: Bucket, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
-        """Convert parts that are rows; `shared` ones only to more replicas. Returns as `_convert_row`."""
+        """Convert parts that have rows of their own. Parts that are `shared` with another bucket are only converted to
+        a scheme with more replicas. The result is that of `_convert_row`."""
         rows, last = self._counters.rows, 0
         for number in numbers:
             if self.left <= 0:

@@ -7,6 +7,9 @@ lists what each command declares, and `metaraft.protocol.levels` says how to add
 A command is proposed in an `Envelope`, which makes it exactly-once: `key` is its idempotency key. The state machine
 refuses the command after `not_after_ms` of state time, and keeps its result for another minute. `version` of the
 envelope is the feature level that the command needs.
+
+The field `epoch` of a command is the epoch of the steward's lease. The command is refused (StaleSteward) if another
+steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward.
 """
 
 from metaraft.protocol.commands.buckets import BucketCommand

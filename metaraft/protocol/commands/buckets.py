@@ -8,8 +8,8 @@ from metaraft.protocol.results import BucketDone
 
 
 class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
-    """`region`: the one its owner chose; empty for none. Refused: BucketAlreadyExists, InvalidBucketName, InvalidOwner,
-    InvalidScheme, InvalidRegion, TooManyBuckets."""
+    """Create a bucket. `region` is the region that its owner chose, or empty. Refused: BucketAlreadyExists,
+    InvalidBucketName, InvalidOwner, InvalidScheme, InvalidRegion, TooManyBuckets."""
 
     name: str
     owner: str
@@ -42,7 +42,8 @@ class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
 
 
 class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
-    """Change how a bucket stores chunks; `Convert` does it for those it has. Refused: NoSuchBucket, InvalidScheme."""
+    """Change how a bucket stores new chunks. `Convert` then converts the chunks that the bucket already has.
+    Refused: NoSuchBucket, InvalidScheme."""
 
     bucket: str
     scheme: Scheme

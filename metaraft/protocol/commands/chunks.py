@@ -24,8 +24,8 @@ class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AddHolders(Command[Done], frozen=True, tag="add_holders"):
-    """Late acknowledgements: additional holders of referenced chunks. Ignored if below the horizon, or if the chunk
-    does not exist."""
+    """Add holders to referenced chunks, from acknowledgements that arrived after the commit. An acknowledgement is
+    ignored if it is below the horizon, or if its chunk does not exist."""
 
     scheme: Scheme
     chunks: tuple[StoredChunk, ...]

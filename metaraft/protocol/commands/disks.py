@@ -52,8 +52,8 @@ class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
 
 
 class NoteDown(Command[Done], frozen=True, tag="note_down"):
-    """A disk's daemon does not respond since a state time, or responds again (None). Refused: NoSuchDisk,
-    StaleSteward."""
+    """Record the state time since which a disk's daemon does not respond; None: it responds again. Refused:
+    NoSuchDisk, StaleSteward."""
 
     disk_id: bytes
     since_ms: int | None

@@ -38,8 +38,8 @@ class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicat
 
 
 class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
-    """Raise the replicated feature level, by one at a time. Refused: UnknownLevel, by the leader too if a member does
-    not know the level: it would stop when it applies this command."""
+    """Raise the replicated feature level by one. Refused: UnknownLevel. The leader also refuses a level that some member
+    does not know, because that member would stop when it applies this command."""
 
     level: int
 
@@ -47,7 +47,7 @@ class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
 
 
 class Touch(Command[Done], frozen=True, tag="touch"):
-    """Changes nothing, through the log: advances state time and proves that a majority commits."""
+    """Write a log entry that changes nothing. It advances state time and proves that a majority commits."""
 
     padding: bytes = b""
 

@@ -95,8 +95,7 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
 
 class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
     """Abort an upload and discard its parts. `made_before_ms`: only if it was created before that state time, else
-    NotStale. Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward. `epoch`, here and below: that of the
-    steward's lease, which must be the present one (else StaleSteward); 0: the command is not from a steward."""
+    NotStale. Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward."""
 
     bucket: str
     key: str
