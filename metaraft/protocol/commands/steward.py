@@ -38,8 +38,8 @@ class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicat
 
 
 class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
-    """Raise the replicated feature level by one. Refused: UnknownLevel. The leader also refuses a level that some member
-    does not know, because that member would stop when it applies this command."""
+    """Raise the replicated feature level by one. Refused: UnknownLevel. The leader also refuses a level that some
+    member does not know, because that member would stop when it applies this command."""
 
     level: int
 
