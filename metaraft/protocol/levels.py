@@ -23,7 +23,7 @@ from msgspec.structs import fields, replace
 
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.disks import RegisterDisk
-from metaraft.protocol.model import ADDED_ALGORITHMS, ChecksumAlgorithm
+from metaraft.protocol.model import ADDED_ALGORITHMS, Checksum, ChecksumAlgorithm
 
 
 def version_needed(command: AnyCommand) -> int:
@@ -35,21 +35,23 @@ def version_needed(command: AnyCommand) -> int:
     values: list[Any] = [command]
     for value in values:  # the list grows as the loop runs: recursion took twice as long (measured)
         kind: type = type(value)
-        if kind is str:
-            if value in ADDED_ALGORITHMS:
-                level = max(level, ADDED_ALGORITHMS[value])
-        elif kind is dict:
-            values += value
-            values += value.values()
-        elif kind is tuple:
+        if kind is tuple:
             values += value
         elif (to_check := _fields_to_check(kind)) is not None:
-            added, nested = to_check
+            added, checksums, nested = to_check
             for name, default, since in added:
                 if getattr(value, name) != default:
                     level = max(level, since)
+            for name in checksums:
+                for algorithm in getattr(value, name):
+                    if algorithm in ADDED_ALGORITHMS:
+                        level = max(level, ADDED_ALGORITHMS[algorithm])
             for name in nested:
                 values.append(getattr(value, name))
+        elif kind is dict:
+            values += (*value, *value.values())
+        elif kind is str:
+            level = max(level, ADDED_ALGORITHMS.get(value, 1))
     return level
 
 
@@ -83,10 +85,11 @@ def fields_containing(kind: type[Struct], wanted: Callable[[object], bool]) -> l
 
 
 @cache
-def _fields_to_check(kind: type) -> tuple[list[tuple[str, object, int]], list[str]] | None:
-    """The added fields of a struct, and the fields whose values may contain additions; None if it has neither. All
-    other fields are skipped, so the cost does not grow with the number of chunks in a command."""
+def _fields_to_check(kind: type) -> tuple[list[tuple[str, object, int]], list[str], list[str]] | None:
+    """The added fields of a struct, its dicts of checksums, and its other fields that may contain additions; None for
+    other types. The remaining fields are skipped, so the cost does not grow with the number of chunks in a command."""
     if not issubclass(kind, Struct):
         return None
-    found = added_fields(kind), fields_containing(kind, lambda one: one is ChecksumAlgorithm or hasattr(one, "added"))
-    return found if any(found) else None
+    checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
+    nested = fields_containing(kind, lambda one: one is ChecksumAlgorithm or hasattr(one, "added"))
+    return added_fields(kind), checksums, [name for name in nested if name not in checksums]

@@ -6,7 +6,6 @@ writes which does not know the fields. The same holds for a struct inside anothe
 """
 
 from collections.abc import Callable
-from functools import cache
 from typing import Any
 
 import msgspec
@@ -14,24 +13,29 @@ from msgspec.structs import astuple
 
 from metaraft.protocol.levels import added_fields, fields_containing
 
+type _Trim = Callable[[Any], object]
+
 _encode = msgspec.msgpack.Encoder().encode
+
+_trimmers: dict[type, _Trim | None] = {}
+"""The result of `_trimmer` for each type. A lookup here is faster than a call of `functools.cache` (measured)."""
 
 
 def encode_row(value: object) -> bytes:
     """The value as it is stored: MessagePack, without unused added fields."""
-    kind: type = type(value)
-    trim = _trimmer(kind)
+    trim = _trimmers.get(type(value), _trimmed)
     return _encode(value if trim is None else trim(value))
 
 
 def _trimmed(value: object) -> object:
-    kind: type = type(value)
-    trim = _trimmer(kind)
+    kind = type(value)
+    if kind not in _trimmers:
+        _trimmers[kind] = _trimmer(kind)
+    trim = _trimmers[kind]
     return value if trim is None else trim(value)
 
 
-@cache
-def _trimmer(kind: type) -> Callable[[Any], object] | None:
+def _trimmer(kind: type) -> _Trim | None:
     """The function that removes unused added fields from values of a type; None if the type cannot have any."""
     if kind in (tuple, list):
         return lambda items: [*map(_trimmed, items)]
@@ -40,24 +44,27 @@ def _trimmer(kind: type) -> Callable[[Any], object] | None:
     return _struct_trimmer(kind) if issubclass(kind, msgspec.Struct) else None
 
 
-def _struct_trimmer(kind: type[msgspec.Struct]) -> Callable[[Any], object] | None:
+def _struct_trimmer(kind: type[msgspec.Struct]) -> _Trim | None:
     names, config = kind.__struct_fields__, kind.__struct_config__
-    last_first = [default for _, default, _ in reversed(added_fields(kind))]
+    defaults = tuple(default for _, default, _ in added_fields(kind))
+    first = len(names) - len(defaults)
     nested = {names.index(name) for name in fields_containing(kind, lambda one: hasattr(one, "added"))}
     tag = {} if config.tag is None else {config.tag_field: config.tag}
-    count, array_like = len(names), config.array_like
+
+    def used_values(value: msgspec.Struct) -> tuple[object, ...]:
+        values = astuple(value)
+        if values[first:] == defaults:  # the common case
+            return values[:first]
+        while values[-1] == defaults[len(values) - first - 1]:
+            values = values[:-1]
+        return values
 
     def trim(value: msgspec.Struct) -> object:
-        values, used = astuple(value), count
-        for default in last_first:
-            if values[used - 1] != default:
-                break
-            used -= 1
-        values = values[:used]
-        if nested:
-            values = tuple(_trimmed(one) if index in nested else one for index, one in enumerate(values))
-        if array_like:
-            return (config.tag, *values) if tag else values
+        values = [_trimmed(one) if index in nested else one for index, one in enumerate(used_values(value))]
+        if config.array_like:
+            return [*tag.values(), *values]
         return tag | dict(zip(kind.__struct_encode_fields__, values, strict=False))
 
-    return trim if last_first or nested else None
+    if not defaults and not nested:
+        return None
+    return used_values if config.array_like and not tag and not nested else trim
