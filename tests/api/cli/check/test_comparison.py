@@ -155,6 +155,7 @@ async def test_only_old_orphans_are_counted(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         await stored(o, "k")
         orphan = o.disks.chunk_file(1, b"o" * 32)
+        orphan.parent.mkdir(exist_ok=True)
         orphan.write_bytes(bytes(100))
         timings, node = o.disks.config.timings, o.disks.clients[1]
         assert await find_old_orphans(o.meta, node, timings) == Orphans(node.name)
