@@ -6,21 +6,18 @@ from collections.abc import Iterator
 import click
 
 from api.cli.check.comparison import Affected, Comparison, Report
+from api.cli.check.counters import compare_counters
 from api.cli.check.lost import delete_lost, require_all
 from api.cli.check.replicas import Fault
-from api.cli.check.saving import save_snapshot
 from api.cli.options import config_of, directory_argument, json_option, yes_option
-from api.cli.output import command, confirm, human_bytes, meter, print_error, print_json, say
+from api.cli.output import command, confirm, human_bytes, meter, print_json, say
 from api.cli.session import operate
 from api.client.progress import shown
 from api.data.nodes import Nodes
 from cluster.config import Config
-from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.client import MetaClient
-from metaraft.rows.lmdb import LmdbReader
-from metaraft.snapshot.references import WrongCounters, compare
-from metaraft.snapshot.snapshot_file import open_snapshot
+from metaraft.snapshot.references import WrongCounters
 
 _SHOWN_MAX = 1000
 """Objects that are printed in lines; JSON has more."""
@@ -68,7 +65,7 @@ def check(directory: str | None, repair: bool, delete_lost: bool, yes: bool, as_
 
 
 def _compare(config: Config, *, repair: bool) -> Comparison:
-    counters = _compare_counters(config)
+    counters = compare_counters(config)
     with meter() as progress:
         progress.start("chunks", None)
 
@@ -78,22 +75,6 @@ def _compare(config: Config, *, repair: bool) -> Comparison:
             return comparison
 
         return operate(config, act)
-
-
-def _compare_counters(config: Config) -> WrongCounters | None:
-    """Compare reference counts and usage counters in a temporary snapshot, which is saved among the cluster's logs. If
-    that fails, print the error and return None."""
-    file = config.path(config.run) / "check.snapshot"
-    try:
-        with meter() as progress:
-            save_snapshot(config, file, progress, replace=True)
-            with open_snapshot(file) as txn:
-                file.unlink()  # the file stays readable until it is closed
-                progress.start("comparing references", None)
-                return compare(LmdbReader(txn))
-    except (TrilithError, OSError) as error:
-        print_error(error)
-        return None
 
 
 def _delete(config: Config, comparison: Comparison, accepted: list[Affected], *, as_json: bool) -> list[Affected]:

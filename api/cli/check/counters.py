@@ -1,0 +1,46 @@
+"""Compares the reference counts and usage counters of the metadata with the rows that they count."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+
+from api.cli.check.saving import save_snapshot
+from api.cli.output import command, meter, print_error, print_json, say
+from cluster.config import Config
+from cluster.errors import TrilithError
+from metaraft.rows.lmdb import LmdbReader
+from metaraft.snapshot.references import WrongCounters, compare
+from metaraft.snapshot.snapshot_file import open_snapshot
+
+
+def compare_counters(config: Config) -> WrongCounters | None:
+    """Compare them in a temporary snapshot, which is saved among the cluster's logs. If that fails, print the error and
+    return None."""
+    file = config.path(config.run) / "check.snapshot"
+    try:
+        with meter() as progress:
+            save_snapshot(config, file, progress, replace=True)
+            progress.start("comparing references", None)
+            # In a child process: a corrupt page can crash LMDB, and the check of the replicas must still run.
+            line = [sys.executable, "-P", "-m", __name__, file]
+            done = subprocess.run(line, stdout=subprocess.PIPE, check=False)  # noqa: S603 - ourselves
+    except (TrilithError, OSError) as error:
+        print_error(error)
+        return None
+    finally:
+        file.unlink(missing_ok=True)
+    if done.returncode < 0:
+        say(f"trilith: the process that read the metadata was ended by signal {-done.returncode}")
+    return None if done.returncode else msgspec.json.decode(done.stdout, type=WrongCounters)
+
+
+@command
+def _print_comparison(file: Path) -> None:
+    with open_snapshot(file) as txn:
+        print_json(compare(LmdbReader(txn)))
+
+
+if __name__ == "__main__":
+    _print_comparison(Path(sys.argv[1]))
