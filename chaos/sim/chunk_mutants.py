@@ -20,26 +20,26 @@ OPERATIONS = 3000
 _chunk_mutant = partial(mutant, simulator=partial(simulate, operations=OPERATIONS))
 
 
-@_chunk_mutant("deletes what was acknowledged", Seen, "of", "garbage collection, rule 3")
+@_chunk_mutant("deletes what was acknowledged", Seen, "of", "garbage collection")
 def _(*_: Any) -> int:
     """a daemon deletes a chunk although it was put or renewed after the horizon"""
     return -1
 
 
-@_chunk_mutant("forgets at a restart", Seen, "of", "garbage collection, rule 1")
+@_chunk_mutant("forgets at a restart", Seen, "of", "garbage collection")
 def _(_: Any, self: Seen, name: Name) -> int:
     """a daemon that has restarted deletes before it has received the present revision"""
     return self._names.get(name, 0)
 
 
-@_chunk_mutant("accepts old acknowledgements", chunks, "_reference", "garbage collection, rule 4")
+@_chunk_mutant("accepts old acknowledgements", chunks, "_reference", "garbage collection")
 def _(original: Any, counters: Any, space: int, scheme: Any, key: bytes, stored: StoredChunk, count: int) -> Any:
     """a commit counts acknowledgements below the horizon"""
     acks = tuple(msgspec.structs.replace(ack, seen=1 << 62) for ack in stored.acks)
     return original(counters, space, scheme, key, msgspec.structs.replace(stored, acks=acks), count)
 
 
-@_chunk_mutant("commits again without renewal", PendingChunks, "put_again", "garbage collection, rule 4")
+@_chunk_mutant("commits again without renewal", PendingChunks, "put_again", "garbage collection")
 async def _(_: Any, self: PendingChunks) -> None:
     """a writer whose acknowledgements were refused takes them for new ones"""
     info = await self._read_space(since=0.0)
@@ -47,7 +47,7 @@ async def _(_: Any, self: PendingChunks) -> None:
         chunk.acks = dict.fromkeys(chunk.acks, info.revision + 1)
 
 
-@_chunk_mutant("drops holders of referenced chunks", chunks, "_is_garbage_since", "garbage collection, rule 5")
+@_chunk_mutant("drops holders of referenced chunks", chunks, "_is_garbage_since", "garbage collection")
 def _(*_: Any) -> bool:
     """a disk is removed from a row although the chunk was stored there again"""
     return True

@@ -1,7 +1,7 @@
 """Mutants: planted faults, each of which removes one rule, and which the simulator must find.
 
 A mutant replaces an attribute of the product's code for all simulated members. It states what it breaks and the source
-of the rule or of the fault: `library #N` is a row of the table of faults of PySyncObj. Two rules are kept by code
+of the rule; the source `PySyncObj` marks a fault that the library has without our guards. Two rules are kept by code
 around LMDB and threads, for which the simulator has substitutes: their faults are planted in
 `chaos.sim.cluster.database`, and show only that the checker sees the effect; docs/internals/simulation.md names the
 tests of the product's own code.
@@ -118,7 +118,7 @@ def _(_: Any, log: Log, append: AppendEntries, _committed: int) -> Accepted | Co
     return Accepted(append.prev_index + len(append.entries))
 
 
-@mutant("commits unchecked", Member, "_on_append", "library #1")
+@mutant("commits unchecked", Member, "_on_append", "PySyncObj")
 def _(original: Any, self: Member, node: Node, message: AppendEntries) -> None:
     """an append that does not follow the log still advances the commit index"""
     original(self, node, message)
@@ -143,7 +143,7 @@ def _(_: Any, self: Member, node: Node, message: AppendResponse) -> None:
     self._SyncObj__lastResponseTime[node] = clock.now
 
 
-@mutant("forgets the hint", Peer, "answered", "library #5")
+@mutant("forgets the hint", Peer, "answered", "PySyncObj")
 def _(original: Any, self: Peer, answer: AppendResponse, log: Log, now: float) -> bool:
     """refusals of pipelined appends overwrite the index where the logs may match"""
     counts: bool = original(self, answer, log, now)
@@ -168,7 +168,7 @@ def _(_: Any, self: Member) -> None:
         self._SyncObj__raftCommitIndex = max(self.commit, self.log.last_index)
 
 
-@mutant("counts itself unsynced", Member, "propose", "library #8 and #18")
+@mutant("counts itself unsynced", Member, "propose", "PySyncObj")
 def _(original: Any, self: Member, data: bytes) -> tuple[int, int]:
     """a leader counts its own entry before it is on its disk"""
     place: tuple[int, int] = original(self, data)
@@ -176,7 +176,7 @@ def _(original: Any, self: Member, data: bytes) -> tuple[int, int]:
     return place
 
 
-@mutant("restores too high a commit", LibraryJournal, "getRaftCommitIndex", "library #8")
+@mutant("restores too high a commit", LibraryJournal, "getRaftCommitIndex", "PySyncObj")
 def _(_: Any, self: LibraryJournal) -> int:
     """after a restart the whole log counts as committed"""
     return self._log.last_index
@@ -185,7 +185,7 @@ def _(_: Any, self: LibraryJournal) -> int:
 # ---- elections and reads
 
 
-@mutant("counts votes by message", Elector, "_on_vote_response", "library #6")
+@mutant("counts votes by message", Elector, "_on_vote_response", "PySyncObj")
 def _(_: Any, self: Elector, node: Node, answer: VoteResponse) -> None:
     """the same vote counts twice if it arrives twice"""
     if answer.granted and answer.term == self.term and self.state == CANDIDATE:
@@ -265,7 +265,7 @@ def _(original: Any, disk: Disk, segment: segments.Segment, room: int) -> None:
 
 # Planted in the simulator's database: `metaraft.storage.database` keeps rows and applied index together by a
 # transaction of LMDB.
-@mutant("applies twice", Database, "__init__", "library #9")
+@mutant("applies twice", Database, "__init__", "PySyncObj")
 def _(original: Any, self: Database, rows: Any, limits: Any) -> None:
     """after a restart the last applied entry is applied again"""
     applied = int.from_bytes(rows.get(_APPLIED_KEY) or b"", "big")
@@ -274,7 +274,7 @@ def _(original: Any, self: Database, rows: Any, limits: Any) -> None:
 
 
 # Planted in the simulator's database: `metaraft.server.member` syncs LMDB before it cuts the log.
-@mutant("cuts what no database holds", Database, "sync", "library #3")
+@mutant("cuts what no database holds", Database, "sync", "PySyncObj")
 def _(_: Any, self: Database) -> int:
     """the log is cut up to what is applied, not up to what is durable"""
     return self.applied
@@ -288,7 +288,7 @@ def _reset_anywhere(original: Any, self: journal.Journal, index: int, term: int)
 
 # The journal's own check must go too: with it a member that installs such a snapshot does not start, and loses nothing.
 @mutant(
-    "installs an older snapshot", install, "require_beyond", "library #2", (journal.Journal, "reset", _reset_anywhere)
+    "installs an older snapshot", install, "require_beyond", "PySyncObj", (journal.Journal, "reset", _reset_anywhere)
 )
 def _(*_: Any) -> None:
     """a member installs a snapshot although its own log goes beyond it"""
@@ -302,7 +302,7 @@ def _(*_: Any) -> None:
     """no result is kept, so a repeated command is executed again"""
 
 
-@mutant("leader denies the uncertain", proposals.ProposalQueue, "lost", "library #16")
+@mutant("leader denies the uncertain", proposals.ProposalQueue, "lost", "PySyncObj")
 def _(_: Any, self: proposals.ProposalQueue, commit: int, leader: int | None) -> None:
     """a deposed leader answers that commands in its log did not take effect"""
     waiting = [reply for _, _, reply in self._waiting]
@@ -313,7 +313,7 @@ def _(_: Any, self: proposals.ProposalQueue, commit: int, leader: int | None) ->
         self._fail(self._in_flight.pop(index).replies, proposals.not_leader(leader))
 
 
-@mutant("client denies the uncertain", retry.RetryState, "_final", "library #16")
+@mutant("client denies the uncertain", retry.RetryState, "_final", "PySyncObj")
 def _(original: Any, self: retry.RetryState, error: TrilithError | None) -> Any:
     """a client that got no response reports that its command did not take effect"""
     self.may_have_happened = False
