@@ -14,7 +14,7 @@ from api.http.digests import ExpectedDigests
 from cluster.errors import Refused, Unavailable
 from cluster.limits import CHUNK_BYTES, MIB, Limits
 from metaraft.protocol.model import Checksum, Inline, Parts
-from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, packets, running_daemons
+from tests.api.chunk_daemons import BUCKET, ChunkDaemons, all_returned, every_third_is_quick, packets, running_daemons
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -298,7 +298,7 @@ async def test_a_disconnected_client_leaves_no_buffer_in_use(tmp_path: Path) -> 
         await all_returned(w)
 
 
-@pytest.mark.parametrize("at", range(0, 60, 3))
+@pytest.mark.parametrize("at", every_third_is_quick(range(0, 60, 3)))
 async def test_an_upload_cancelled_anywhere_leaves_nothing_behind(tmp_path: Path, at: int) -> None:
     async with running_daemons(tmp_path) as w:
         data = random_bytes(CHUNK_BYTES + MIB)

@@ -20,6 +20,7 @@ from metaraft.rows.schema import Kind
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.polling import until
 from tests.seeded import random_bytes
+from tests.steady import skip_idle_time
 
 HOUR_MS = 3_600_000
 DATA_BYTES = 20_000
@@ -64,6 +65,7 @@ class Steward:
 @asynccontextmanager
 async def steward(root: Path, nodes: int = 3) -> AsyncGenerator[tuple[LocalOperations, Steward]]:
     """Operations over some daemons, and the steward of epoch 1."""
+    skip_idle_time()  # the polls of daemons, and the pauses of the throttle
     async with running_operations(root, nodes=nodes) as o:
         await introduced(o)
         yield o, Steward(o, await acquire_lease(o, "s"))

@@ -32,7 +32,7 @@ from metaraft.snapshot.backup_file import FOOTER_BYTES, Manifest, verify
 from metaraft.snapshot.save import Watcher, fetch, save
 from metaraft.snapshot.snapshot_file import SnapshotInfo, create_snapshot, open_snapshot
 from tests.metaraft.cluster import SMALL, Members, cluster_folder, equal_rows, identity, members_of, soon
-from tests.polling import until
+from tests.polling import PATIENCE_S, until
 from tests.seeded import random_bytes
 
 
@@ -62,9 +62,12 @@ class Heard(Watcher):
         self.passed.append((member, error.code))
 
 
-async def saved(members: Members, file: Path, *, replace: bool = False, heard: Watcher | None = None) -> Manifest:
-    """Save as the command does, in a trio run of its own."""
-    config = members.config
+async def saved(
+    members: Members, file: Path, *, replace: bool = False, heard: Watcher | None = None, deadline_s: float = PATIENCE_S
+) -> Manifest:
+    """Save as the command does, in a trio run of its own, which is in real time."""
+    timings = msgspec.structs.replace(members.config.timings, metadata_deadline_s=deadline_s)
+    config = msgspec.structs.replace(members.config, timings=timings)
     work = partial(save, config, identity(config, "operator"), file, replace=replace, watcher=heard or Heard())
     return await trio.to_thread.run_sync(work)
 
@@ -98,7 +101,11 @@ async def fill(client: MetaClient, count: int) -> None:
         await client.commit(put(number), deadline=soon())
 
 
-async def test_all_writes_acknowledged_before_the_save_are_in_it_while_writes_go_on(tmp_path: Path) -> None:
+async def test_all_writes_acknowledged_before_the_save_are_in_it_while_writes_go_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(save_module, "FOLLOWERS_S", PATIENCE_S)
+    monkeypatch.setattr(save_module, "CATCH_UP_S", PATIENCE_S)
     with cluster_folder() as config:
         async with members_of(config) as (members, client), trio.open_nursery() as nursery:
             await fill(client, 20)
@@ -159,7 +166,7 @@ async def test_without_a_majority_nothing_is_saved(tmp_path: Path) -> None:
             await fill(client, 1)
             await members.stop(1, 2)
             with pytest.raises(Unavailable):
-                await saved(members, tmp_path / "file")
+                await saved(members, tmp_path / "file", deadline_s=0.5)
             assert names_in(tmp_path) == []
             await members.start(1)
             manifest = await saved(members, tmp_path / "file")
