@@ -33,6 +33,7 @@ from cluster.sealing import ClusterKeys, FormerKey, Sealer
 from metaraft.protocol.iam.commands import AddUser
 from metaraft.protocol.iam.model import AccessKey, User
 from tests.api.local_metadata import FakeMetadata
+from tests.load import load_in_tasks
 from tests.polling import until
 
 OLD, NEW = b"o" * 32, b"n" * 32
@@ -104,18 +105,13 @@ async def test_the_root_secret_is_replaced_without_refusing_either(
     name, old = node.root.access_key, node.root.secret_key
     token = node.session(name, old)
     async with following(node):
-        done = trio.Event()
 
-        async def watch() -> None:
-            while not done.is_set():
-                assert await node.accepts(name, read_credentials(node.config.path("credentials.json")).secret_key)
-                assert await node.accepts(name, old)
-                await trio.sleep(0.02)
+        async def watch(_number: int) -> None:
+            assert await node.accepts(name, read_credentials(node.config.path("credentials.json")).secret_key)
+            assert await node.accepts(name, old)
 
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch)
+        async with load_in_tasks(watch, pause_s=0.02):
             valid_until = await trio.to_thread.run_sync(lambda: change_root(node.config, "a-new-secret"))
-            done.set()
         assert valid_until >= time.time() + key_files.OVERLAP_S - 600
         assert await node.opens(*token)
         await trio.to_thread.run_sync(lambda: change_root(node.config, "another-secret", revoke=True))

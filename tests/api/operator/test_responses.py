@@ -21,6 +21,7 @@ from api.operator.metrics.token import derived_tokens
 from cluster.limits import KIB, MIB
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
+from tests.polling import until
 
 RECORDED = Path(__file__).with_name("responses.json")
 
@@ -250,9 +251,7 @@ async def test_responses_and_logs_are_those_of_the_release(capfd: pytest.Capture
                 name = f"{case.caller}: {method} {case.target} {case.variant}".strip()
                 responses[name] = (method, case.target.partition("?")[0], *await client.send(method, case))
         audit_file = cluster.config.path("audit") / "api-1.jsonl"
-        with trio.fail_after(30):
-            while not audit_file.exists() or "/last" not in audit_file.read_text():  # noqa: ASYNC110 - no event exists
-                await trio.sleep(0.05)
+        await until(lambda: audit_file.exists() and "/last" in audit_file.read_text())
         audited, logged = by_request_id(audit_file.read_text()), by_request_id(capfd.readouterr().err)
     found = {}
     for name, (method, path, head, body) in responses.items():

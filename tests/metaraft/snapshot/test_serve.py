@@ -23,7 +23,7 @@ from metaraft.snapshot.snapshot_file import SnapshotInfo
 from metaraft.storage.database import Store
 from tests.metaraft.databases import new_store, run
 from tests.metaraft.full_disk import files_of_at_most
-from tests.polling import PATIENCE_S, until
+from tests.polling import until
 
 ENTRIES = 80
 FAST = Limits(snapshot_bytes_per_s=1 << 40)
@@ -68,15 +68,18 @@ class World:
 
     async def offer(self, last_index: int = 1, slot: int = 2, refused: str = "") -> SnapshotInfo:
         """Request until there is one; the first request reports a refused one."""
-        with trio.fail_after(PATIENCE_S):
-            while True:
-                wanted, refused = SnapshotRequest(last_index, refused), ""
-                try:
-                    return _decode_copied(await self.snapshots.offer(request(encode(wanted), slot)))
-                except Unavailable as error:
-                    if error.code != "CopyUnderWay":
-                        raise
-                await trio.sleep(0.01)
+
+        async def ask() -> bytes | None:
+            nonlocal refused
+            wanted, refused = SnapshotRequest(last_index, refused), ""
+            try:
+                return await self.snapshots.offer(request(encode(wanted), slot))
+            except Unavailable as error:
+                if error.code != "CopyUnderWay":
+                    raise
+                return None
+
+        return _decode_copied(await until(ask))
 
     async def read(self, snapshot: SnapshotInfo, offset: int, length: int, slot: int = 2) -> bytes:
         return await self.snapshots.read(request(encode(SnapshotPiece(snapshot.blake3, offset, length)), slot))
