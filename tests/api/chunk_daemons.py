@@ -5,7 +5,7 @@ import errno
 import shutil
 import threading
 from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 import msgspec
@@ -226,7 +226,10 @@ class ChunkDaemons:
     def chunk_file(self, number: int, chunk_id: bytes) -> Path:
         """The file of a chunk on a node."""
         root = self.config.path(self.config.chunkd[number].directory)
-        return root / "space-1" / chunk_id[:1].hex() / chunk_id.hex()
+        folder = root / "space-1" / chunk_id[:1].hex()
+        with suppress(FileNotFoundError):  # the test has removed the disk
+            folder.mkdir(exist_ok=True)  # so that the test can write the file: see `SparseDisk`
+        return folder / chunk_id.hex()
 
     def flip(self, number: int, chunk_id: bytes, offset: int) -> None:
         """Flip a bit of a stored replica."""

@@ -14,6 +14,7 @@ from cluster.limits import CHUNK_BYTES, MIB, Limits
 from tests.api.chunk_daemons import BUCKET, all_returned, packets, running_daemons
 from tests.polling import until
 from tests.seeded import random_bytes
+from tests.steady import skip_idle_time
 
 NOTHING = ExpectedDigests()
 SMALL = Limits(disk_reserve_bytes=0, transfer_memory_bytes_max=32 * MIB)
@@ -104,6 +105,7 @@ async def test_many_slow_uploads_leave_memory_for_a_fast_one(tmp_path: Path) -> 
 
 async def test_an_upload_gives_up_a_whole_buffer_that_it_holds_for_long(tmp_path: Path) -> None:
     async with running_daemons(tmp_path, limits=SMALL, memory_wait_s=30.0) as w:
+        skip_idle_time()
         go_on = trio.Event()
         data = random_bytes(3 * MIB)
         filled = [trio.Event() for _ in range(5)]

@@ -10,6 +10,7 @@ from blake3 import blake3
 from cluster.limits import Limits
 from tests.api.whole_cluster import BASIC, KEY, SECRET, refused, running_cluster
 from tests.seeded import random_bytes
+from tests.steady import skip_idle_time
 
 SMALL = b"hello"
 LARGE = Random(1).randbytes(200_000)
@@ -385,6 +386,7 @@ async def test_without_a_quorum_reads_writes_and_health_are_503_before_the_deadl
     async with running_cluster(metadata_deadline_s=1.0) as cluster:
         await cluster.put("/objects/a", SMALL)
         await cluster.stop("meta-1")
+        skip_idle_time()
         for method, body in (("GET", None), ("PUT", SMALL), ("DELETE", None), ("HEAD", None)):
             answer = await cluster.call(method, "/objects/a", body)
             assert answer.status == 503

@@ -25,6 +25,7 @@ from tests.api.s3.signed_client import Client, two_users
 from tests.api.whole_cluster import WholeCluster, running_cluster
 from tests.http_response import HttpResponse
 from tests.polling import until
+from tests.steady import skip_idle_time
 
 
 class NoBody:
@@ -204,6 +205,7 @@ async def test_a_hanging_webhook_does_not_delay_the_file_and_has_a_bounded_queue
 
 async def test_requests_to_a_cluster_are_logged_with_what_decided() -> None:
     async with running_cluster() as cluster:
+        skip_idle_time()  # lines are written in batches
         await cluster.put("/objects/key", b"data")
         assert (await cluster.call("GET", "/objects/key", None, {}, key=None)).status == 401
         file = cluster.config.path("audit") / f"{cluster.config.api[0].name}.jsonl"
@@ -216,6 +218,7 @@ async def test_requests_to_a_cluster_are_logged_with_what_decided() -> None:
 
 async def test_both_ports_log_the_client_behind_a_trusted_proxy() -> None:
     async with running_cluster(s3=S3Config(trusted_proxies=("127.0.0.1",))) as cluster:
+        skip_idle_time()
         client = {"x-forwarded-for": "203.0.113.7"}
         for path, app in (("/objects/key", cluster.apps.object), ("/users", cluster.apps.operator)):
             assert (await cluster.call("GET", path, None, client, key=None, app=app)).status == 401

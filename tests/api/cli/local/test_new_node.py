@@ -1,24 +1,28 @@
 """A new chunk daemon is set up like the others of its host."""
 
+from functools import partial
 from pathlib import Path
 
 import msgspec
 import pytest
 
 from api.cli.local.new_node import add_node, plan_node
-from cluster.config import FILE_NAME, Config, TcpAddress, address
+from cluster.config import FILE_NAME, TcpAddress, address
 from cluster.errors import Refused
 from cluster.identity import load_identity
 from cluster.local.create import Shape, create
+from tests.api.cli.created import copy_of
 
 
-def made(folder: Path, **shape: object) -> Config:
-    """A small cluster."""
-    return create(folder, Shape(members=1, chunkds=2, port=0, admin_port=0, **shape))  # type: ignore[arg-type]
+@pytest.fixture
+def made(tmp_path_factory: pytest.TempPathFactory):
+    """Creates a small cluster in a folder."""
+    small = partial(Shape, members=1, chunkds=2, port=0, admin_port=0)
+    return lambda folder, **shape: copy_of(small(**shape), folder, tmp_path_factory)
 
 
 def test_a_node_gets_a_name_a_zone_and_an_address_of_its_own(tmp_path: Path) -> None:
-    config = made(tmp_path)
+    config = create(tmp_path, Shape(members=1, chunkds=2))  # not a copy: the addresses depend on the folder
     node = plan_node(config)
     assert (node.name, node.zone, node.directory, node.weight) == ("chunk-3", "zone-3", "chunk-3", 100)
     assert node.listen == config.chunkd[0].listen.replace("chunk-1", "chunk-3")
@@ -32,7 +36,7 @@ def test_a_node_gets_a_name_a_zone_and_an_address_of_its_own(tmp_path: Path) -> 
             plan_node(config, listen=listen)
 
 
-def test_a_node_is_in_the_zone_of_its_host_if_there_are_several(tmp_path: Path) -> None:
+def test_a_node_is_in_the_zone_of_its_host_if_there_are_several(tmp_path: Path, made) -> None:
     config = made(tmp_path, transport="tcp")
     first, second = config.chunkd
     far = msgspec.structs.replace(second, listen="tcp:192.0.2.1:7000", zone="far")
@@ -44,7 +48,9 @@ def test_a_node_is_in_the_zone_of_its_host_if_there_are_several(tmp_path: Path) 
     assert (listen.host, dialled) == ("0.0.0.0", TcpAddress("127.0.0.1", listen.port))
 
 
-def test_a_node_is_added_with_its_keys_and_disk_and_after_an_interruption_with_the_same_one(tmp_path: Path) -> None:
+def test_a_node_is_added_with_its_keys_and_disk_and_after_an_interruption_with_the_same_one(
+    tmp_path: Path, made
+) -> None:
     config = made(tmp_path, transport="tcp")
     node = plan_node(config)
     file = tmp_path / FILE_NAME
@@ -59,7 +65,7 @@ def test_a_node_is_added_with_its_keys_and_disk_and_after_an_interruption_with_t
         add_node(config, plan_node(config, taken=[]), {first.disk_id: "chunk-9"})
 
 
-def test_the_disk_of_another_node_is_refused(tmp_path: Path) -> None:
+def test_the_disk_of_another_node_is_refused(tmp_path: Path, made) -> None:
     config = made(tmp_path)
     with pytest.raises(Refused, match="folder of chunk-1"):
         add_node(config, plan_node(config, directory="chunk-1"))

@@ -12,18 +12,19 @@ from api.cli.local.up import _with_chunkds
 from api.cli.nodes.add import add, find_unfinished, register
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Unavailable
-from cluster.local.create import Shape, create
+from cluster.local.create import Shape
 from cluster.local.sections import remove_section
 from metaraft.protocol.commands.disks import RegisterDisk, RemoveDisk
 from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
+from tests.api.cli.created import copy_of
 from tests.api.local_metadata import FakeMetadata
 
 
 @pytest.fixture
-def config(tmp_path: Path) -> Config:
+def config(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Config:
     """A small cluster that does not run."""
-    return create(tmp_path, Shape(members=1, chunkds=2))
+    return copy_of(Shape(members=1, chunkds=2), tmp_path, tmp_path_factory)
 
 
 def run(config: Config, *arguments: str) -> Result:
