@@ -226,6 +226,6 @@ def test_an_interrupted_rotation_is_completed_instead_of_another_one(
     answers = iter([None, 3])  # the level is high enough; secrets that were encrypted again
     monkeypatch.setattr(cluster_key, "_with_metadata", lambda *_: next(answers))
     monkeypatch.setattr(cluster_key, "wait_until_loaded", lambda _config: None)
-    done = CliRunner().invoke(cluster_key.main, ["rotate", "--dir", str(tmp_path)])
+    done = CliRunner().invoke(cluster_key.cluster_key, ["rotate", "--dir", str(tmp_path)])
     assert (done.exit_code, "3 more secret keys" in done.output) == (0, True), done.output
     assert file.read_bytes() == switched

@@ -197,7 +197,7 @@ def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: p
     """Run `--follow` with a step each time before it lists the source's bucket `box`; the last one ends with Ctrl-C."""
 
     def listing(client: S3Client, bucket: str) -> object:
-        if bucket == "box" and client._keys.endpoint == source.endpoint and next(steps, "end"):
+        if bucket == "box" and client._access.endpoint == source.endpoint and next(steps, "end"):
             raise KeyboardInterrupt
         return keys(client, bucket)
 
