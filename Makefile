@@ -67,7 +67,7 @@ test: setup
 
 # A fixed hash seed gives sets the same order in each run.
 test-quick test-guarantees: test-%: setup
-	PYTHONHASHSEED=0 $(PYTEST) --part $*
+	PYTHONHASHSEED=0 $(PYTEST) --part=$*
 
 test-full: setup
 	@$(MAKE) --no-print-directory --keep-going $(addprefix part-,$(PARTS))
@@ -75,7 +75,7 @@ test-full: setup
 part-%: setup
 	@.ci/packages
 	@case $* in clients|tools) sh tests/clients/install.sh ;; esac
-	$(PYTEST) --part $*
+	$(PYTEST) --part=$*
 
 part-versions: versions ;
 

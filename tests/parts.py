@@ -1,4 +1,4 @@
-"""The parts of the test suite. Markers and files put each test into one part; `pytest --part NAME` runs that part.
+"""The parts of the test suite. Markers and files put each test into one part; `pytest --part=NAME` runs that part.
 
 `make test` runs the part `quick`, `.ci/run` adds `guarantees`, and `make test-full` runs all others.
 """
