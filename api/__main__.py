@@ -19,7 +19,7 @@ from cluster.log import get_logger
 from cluster.process import allow_open_files, start_role
 
 FILES_KEPT = 256
-"""File descriptors reserved for all but clients and transfers: members, the log, certificates, Python (chosen)."""
+"""File descriptors for everything but clients and transfers: members, the log, certificates, Python (chosen)."""
 
 
 def main() -> RoleExit:
@@ -62,8 +62,11 @@ def main() -> RoleExit:
 
 
 def fit_connections(config: Config, files: int) -> Config:
-    """Limit client connections so that file descriptors are left for the cluster's own. Else idle clients could use up
-    all of them, and the process could neither store objects nor refuse requests."""
+    """Limit client connections so that file descriptors remain for connections within the cluster.
+
+    Otherwise idle clients could use up all descriptors, and the process could neither store objects nor refuse
+    requests.
+    """
     own = FILES_KEPT + config.limits.chunk_connections_max * len(config.chunkd)
     most = max(1, (files - own) // 2)  # on each of two ports
     if most >= config.limits.connections_max:

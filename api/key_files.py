@@ -1,4 +1,4 @@
-"""Takes over the root key and the cluster keys when their files are replaced while the process runs.
+"""Reloads the root key and the cluster keys when their files are replaced while the process runs.
 
 The root key's access key stays the same, because it identifies root's account, which owns buckets.
 """
@@ -34,8 +34,11 @@ class KeyUpdates:
         self._cluster_keys: tuple[bytes, ...] = ()
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Follow the files until cancelled; started once they were read. One that is missing or wrong changes
-        nothing."""
+        """Watch the key files until cancelled.
+
+        Reports that it has started after the first attempt to read them. If a file is missing or invalid, the present
+        keys stay in use.
+        """
         await self._note(())
         noted: Versions = ()
         logged, is_started = "", False
@@ -67,12 +70,12 @@ class KeyUpdates:
     async def _note(self, used: Versions) -> None:
         try:
             await trio.to_thread.run_sync(note_loaded, self._config, self._name, used)
-        except OSError as error:  # the process can serve, but commands that replace keys will wait in vain
+        except OSError as error:  # the process can serve, but commands that replace keys wait for this note
             _log.warning("key_versions_not_noted", reason=str(error))
 
 
 def _read(config: Config) -> tuple[Versions, Credentials, tuple[str, ...], tuple[bytes, ...]]:
-    found = versions(config)  # before the content: a later change is found by the next check
+    found = versions(config)  # read before the keys, so that the next check finds any later change
     root = read_credentials(config.path(config.identity.credentials))
     accepted = tuple(one.secret_key for one in read_accepted(config, time.time()))
     return found, root, accepted, read_cluster_keys(config.path(config.identity.cluster_key)).all

@@ -50,7 +50,10 @@ class Ports:
 
 
 def open_ports(config: Config, node: ApiConfig, *, shared: bool) -> Ports:
-    """Bind both ports. `shared`: another process holds them for this one. Raises Refused, with nothing left open."""
+    """Bind both ports. `shared` is true if another process keeps the same ports bound for this one.
+
+    Raises Refused, and then leaves no socket open.
+    """
 
     def shares(which: Callable[[ApiConfig], str]) -> bool:
         listen = which(node)
@@ -66,8 +69,11 @@ def open_ports(config: Config, node: ApiConfig, *, shared: bool) -> Ports:
 
 
 def tune_process() -> None:
-    """Keep freed memory in the process (page faults dominate the cost of buffers), and exclude from garbage collection
-    what lives as long as the process."""
+    """Tune memory management.
+
+    The allocator keeps freed memory in the process, because page faults dominate the cost of buffers. Python's garbage
+    collector skips the objects that exist by now, because they last as long as the process.
+    """
     libc = ctypes.CDLL(None)
     if hasattr(libc, "mallopt"):
         libc.mallopt(_M_MMAP_THRESHOLD, 32 * 1024 * 1024)

@@ -1,10 +1,12 @@
-"""Routes each request to the S3 or the native dialect, by its authentication and not by its path: so a bucket may have
-any name that S3 allows. Requests of IAM and STS are forms without a path.
+"""Routes each request to the S3 or the native dialect by its authentication.
 
-`Authorization: Bearer` or `Basic` selects the native dialect. All else is S3: a signature in the header or the query,
-even an incomplete one, forms, preflights, and all requests to a host that names a bucket. One exception: clients such
-as wget send a password only after a 401 with a challenge (RFC 9110 11.6.1), so a request without credentials is the
-native dialect's if it has one of that dialect's paths and methods.
+The path does not decide, so a bucket may have any name that S3 allows. Requests of IAM and STS are forms without a
+path.
+
+`Authorization: Bearer` or `Basic` selects the native dialect. Everything else goes to S3: requests with a signature in
+the header or the query (even an incomplete one), forms, preflights, and all requests to a host that names a bucket.
+There is one exception. Clients such as wget send a password only after a 401 with a challenge (RFC 9110 11.6.1). So a
+request without credentials goes to the native dialect if it has one of that dialect's paths and methods.
 """
 
 from collections.abc import Awaitable, Mapping
@@ -24,7 +26,7 @@ _NATIVE_PATHS = frozenset({b"objects", b"buckets"})
 """First segments of the native dialect's paths."""
 
 _CUT_HEAD_CODES = frozenset({"RequestHeadTooLarge", "RequestTargetTooLong"})
-"""Codes for a head that was not read to its end, where S3 SDKs put their credentials."""
+"""Errors for a head that was not read to its end. S3 SDKs put their credentials at the end, so such errors go to S3."""
 
 
 class Dialect(Protocol):

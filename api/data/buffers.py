@@ -1,16 +1,17 @@
 """One process-wide pool of transfer memory: chunk buffers of uploads, pieces of downloads.
 
 Rules:
-* What is lent never exceeds `limits.transfer_memory_bytes_max`. A wait for memory is bounded, and ends in Unavailable
-  (SlowDown). Waiting tasks are served in order.
-* Small buffers take an upload's first bytes, so that a slow client does not hold 8 MiB for them, and are the least that
-  a download needs. They take at most half of the pool.
+* The lent memory never exceeds `limits.transfer_memory_bytes_max`. A wait for memory is bounded, and ends in
+  Unavailable (SlowDown). Waiting tasks are served in order.
+* Small buffers take an upload's first bytes, so that a slow client does not hold 8 MiB for them. A download needs at
+  least one small buffer. Small buffers take at most half of the pool.
 * Piece buffers are for downloads while memory is plentiful, and take at most a quarter.
-* The rest is for whole-chunk buffers, whose holders need no more memory to finish: so there is no deadlock.
+* The rest is for whole-chunk buffers. A task that holds one needs no more memory to finish, so there is no deadlock.
 
-Buffers are mappings that are reused: page faults dominate the cost of fresh ones (measured: up to ten times). An
-unmapped one returns to the system whatever the allocator does; that happens when it was not needed between two calls of
-`trim`. Whole-chunk buffers are shared memory, from which the chunk daemons of this host write.
+Buffers are memory mappings. They are reused, because page faults make a fresh one up to ten times as expensive
+(measured). A mapping that was not needed between two calls of `trim` is unmapped, which returns its memory to the
+system whatever the allocator does. Whole-chunk buffers are shared memory, so the chunk daemons of this host can write
+to disk straight from them.
 """
 
 import mmap
@@ -26,10 +27,13 @@ from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from cluster.rpc.shared_memory import SharedMemory
 
 SMALL_BYTES = 256 * KIB
-"""Size of a small buffer: the bytes of a slow client, an object of a few blocks (chosen, not measured)."""
+"""Size of a small buffer: enough for a slow client, or for an object of a few blocks (chosen, not measured)."""
 
 PIECE_BYTES = MIB
-"""Size of a piece: a quarter of the small buffer's cost per byte (measured), and what daemons send at once."""
+"""Size of a piece buffer, and of what a daemon sends at once.
+
+A byte costs a quarter of what it does in a small buffer (measured).
+"""
 
 TRIM_S = 10.0
 """Interval of `BufferPool.trim` (chosen)."""
@@ -38,8 +42,8 @@ TRIM_S = 10.0
 class Buffer:
     """A reference-counted loan of memory: `view` is valid until its last user has released it.
 
-    The task that acquired it is the first user; `keep` adds one. Memory is mapped at the first use of `view`, so a loan
-    may also stand for bytes that are elsewhere.
+    The task that acquired the buffer is the first user; `keep` adds one. Memory is mapped at the first use of `view`,
+    so a loan that never uses `view` can account for bytes that are held elsewhere.
     """
 
     __slots__ = ("_memory", "_pool", "_reusable", "_users", "_view", "size")
@@ -61,7 +65,7 @@ class Buffer:
         return self._view
 
     async def prepare(self) -> None:
-        """Before the first use of a whole-chunk buffer: fresh memory takes some milliseconds, and so a thread."""
+        """Prepare a whole-chunk buffer for its first use. Fresh memory takes some milliseconds, so a thread does it."""
         is_fresh = not self._pool._large.spare
         memory = self.view.obj
         if is_fresh and isinstance(memory, SharedMemory):
@@ -73,7 +77,7 @@ class Buffer:
         return self._memory.file if isinstance(self._memory, SharedMemory) else None
 
     def keep_contents(self) -> None:
-        """Another process may go on reading: after the last release the memory is not used for anything else."""
+        """Never reuse this memory after the last release, because another process may still read it."""
         if self.file is not None:
             self._reusable = False
 
@@ -84,7 +88,7 @@ class Buffer:
         return self
 
     def release(self) -> None:
-        """Remove a user, which must not touch `view` after that; the last one returns the memory."""
+        """Remove a user, which must not touch `view` afterwards. The last release returns the memory to the pool."""
         assert self._users > 0, "a buffer is released more often than it was kept"
         self._users -= 1
         if not self._users:
@@ -100,7 +104,7 @@ class _Kind:
         self.bytes_max = bytes_max
         self.lent = 0
         self.spare: list[mmap.mmap] = []
-        self.unused = 0  # the first so many of `spare` were not needed since the last trim
+        self.unused = 0  # how many mappings at the start of `spare` were not needed since the last trim
         self.waiting: OrderedDict[trio.lowlevel.Task, None] = OrderedDict()
 
     def take_spare(self) -> mmap.mmap:
@@ -140,7 +144,7 @@ class BufferPool:
     async def acquire(self, size: int) -> Buffer:
         """A buffer of SMALL_BYTES, PIECE_BYTES or CHUNK_BYTES, with the caller as its only user.
 
-        Raises Unavailable (SlowDown) if there was none for `wait_s`.
+        Raises Unavailable (SlowDown) if no buffer became free within `wait_s`.
         """
         kind = self._kinds[size]
         if not kind.waiting and self._has_room(kind):
@@ -178,7 +182,7 @@ class BufferPool:
             unused += kind.spare[: kind.unused]
             del kind.spare[: kind.unused]
             kind.unused = len(kind.spare)
-        if unused:  # up to the whole pool, page by page
+        if unused:  # in a thread, because this may free the whole pool page by page
             await trio.to_thread.run_sync(unused.clear)
 
     def _has_room(self, kind: _Kind) -> bool:
@@ -196,7 +200,7 @@ class BufferPool:
         if kind.spare:
             return kind.take_spare()
         if size == CHUNK_BYTES:
-            with suppress(OSError):  # a sandbox may not allow it, nor an old C library have it
+            with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack the call
                 return SharedMemory(size)
         return mmap.mmap(-1, size)
 
@@ -208,7 +212,7 @@ class BufferPool:
         kind.lent -= size
         if memory is not None:
             kind.spare.append(memory)
-        for waiting in (self._large, self._small, self._piece):  # whole chunks first: their holders can finish
+        for waiting in (self._large, self._small, self._piece):  # whole chunks first: those tasks need no more memory
             while waiting.waiting and self._has_room(waiting):
                 task, _ = waiting.waiting.popitem(last=False)
                 trio.lowlevel.reschedule(task, outcome.Value(self._lend(waiting)))

@@ -1,9 +1,9 @@
 """Replicates one chunk: sends it to N disks, W of which must store it.
 
 The next disk in the order replaces one that fails. The chunk is stored once W disks have fsynced it in this request.
-Replicas that are still on their way then are stragglers. They hold the chunk's buffer, so they are dropped when an
-upload waits for memory. A committed chunk that ends with fewer than N replicas is reported to the steward, which makes
-the others.
+Replicas that are still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they are dropped
+when an upload waits for memory. A committed chunk that ends with fewer than N replicas is reported to the steward,
+which makes the missing ones.
 """
 
 import math
@@ -28,8 +28,12 @@ _log = get_logger("writer")
 
 @dataclass(frozen=True, slots=True)
 class Resources:
-    """What all uploads of a process share. `threads` name chunks. `digesting` leaves a core to that and to receiving,
-    which the disks wait for. `stragglers`: stored chunks with replicas on their way, oldest first."""
+    """What all uploads of a process share.
+
+    `threads` limits the threads that compute chunk ids. `digesting` limits those that compute digests; it leaves a core
+    for chunk ids and for receiving, because the disks wait for both. `stragglers` has the stored chunks with replicas
+    still in flight, oldest first.
+    """
 
     nodes: Nodes
     buffers: BufferPool
@@ -53,7 +57,7 @@ class NamedChunk:
 
 
 class Replication:
-    """One chunk on its way to its disks, under the revision and disks of `info`.
+    """The upload of one chunk to its disks, under the revision and with the disks of `info`.
 
     `acks` maps disk id to the `seen` that the replica was stored under. The tasks run in the nursery that all uploads
     share, and hold the buffer.
@@ -84,24 +88,24 @@ class Replication:
         self._committed = False
 
     def start(self) -> None:
-        """Send to the first N disks. Takes a use of the buffer of its own."""
+        """Send the chunk to the first N disks. Keeps the buffer until all transfers have ended."""
         assert self._chunk is not None
         self._chunk.buffer.keep()
         self._proceed()
 
     async def wait_stored(self) -> None:
-        """Wait until W disks have it. Raises Unavailable (NoSpace, TooFewDisks) when that has become impossible."""
+        """Wait until W disks have the chunk. Raises Unavailable (NoSpace, TooFewDisks) once that is impossible."""
         await self._decided.wait()
         if self._failure is not None:
             raise self._failure
 
     @property
     def is_straggling(self) -> bool:
-        """It is stored, and further replicas are on their way."""
+        """Whether the outcome is decided while further replicas are still in flight."""
         return self._decided.is_set() and bool(self._running)
 
     def drop(self) -> None:
-        """Cancel what is on its way."""
+        """Cancel the transfers in flight, and start no others."""
         self._order.clear()
         for scope in self._running.values():
             scope.cancel()
@@ -112,15 +116,18 @@ class Replication:
         return self._stored(*self.acks)
 
     def committed(self) -> None:
-        """The last `for_commit()` is committed: report the acknowledgements since then, and those to come."""
+        """Note that the last `for_commit()` is committed. All later acknowledgements are reported as late ones."""
         self._committed = True
         for disk_id in self.acks.keys() - self._in_commit:
             self._shared.late_acks.add(self._scheme, self._stored(disk_id))
         self._maybe_report_short()
 
     def abandon(self) -> None:
-        """Cancel what is on its way, because the upload has failed. A commit whose outcome is unknown may have taken
-        effect, with the acknowledgements that it had."""
+        """Cancel the transfers, because the upload has failed.
+
+        A commit with an unknown outcome may still have taken effect. So the chunk is reported if that commit had fewer
+        than N acknowledgements.
+        """
         self.drop()
         if 0 < len(self._in_commit) < self._scheme.n:
             self._shared.short.add(self.chunk_id)
@@ -134,7 +141,7 @@ class Replication:
         return StoredChunk(chunk_id=self.chunk_id, size=self._size, acks=acks)
 
     def _proceed(self) -> None:
-        """Start missing replicas, decide what can be decided, release the buffer when nothing runs."""
+        """Start missing replicas, decide the outcome if possible, and release the buffer when no transfer runs."""
         while len(self.acks) + len(self._running) < self._scheme.n and self._order:
             node = self._order.pop(0)
             self._running[node.disk_id] = scope = trio.CancelScope()
@@ -165,7 +172,7 @@ class Replication:
     async def _put(self, node: ChunkClient, scope: trio.CancelScope) -> None:
         assert self._chunk is not None
         chunk = self._chunk
-        acked = failed = False  # neither: cancelled
+        acked = failed = False  # both stay false if the put is cancelled
         began = trio.current_time()
         try:
             with scope:
@@ -180,14 +187,14 @@ class Replication:
             elif not failed:
                 self._order.clear()
             if not acked and node.on_this_host:
-                chunk.buffer.keep_contents()  # it may still read them
+                chunk.buffer.keep_contents()  # the daemon may still read the shared memory
             self._proceed()
             self._maybe_report_short()
         if acked and self._committed:
             self._shared.late_acks.add(self._scheme, self._stored(node.disk_id))
 
     def _time_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
-        """Pass the duration of a put on, if there are others to compare it with."""
+        """Report the duration of a put for the detection of slow disks, if the chunk has other puts to compare."""
         if acked:
             self._fastest_s = min(self._fastest_s, took_s)
         if self._scheme.n > 1:

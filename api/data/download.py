@@ -1,9 +1,9 @@
-"""The bytes of a range as a request sends them to its client: in order, each once, with pauses of any length.
+"""Streams a range of an object to a client: in order, each byte once, with pauses of any length.
 
-A task beside the request fetches pieces, and the request's task takes them. When the client stops reading, the request
-returns what it has not sent, and holds no memory of the pool and no connection to a daemon until it continues, at the
-exact offset. What becomes unavailable meanwhile, the metadata during an election or a daemon that restarts, is retried
-for a while: a client cannot retry half of a download.
+A background task fetches pieces, and the request's task takes them. When the client stops reading, the request gives
+back the bytes that it has not sent. It then holds no memory of the pool and no connection to a daemon, until it
+continues at the exact offset. The metadata may be unavailable meanwhile because of an election, or a daemon because of
+a restart. The download retries such errors for a while, because a client cannot retry half of a download.
 """
 
 from collections.abc import Awaitable, Callable
@@ -19,10 +19,10 @@ from cluster.errors import OutcomeUnknown, Unavailable
 from cluster.limits import CHUNK_BYTES
 
 _DIRECT_BYTES = SMALL_BYTES
-"""A range up to this is fetched whole before it is sent: no task and no connection waits for the client."""
+"""A range up to this size is fetched whole before it is sent, so no task or connection waits for the client."""
 
 _PATIENCE_S = 30.0
-"""How long a download that has begun retries what is unavailable. Clients give up after 50 to 60 s of silence."""
+"""How long a download that has begun retries after Unavailable. Clients give up after 50 to 60 s of silence."""
 
 _RETRY_S = 1.0
 
@@ -54,7 +54,7 @@ class Download:
     async def begin(self) -> None:
         """Fetch from the present offset, until the first piece is there. Raises what `Reader.open` raises."""
         if self._stream is not None:
-            await self._stream.ended.wait()  # until then it may read pages
+            await self._stream.ended.wait()  # the previous fetch may use `_pages` until it has ended
         self._pages.return_to(self._at)
         left = self._stop - self._at
         self._buffers = await self._acquire(left)
@@ -80,11 +80,11 @@ class Download:
             buffer.release()
 
     def take_back(self, unsent: int) -> int:
-        """Pause: the last `unsent` bytes of the last piece were not used, and come again with the next one.
+        """Pause the download. The last `unsent` bytes of the last piece were not used, and begin the next piece.
 
         Returns about how much memory stays in use.
         """
-        if self._piece is not None:  # else its memory would be held as long as a frame refers to the piece
+        if self._piece is not None:  # otherwise a stack frame that refers to the piece would hold its memory
             self._piece.release()
         self._at -= unsent
         self._slow = True
@@ -129,7 +129,7 @@ class Download:
             await trio.sleep(_RETRY_S)
 
     def _maybe_grow(self) -> None:
-        """Replace a small buffer if there is a bigger one: the client is not slow, or no longer."""
+        """Switch from a small buffer to a piece buffer if one is free. The client has kept up for a whole chunk."""
         self._grows_at = self._at + CHUNK_BYTES
         piece = self._pool.maybe_acquire_nowait(PIECE_BYTES)
         if piece is not None:
@@ -140,7 +140,7 @@ class Download:
     async def _acquire(self, length: int) -> list[Buffer]:
         """One buffer or two for the pieces of a range, big ones while memory is plentiful. Raises SlowDown.
 
-        A slow client takes little at a time, and what it does not take is read again: it gets a small one.
+        A slow client gets a small buffer, because it takes little at a time and the rest must be read again.
         """
         if self._slow or length <= _DIRECT_BYTES:
             return [await self._pool.acquire(SMALL_BYTES)]
@@ -168,7 +168,7 @@ class _BufferSink:
 
 
 class _StreamSink:
-    """Sink of a long range: a task beside the request reads, the request takes, and may be slow."""
+    """Sink of a long range. A background task fetches the pieces; the request's task takes them, perhaps slowly."""
 
     def __init__(self, nursery: trio.Nursery, fetch: Fetch, buffers: list[Buffer]) -> None:
         self.pipe = Pipe()

@@ -1,17 +1,18 @@
 """The chunk daemons as one API process sees them: connections, states, and the order in which they are used.
 
 Rules:
-* The nodes are those of the configuration and those of the registered disks that it does not name. A node whose disk
-  was removed is dropped.
-* A node is up while its connection stands. Its status is polled each `timings.reconnect_s`. It is silent after
-  `DOWN_S` without one: a process that hangs keeps its connection.
-* An unknown disk is registered, unless it replaces another one (`api.data.space.may_register`): then it is unused until
-  an operator has registered it.
-* A daemon that has started gets the present revision; before that it deletes nothing.
-* Writes go to disks that are registered, active and up, in the order of weighted rendezvous, distinct failure zones
-  first; a disk that is full, has just failed, or is not reliably up (`chunkd.protocol.failure_detector`) comes last,
-  and a slow one (`chunkd.protocol.slow_detector`) just before these. A write is refused at the start if too few disks
-  can take a chunk by their last status: NoSpace if the full ones make the difference, else TooFewDisks.
+* The nodes are the daemons in the configuration, plus the daemons of registered disks that the configuration does not
+  name. A node whose disk was removed is dropped.
+* A node is up while it is connected. Its status is polled every `timings.reconnect_s`. A node that has returned no
+  status for `DOWN_S` is silent. A daemon can be both up and silent, because a hung process keeps its connection.
+* An unknown disk is registered automatically, unless it replaces another disk (`api.data.space.may_register`). A
+  replacement stays unused until an operator registers it.
+* A daemon is sent the present revision after each start, and deletes nothing before it has that revision.
+* Writes go to disks that are registered, active and up. The order is that of weighted rendezvous hashing, with distinct
+  failure zones first. A disk comes last if it is full, has just failed, or is not reliably up
+  (`chunkd.protocol.failure_detector`). A slow disk (`chunkd.protocol.slow_detector`) comes just before those. A write
+  is refused at its start if, by their last status, too few disks can take a chunk. The error is NoSpace if the full
+  disks would complete the quorum, and otherwise TooFewDisks.
 * Reads go to the least busy, fastest holder.
 """
 
@@ -43,26 +44,28 @@ from metaraft.protocol.model import Disk, SpaceInfo
 _log = get_logger("nodes")
 
 _BACKOFF_S = 3.0
-"""A node that failed or did not respond comes last for so long (chosen, not measured)."""
+"""How long a node comes last after it failed or did not respond (chosen, not measured)."""
 
 _LATENCY_MIN_S = 0.001
-"""Lower latencies count as this one, and so does that of a holder without a measurement."""
+"""The lowest latency that is assumed for a holder, also for one without a measurement."""
 
 _CACHED_SHARE = 0.05
 """Cost of a read from the page cache, as a share of one from the disk (chosen)."""
 
 _NEW_SHARE = 0.2
 _HALF_LIFE_S = 10.0
-"""A latency counts half after so long, so that a node that was slow once is tried again."""
+"""Half-life of a measured latency. It decays so that a node that was slow once is tried again."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeState:
-    """A node for the operator, with the disk that the metadata has for it. `status`: the last one on the present
-    connection. `unused`: its disk was replaced, or is not registered yet. `liveness`: that of the daemon on this disk,
-    and `responded_at` (trio clock) when it last responded; a response with a failed disk, or another one, counts for
-    neither. `silent`: the daemon has not responded at all for `DOWN_S`. `latency_s`: average time to the first byte of
-    a recent read, as this process sees it."""
+    """The state of a node, with the disk that the metadata has for it.
+
+    `status` is the last status received on the present connection. `unused` is true if the daemon's disk was replaced,
+    or is not registered yet. `liveness` and `responded_at` (trio clock) describe the daemon on this disk; they ignore a
+    response that reports a failed disk or another disk. `silent` is true if the daemon has not responded at all for
+    `DOWN_S`. `latency_s` is the average time to the first byte of this process's recent reads.
+    """
 
     name: str
     disk_id: bytes
@@ -125,7 +128,10 @@ class Nodes:
         me: NodeIdentity,
         connect: Callable[[ChunkdConfig, Config, NodeIdentity], ChunkClient] = ChunkClient,
     ) -> None:
-        """`clients`: those of the configured nodes. `connect` makes those of the others."""
+        """`clients` belong to the configured nodes.
+
+        `connect` creates the clients of nodes that are discovered later.
+        """
         self._nodes = {client.disk_id: client for client in clients}
         self._meta = meta
         self._config = config
@@ -159,7 +165,10 @@ class Nodes:
         return cls([ChunkClient(node, config, me) for node in config.chunkd], meta, config, me)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Keep all connections, and poll each node. Started when the first attempts have begun."""
+        """Keep all connections open, and poll each node.
+
+        Reports that it has started once the first attempts have begun.
+        """
         async with trio.open_nursery() as nursery:
             for node in self._nodes.values():
                 self._start(node, nursery)
@@ -178,11 +187,14 @@ class Nodes:
             await self._answered[each].wait()
 
     def up(self) -> list[ChunkClient]:
-        """The nodes whose connection stands, on disks that are in use."""
+        """The connected nodes whose disks are in use."""
         return [node for node in self._nodes.values() if self._is_up(node)]
 
     def responding(self) -> list[ChunkClient]:
-        """Those that are up and not silent. One with a failed disk is among them: it serves reads."""
+        """The nodes that are up and not silent.
+
+        A node with a failed disk is included, because it still serves reads.
+        """
         return [node for node in self.up() if not self._is_silent(node)]
 
     def node(self, disk_id: bytes) -> ChunkClient | None:
@@ -233,7 +245,7 @@ class Nodes:
         return sorted(order, key=rank)
 
     def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
-        """Compare a put with the fastest one of the same chunk; one that is not `complete` was cancelled."""
+        """Compare a put with the fastest put of the same chunk. `complete` is false if the put was cancelled."""
         detector, now = self._slow[node.disk_id], trio.current_time()
         was_slow = detector.is_slow(now)
         detector.note_put(now, took_s, fastest_s, complete=complete)
@@ -243,7 +255,7 @@ class Nodes:
     def for_get(self, holders: Iterable[bytes], cached_at: bytes | None = None) -> list[ChunkClient]:
         """The holders of a chunk, in the order to try; those that are not up, or have just failed, come last.
 
-        The one that it is `cached_at` comes first, unless that is much slower or busier than another.
+        The holder `cached_at` comes first, unless it is much slower or busier than another.
         """
         nodes = [self._nodes[disk_id] for disk_id in holders if disk_id in self._nodes]
         random.shuffle(nodes)
@@ -284,7 +296,7 @@ class Nodes:
         return "ok" if status is None else status.state
 
     def _is_backing_off(self, node: ChunkClient) -> bool:
-        """It has just failed, or is not reliably up."""
+        """Whether the node has just failed, or is not reliably up."""
         now = trio.current_time()
         return self._backoff_until.get(node.disk_id, 0.0) > now or self._detectors[node.disk_id].state(now) != "up"
 
@@ -335,7 +347,7 @@ class Nodes:
         _log.info("node_dropped", node=node.name, disk=node.disk_id.hex())
 
     async def _keep(self, node: ChunkClient, scope: trio.CancelScope) -> None:
-        """Keep the connection to a daemon, and poll it, on one disk after another."""
+        """Stay connected to a daemon and poll it. Reconnects whenever the daemon's disk is replaced."""
         first = node.disk_id
         with scope:
             while True:
@@ -346,9 +358,9 @@ class Nodes:
                 node = self._moved(node, disk_id)
 
     async def _poll(self, node: ChunkClient, first: bytes) -> bytes:
-        """Poll a daemon until it is on another disk that is in use; the id of that one."""
-        logged, boot = "", b""  # `boot`: that of the daemon when its disk was last checked
-        with trio.move_on_after(2 * self._timings.reconnect_s):  # the daemon knows its disk better than the file
+        """Poll the daemon until it reports a new registered disk, and return that disk's id."""
+        logged, boot = "", b""  # `boot` is the daemon's boot id when its disk was last checked
+        with trio.move_on_after(2 * self._timings.reconnect_s):  # prefer the daemon's own disk id to the configured one
             await node.wait_connected()
         while True:
             began = trio.current_time()
@@ -387,8 +399,11 @@ class Nodes:
         return moved
 
     async def _register(self, node: ChunkClient, first: bytes) -> bytes | None:
-        """The disk in use that the daemon is on, or was on when it was up; None if an operator must register it first.
-        For a known disk the metadata wins over the configuration."""
+        """Return the id of the daemon's disk, after registering the disk if that is needed and allowed.
+
+        Returns None if an operator must register the disk first. For a daemon that is down, the result is its last
+        known disk. For a known disk the metadata takes precedence over the configuration.
+        """
         status = self._status.get(node.disk_id)
         disk_id = first if status is None else status.disk_id
         info = await self.space.read(since=trio.current_time())
@@ -407,8 +422,11 @@ class Nodes:
         return disk_id
 
     async def _commit(self, disk: Disk) -> None:
-        """Register a disk with its address. `trilith node add` may have done so since: without it, processes that were
-        started earlier would not find the daemon."""
+        """Register a disk with its daemon's address, or at level 1 without it.
+
+        `trilith node add` may have registered the disk meanwhile. Without the address, processes that were started
+        earlier would not find the daemon.
+        """
         deadline = trio.current_time() + self._timings.metadata_deadline_s
         try:
             await self._meta.commit(RegisterDisk(disk), deadline=deadline)
@@ -426,7 +444,10 @@ class Nodes:
             self._all_registered.set()
 
     async def _read_status(self, node: ChunkClient) -> NodeStatus | TrilithError:
-        """The status, or the error if there is none: a process that was stopped (SIGSTOP) keeps its connection."""
+        """The daemon's status, or the error of the call.
+
+        The call has a deadline, because a process that was stopped (SIGSTOP) keeps its connection.
+        """
         connection = node.connections
         try:
             status = await node.status(deadline=trio.current_time() + self._timings.connect_s)

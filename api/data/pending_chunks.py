@@ -1,8 +1,8 @@
 """The chunks of one upload between their first byte and the commit.
 
-They are renewed each `timings.renew_s` until the commit, and once more when the commit is refused with PutAgain. While
-a disk is nearly full, or its daemon does not respond, they are renewed `RENEWALS_FULL` times in
-`timings.horizon_full_s`: the steward may delete older chunks that no row references.
+The chunks are renewed every `timings.renew_s` until the commit, and once more if the commit is refused with PutAgain.
+While a disk is nearly full, the steward deletes unreferenced chunks after only `timings.horizon_full_s`. So the chunks
+are renewed `RENEWALS_FULL` times in that period while any disk is nearly full or any daemon does not respond.
 """
 
 import trio
@@ -18,7 +18,10 @@ from metaraft.protocol.model import Replicated, SpaceInfo
 _log = get_logger("writer")
 
 RENEWALS_FULL = 4
-"""Enough if a put took all of `timings.request_deadline_s` and one renewal fails (chosen)."""
+"""Renewals in `timings.horizon_full_s` (chosen).
+
+They suffice even if a put took all of `timings.request_deadline_s` and one renewal fails.
+"""
 
 _RENEW_MAX = 1000
 """Ids in one call."""
@@ -60,7 +63,7 @@ class PendingChunks:
         return replication
 
     def drop_stragglers(self, kept: int) -> None:
-        """Cancel the oldest stragglers, all but so many."""
+        """Cancel this upload's stragglers, except for the newest `kept`."""
         stragglers = [chunk for chunk in self._chunks.values() if chunk.is_straggling]
         for straggler in stragglers[: max(0, len(stragglers) - kept)]:
             straggler.drop()
@@ -70,17 +73,20 @@ class PendingChunks:
         return tuple(chunk.for_commit() for chunk in self._chunks.values())
 
     def committed(self) -> None:
-        """The last `for_commit()` is committed: later acknowledgements are reported on their own."""
+        """Note that the last `for_commit()` is committed. Later acknowledgements are reported separately."""
         for chunk in self._chunks.values():
             chunk.committed()
 
     def drop(self) -> None:
-        """The upload has failed: cancel what is on its way."""
+        """Cancel all transfers, because the upload has failed."""
         for chunk in self._chunks.values():
             chunk.abandon()
 
     async def renew_forever(self) -> None:
-        """Renew when it is time. A failure is only logged: the commit decides what it means."""
+        """Renew the chunks periodically.
+
+        A failure is only logged, because the commit detects a chunk that was renewed too late.
+        """
         often_s = min(self._timings.renew_s, self._timings.horizon_full_s / RENEWALS_FULL)
         due = trio.current_time() + self._timings.renew_s
         while True:
@@ -97,7 +103,8 @@ class PendingChunks:
     async def put_again(self) -> None:
         """Renew every chunk under the present revision; acknowledgements that were not renewed no longer count.
 
-        Raises Unavailable (PutAgain) if a chunk has fewer than W then: this process no longer has its bytes.
+        Raises Unavailable (PutAgain) if fewer than W replicas of a chunk are left. The chunk cannot be sent again,
+        because this process has released its bytes.
         """
         info, renewed = await self._renew()
         quorum = self._scheme.write_quorum
@@ -114,7 +121,7 @@ class PendingChunks:
         return self._info
 
     async def _renew(self) -> tuple[SpaceInfo, dict[bytes, set[bytes]]]:
-        """Renew all; the space whose revision they are renewed under, and per chunk the disks that renewed it."""
+        """Renew all chunks. Returns the space whose revision was used, and for each chunk the disks that renewed it."""
         info = await self._read_space(since=trio.current_time())
         ids_of: dict[bytes, list[bytes]] = {}
         for chunk_id, chunk in self._chunks.items():

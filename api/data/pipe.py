@@ -1,6 +1,6 @@
 """An unbuffered pipe between two tasks: one piece of bytes at a time.
 
-A piece belongs to the reader until it requests the next one, which the writer can wait for.
+A piece belongs to the reader until the reader requests the next one. The writer can wait for that request.
 """
 
 import trio
@@ -35,7 +35,7 @@ class Pipe:
         return True
 
     def end(self, error: Exception | None = None) -> None:
-        """Writer: nothing follows but this error."""
+        """Writer: end the pipe. The reader gets `error`, if any, after the last piece."""
         self._ended = True
         self._error = error
         self._ready.set()

@@ -1,9 +1,9 @@
 """Reads: the bytes of an object's range, verified, in order, from whichever replicas are valid.
 
 While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
-first piece. Missing and corrupt replicas are reported to their daemon, whose own re-read decides. A read that is long,
-or continues after a pause, confirms every `timings.renew_s` that its chunks are still referenced, and is cut only if
-they are not. See `api.data.segments` for what it needs of the metadata, and `api.data.download` for slow clients.
+first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
+fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
+they are not. See `api.data.segments` for the queries to the metadata, and `api.data.download` for slow clients.
 """
 
 from collections.abc import AsyncIterator
@@ -64,10 +64,10 @@ class Reader:
     ) -> AsyncIterator[AsyncIterator[memoryview]]:
         """The bytes [start, stop) of a version, in pieces; a piece is valid until the next one is requested.
 
-        The first piece of a read from chunks is there, verified, before the context is entered, so an object that
-        cannot be read at all fails here. Raises Corrupt (NoGoodCopy), Unavailable (NoCopyReached, SlowDown). The
-        iterator may raise them later: then the bytes so far are right, and no more follow. For chunks it is a
-        `Download`, which takes back what a client does not read.
+        The first piece of a read from chunks is fetched and verified before the context is entered. So an object that
+        cannot be read at all fails here, with Corrupt (NoGoodCopy) or Unavailable (NoCopyReached, SlowDown). The
+        iterator may raise the same errors later; the bytes so far are then correct, and no more follow. For a read from
+        chunks the iterator is a `Download`, which takes back the bytes that a client does not read.
         """
         body = found.version.body
         if not isinstance(body, Parts | Assembled):
@@ -111,7 +111,7 @@ class Reader:
                 await replicas.read(sink)
 
     async def _confirm(self, page: Page, number: int, trace_id: str) -> None:
-        """Read the holders of what follows again. Raises Unavailable (ObjectGone) if a chunk is not referenced."""
+        """Read the holders of the next chunks again. Raises Unavailable (ObjectGone) if one is not referenced."""
         following = page.segments[number : number + _HOLDERS_MAX]
         scheme = following[0].scheme
         chunk_ids = tuple(dict.fromkeys(segment.chunk_id for segment in following if segment.scheme == scheme))

@@ -1,9 +1,9 @@
 """Receives one body: packets into buffers, buffers into chunks, chunks to disks, all bytes into digests.
 
-The request's task copies packets. What takes longer runs in tasks of the writer's nursery, with at most
-`limits.upload_chunks_in_flight_max` chunks in flight, the one being filled included. The first failure of any task ends
-the request. A chunk starts in a small buffer and moves to a whole one when it outgrows it. An upload that has held a
-whole buffer for long while others wait stores what it has as a shorter chunk.
+The request's task copies packets into buffers. Slower work runs in tasks of the writer's nursery. At most
+`limits.upload_chunks_in_flight_max` chunks are in flight, including the one being filled. The first failure of any task
+ends the request. A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small one is full. If an
+upload has held a whole-chunk buffer for long while other uploads wait, it stores the bytes so far as a shorter chunk.
 """
 
 from collections import deque
@@ -24,19 +24,28 @@ from cluster.limits import CHUNK_BYTES, KIB, MIB, Limits
 from metaraft.protocol.model import ChecksumAlgorithm, ChunkRef
 
 _DIGEST_BYTES = MIB
-"""Digested at once in a thread: takes about 3 ms, so that the switch to the thread does not matter."""
+"""Bytes that a thread digests at once.
+
+They take about 3 ms, so the cost of the switch to the thread does not matter.
+"""
 
 _NAMED_INLINE_BYTES = 256 * KIB
-"""BLAKE3 takes about 80 us for so much, as long as a hop to a thread."""
+"""A chunk up to this size is hashed without a thread.
+
+BLAKE3 takes about 80 us for it, as long as a switch to a thread.
+"""
 
 _RENEWED_AFTER_S = 1.0
-"""When an upload begins to renew its chunks (chosen): most have ended before, and need no task for it."""
+"""Age at which an upload starts the task that renews its chunks (chosen). Most uploads end sooner."""
 
 _HELD_S = 2.0
 """For how long an upload may fill one whole buffer while others wait for one (chosen, not measured)."""
 
 _SHORT_CHUNKS_MAX = 4000
-"""After so many chunks only whole ones follow: a command has about 165 bytes per chunk and at most 1 MiB."""
+"""After this many chunks an upload cuts no more short ones.
+
+A command has at most 1 MiB, and about 165 bytes a chunk.
+"""
 
 
 type Packet = bytes | bytearray | memoryview
@@ -45,7 +54,7 @@ type Packet = bytes | bytearray | memoryview
 
 @record
 class Received:
-    """A whole body: its size and digests, and its bytes, or (`inline` is None) the chunks that they are in."""
+    """A whole body with its size and digests. The bytes are in `inline`, or in `chunks` if `inline` is None."""
 
     size: int
     digests: ContentDigests
@@ -56,7 +65,7 @@ class Received:
 class BodyReceiver:
     """One body being received. `receive` is called once; then `close`, whatever happened.
 
-    A body of more than `inline_max` bytes goes to chunks; -1: any.
+    A body of more than `inline_max` bytes goes to chunks. With -1 every body does, even an empty one.
     """
 
     def __init__(
@@ -98,7 +107,7 @@ class BodyReceiver:
         raise self._failure
 
     def close(self) -> None:
-        """End the upload's tasks. Replicas on their way are not affected."""
+        """End the upload's tasks. Replicas in flight are not affected."""
         self._closed = True
         for scope in self._tasks:
             scope.cancel()
@@ -113,7 +122,7 @@ class BodyReceiver:
             self._spawn(self._pending.renew_forever)
 
     def maybe_cut_nowait(self) -> bool:
-        """Give up a whole buffer that has been held for long: its bytes become a shorter chunk."""
+        """Store the bytes so far as a shorter chunk, if they have held a whole-chunk buffer for long."""
         buffer = self._buffer
         if buffer is None or buffer.size < CHUNK_BYTES or len(self._refs) >= _SHORT_CHUNKS_MAX:
             return False
@@ -130,7 +139,7 @@ class BodyReceiver:
             self._cut_nowait()
             while self._storing:
                 await self._progress.park()
-            if self._failure is not None:  # it came with the wake-up, which a cancel does not overtake
+            if self._failure is not None:  # the wake-up may have come before the failure's cancellation
                 raise self._failure
         else:
             self._digester.update(inline)
@@ -194,7 +203,7 @@ class BodyReceiver:
         return self._buffer
 
     async def _grow(self, small: Buffer) -> Buffer:
-        """Move the chunk's bytes to a buffer for a whole one."""
+        """Move the chunk's bytes from the small buffer to a whole-chunk buffer."""
         assert not self._submitted, "a small buffer is not digested before it is cut"
         large = await self._shared.buffers.acquire(CHUNK_BYTES)
         try:
@@ -210,7 +219,7 @@ class BodyReceiver:
             small.release()
         return large
 
-    # ---- in tasks beside it
+    # ---- in background tasks
 
     def _cut_nowait(self) -> None:
         """End the chunk here, and store it."""
@@ -241,7 +250,7 @@ class BodyReceiver:
     async def _digest(self) -> None:
         try:
             while self._to_digest:
-                async with self._shared.digesting:  # all that has arrived by then: uploads end one after the other
+                async with self._shared.digesting:  # one turn takes all waiting bytes, so uploads finish one by one
                     views = [buffer.view[start:stop] for buffer, start, stop in self._to_digest]
                     await trio.to_thread.run_sync(self._digest_all, views)
                 for view in views:
@@ -277,7 +286,7 @@ class BodyReceiver:
             self._progress.unpark_all()
 
     def _spawn(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Run this beside the request, until it ends or the upload is closed."""
+        """Run `work` in a background task, until it ends or the upload is closed."""
         scope = trio.CancelScope()
         self._tasks.add(scope)
         self._shared.nursery.start_soon(self._run, work, scope)

@@ -1,12 +1,14 @@
 """Reads one range of one chunk from whichever replicas are valid: verified bytes in order, each once.
 
 Rules:
-* Holders are tried in the order of expected speed. One whose replica is missing or corrupt, that is unreachable, or
-  sends nothing for `timings.slow_replica_s`, is skipped, and the next one continues at the exact offset.
-* A replica that failed at one offset may serve another: two with different corrupt blocks still make a whole.
-* When all have failed at an offset, the holders are read again, once; then the slow ones get unlimited time; then it is
-  an error: Corrupt (NoGoodCopy) if every replica was corrupt or missing, Unavailable (NoCopyReached) if one may be
-  valid, or (ObjectGone) if the object was deleted and its chunks are being deleted.
+* Holders are tried in the order of expected speed. A holder is skipped if its replica is missing or corrupt, if it is
+  unreachable, or if it sends nothing for `timings.slow_replica_s`. The next holder continues at the exact offset.
+* A replica that failed at one offset may serve another offset. So two replicas that are corrupt in different blocks
+  still yield the whole chunk.
+* When all holders have failed at an offset, the list of holders is read again, once. Next the slow holders get
+  unlimited time. After that the read fails: with Corrupt (NoGoodCopy) if every replica was corrupt or missing, with
+  Unavailable (NoCopyReached) if one may be valid, or with Unavailable (ObjectGone) if the object was deleted and its
+  chunks are being deleted.
 """
 
 from collections.abc import Awaitable, Callable
@@ -26,13 +28,13 @@ from cluster.placement import cached_at
 _log = get_logger("reader")
 
 _GET_S = 300.0
-"""Deadline of one get of at most 8 MiB; a silent one is given up much earlier."""
+"""Deadline of one get of at most 8 MiB. A get that receives no bytes is given up much earlier."""
 
 _LINGER_S = 1.0
 """How long a connection is kept for a client that takes nothing (chosen, not measured)."""
 
 _CROWDED_LINGER_S = 0.1
-"""The same when other requests may be waiting for a connection."""
+"""Replaces `_LINGER_S` when other requests may be waiting for a connection."""
 
 type Fault = Literal["bad", "missing", "unreachable", "slow"]
 type ReadHolders = Callable[[bytes], Awaitable[tuple[bytes, ...]]]
@@ -42,14 +44,14 @@ class Sink(Protocol):
     """Where bytes go. A piece is valid until the sink is ready for the next one."""
 
     async def ready(self, linger_s: float = inf) -> bool:
-        """Wait until the last piece is no longer needed; False if it still is after that time."""
+        """Wait until the last piece is no longer needed. Returns False if it is still needed after `linger_s`."""
 
     async def take(self, piece: memoryview, linger_s: float = inf) -> bool:
         """Pass a piece on; False if it was not taken in that time."""
 
 
 class ReplicaReader:
-    """Reads one segment, its pieces in one buffer. `read` is called once."""
+    """Reads one segment, and passes all its pieces through one buffer. `read` is called once."""
 
     def __init__(
         self,
@@ -77,7 +79,7 @@ class ReplicaReader:
         self._read_holders = read_holders
         self._on_fault = on_fault
         self._failed: dict[bytes, Fault] = {}  # at the present offset
-        self._failures: dict[bytes, int] = {}  # at any
+        self._failures: dict[bytes, int] = {}  # failures of each disk, at any offset
         self._reasons: list[str] = []
         self._pending: memoryview | None = None
         self._holders_requested = False
@@ -105,7 +107,7 @@ class ReplicaReader:
             try:
                 self._holders = await self._read_holders(self._chunk_id)
                 self._holders_confirmed = True
-            except (Unavailable, OutcomeUnknown) as error:  # then only the known ones are tried
+            except (Unavailable, OutcomeUnknown) as error:  # only the known holders are tried then
                 if error.code == "ObjectGone":
                     raise
                 self._reasons.append(f"holders: {error.message}")
@@ -127,7 +129,7 @@ class ReplicaReader:
         return Unavailable("NoCopyReached", text, retry_after_s=1.0)
 
     async def _read_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
-        """Read from one holder until the end, its failure, or a client too slow to keep a connection for."""
+        """Read from one holder until the range ends, the holder fails, or the client is too slow to wait for."""
         try:
             with self._nodes.reading(node) as latency, trio.CancelScope() as patience:
                 silence_s = inf if patient else self._timings.slow_replica_s
@@ -153,7 +155,9 @@ class ReplicaReader:
                             latency.add(trio.current_time() - began)
                         linger_s = _CROWDED_LINGER_S if latency.is_crowded else _LINGER_S
                         self._received(piece)
-                        self._pending = piece  # kept if `patience` ran out just before: that cancels the next wait
+                        # Keep the piece until the sink has it: if `patience` has just run out, the next wait is
+                        # cancelled.
+                        self._pending = piece
                         if self._offset == self._end or not await sink.take(piece, linger_s):
                             break
                         self._pending = None

@@ -1,9 +1,9 @@
 """Maps a range of an object to byte ranges of chunks, and to their holders, a page at a time.
 
-The chunks of an object that was completed from an upload are in the rows of its parts. The first of these come with the
-version; the others are queried as the read proceeds, so that an object of any size needs little memory. The rows are
-deleted with the object, long before its chunks are. So they are read well ahead: if the object is deleted or
-replaced during a read, the read can still finish, or continue for 16 GiB.
+The chunks of an object that was completed from an upload are in the rows of its parts. The first of these rows come
+with the version. The others are queried as the read proceeds, so that an object of any size needs little memory. The
+rows are deleted with the object, long before its chunks are. So the rows are read well ahead. If the object is deleted
+or replaced during a read, the read can still finish, or continue for 16 GiB.
 """
 
 from collections import deque
@@ -17,7 +17,7 @@ from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, Uploaded
 from metaraft.protocol.queries.objects import GetParts, ObjectFound, PartsFound
 
 _PARTS_MAX = 256
-"""Parts in one query: a response has no more."""
+"""Parts in one query. The metadata returns no more than this in one response."""
 
 _AHEAD_MAX = 2048
 """Segments that are known ahead: 16 GiB in whole chunks, and about 1 MiB of memory (chosen)."""
@@ -86,7 +86,7 @@ def part_ranges(body: Assembled, start: int, stop: int) -> list[PartRange]:
 
 
 def part_span(version: Version, number: int) -> Span | None:
-    """The range of an object that its part of that number is, None if it has no such part.
+    """The range of the object that the part `number` covers, or None if the object has no such part.
 
     Part 1 of an object that was not made of parts is the whole (S3: GetObject, partNumber).
     """
@@ -119,7 +119,7 @@ class Page:
         self.read_at = read_at
 
     def rest(self, offset: int) -> "Page":
-        """What is left of it from that byte of the object on."""
+        """The rest of the page, from byte `offset` of the object on."""
         left, at = [], self.start
         for segment in self.segments:
             skipped = max(0, offset - at)
@@ -158,7 +158,7 @@ class Pages:
             except Unavailable:
                 if not self._ahead:
                     raise
-                break  # the known pages are valid; the rest is queried again with the next one
+                break  # the known pages are valid; the next call repeats the query
         if not self._ahead:
             return None
         self._given.append(self._ahead[0])
@@ -171,7 +171,7 @@ class Pages:
 
     @property
     def held_bytes(self) -> int:
-        """About how much memory they take, with the version itself."""
+        """About how much memory the pages and the version take."""
         body = self._body
         named = len(body.parts) if isinstance(body, Assembled) else 0
         return _ENTRY_BYTES * (named + sum(len(page.segments) for page in (*self._given, *self._ahead)))
@@ -195,7 +195,7 @@ class Pages:
     def _page(
         self, parts: Iterable[UploadedPart], holders: dict[bytes, tuple[bytes, ...]], read_at: float
     ) -> Page | None:
-        """A page of those parts that come next, None if they are not among these."""
+        """Make a page from the next parts of the range. Returns None if `parts` lacks the very next one."""
         by_number = {part.head.number: part for part in parts}
         found: list[Segment] = []
         count = 0
@@ -215,5 +215,5 @@ class Pages:
 
 
 def gone() -> Unavailable:
-    """The object was deleted: the bytes read so far are right, and no more follow."""
+    """The error for an object that was deleted during a read. The bytes so far are correct, and no more follow."""
     return Unavailable("ObjectGone", "the object was deleted while it was read")

@@ -1,7 +1,8 @@
 """The chunk space as one API process knows it: revision, horizon, disks.
 
-What is known may be slightly old. A revision that was read is a lower bound of the present one, and `seen` means no
-more than that: at worst the commit refuses an acknowledgement. Which disks count is decided at the commit as well.
+This knowledge may be slightly old, which is safe. A revision that was read is a lower bound of the present one, and the
+`seen` of an acknowledgement claims no more than that. At worst the commit refuses the acknowledgement. The commit also
+decides which disks count.
 """
 
 from collections.abc import Iterator, Mapping
@@ -15,7 +16,10 @@ from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 
 METADATA_SHARE = 0.9
-"""Share of `metadata_deadline_s` for the metadata calls of one request: its refusal must arrive within the whole."""
+"""Share of `metadata_deadline_s` that a request's metadata calls may take.
+
+The rest lets an error reach the client in time.
+"""
 
 
 def disks_in_use(info: SpaceInfo) -> list[Disk]:
@@ -26,8 +30,8 @@ def disks_in_use(info: SpaceInfo) -> list[Disk]:
 class SpaceView:
     """A cache of the space, read again when it is older than `timings.space_age_s`.
 
-    Concurrent readers share one query. Each has its own deadline: without a leader, those first in the queue do not use
-    up the time of the others.
+    Concurrent readers share one query. Each reader has its own deadline, so that while there is no leader the first
+    readers in the queue do not use up the time of the others.
     """
 
     def __init__(self, meta: Metadata, config: Config) -> None:
@@ -68,32 +72,38 @@ class SpaceView:
 
 # ---- the disk of a chunk daemon
 #
-# The configuration names a daemon's first disk. A replacement has an id of its own, which the metadata has under the
-# daemon's name once `trilith node replace` has registered it. Daemons that were added later are known by their disks.
+# The configuration names a daemon's first disk. A replacement disk has a new id, which `trilith node replace` registers
+# in the metadata under the daemon's name. Daemons that were added later are found through their registered disks.
 
 
 def in_use(info: SpaceInfo, disk_id: bytes) -> bool:
-    """The disk is registered, and was not replaced."""
+    """Whether the disk is registered, and was not removed or replaced."""
     return any(disk.disk_id == disk_id for disk in disks_in_use(info))
 
 
 def disks_of_node(info: SpaceInfo, node: str, first: bytes) -> list[Disk]:
-    """The daemon's disks in use: the configured one or, if that was replaced or never registered, those under the
-    daemon's name."""
+    """The daemon's disks in use.
+
+    That is the configured disk `first` if it is in use, and otherwise the disks that are registered under the daemon's
+    name.
+    """
     used = disks_in_use(info)
     return [disk for disk in used if disk.disk_id == first] or [disk for disk in used if disk.node == node]
 
 
 def was_removed(info: SpaceInfo, node: str, first: bytes) -> bool:
-    """The daemon's disk was removed, and not replaced."""
+    """Whether the daemon's disk was removed without a replacement."""
     return any(disk.disk_id == first for disk in info.disks) and not disks_of_node(info, node, first)
 
 
 def added_daemons(
     info: SpaceInfo, configured: Mapping[str, ChunkdConfig], returned: Mapping[str, ChunkdConfig]
 ) -> Iterator[ChunkdConfig]:
-    """The daemons of all disks in use but the configured ones, by name. A `returned` one was configured and removed
-    since; it has another address if its disk names one."""
+    """The daemons that have a disk in use but are not `configured`, each name once.
+
+    `returned` has the daemons that were configured and then removed. If one of them has a disk again, it keeps its
+    configured address unless the disk names another.
+    """
     first = {bytes.fromhex(node.disk_id) for node in configured.values()}
     names = set(configured)
     for disk in info.disks:
@@ -119,5 +129,5 @@ def may_register(info: SpaceInfo, node: str, first: bytes, disk_id: bytes) -> bo
 
 
 def is_absent(disk: Disk, state_time_ms: int, absent_after_s: float) -> bool:
-    """Whether its daemon has been down for so long that its replicas are made elsewhere."""
+    """Whether the disk's daemon has been down for so long that repair recreates its replicas elsewhere."""
     return disk.down_since_ms is not None and disk.down_since_ms <= state_time_ms - absent_after_s * 1000

@@ -2,12 +2,12 @@
 
 Rules:
 * A body of up to `limits.inline_bytes` becomes part of the metadata and needs no chunk daemon.
-* A larger one passes through a bounded number of buffers of the process's pool, whatever its size and however slow the
-  client or the disks are: while one chunk is stored the next is received, and no more than that.
+* A larger body passes through a bounded number of buffers from the process's pool, however large it is and however slow
+  the client or the disks are. While one chunk is stored, only the next one is received.
 * An upload with fewer than W disks up is refused before a byte is read.
 * Digests are compared before anything can be visible.
-* Until the commit the chunks are renewed. After it the last replicas may still arrive, and are reported to the
-  metadata; a chunk that ends with too few is reported to the steward.
+* The chunks are renewed until the commit. The last replicas may arrive after the commit, and are then reported to the
+  metadata. A chunk that ends with too few replicas is reported to the steward.
 * A body that ends early, is too long, or breaks off leaves nothing but unreferenced chunks.
 """
 
@@ -37,7 +37,7 @@ _CHECK_S = 0.5
 class Stored:
     """A body that is stored and not yet committed: as a `body` of its own, or as a `part` of an upload.
 
-    `etag` is S3's without quotes; `checksums` are in the order in which they were requested.
+    `etag` is the S3 ETag without quotes. `checksums` are in the order in which they were requested.
     """
 
     def __init__(
@@ -74,12 +74,12 @@ class Stored:
         """Renew all chunks under the present revision, after a commit was refused with PutAgain; then call `chunks`
         again.
 
-        Raises Unavailable (PutAgain) when some are gone and only the client could send them again.
+        Raises Unavailable (PutAgain) if some chunks are gone. Only the client could send them again.
         """
         await self._chunks.put_again()
 
     def committed(self) -> None:
-        """The command built from the last `chunks()` is committed: later replicas are reported on their own."""
+        """Note that the command built from the last `chunks()` is committed. Later replicas are reported separately."""
         self.is_committed = True
         self._chunks.committed()
 
@@ -99,7 +99,7 @@ class Writer:
         buffers.on_shortage = self._free_memory
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run what outlasts a request or goes on beside it: replication, digests, late acknowledgements."""
+        """Run the background tasks of uploads: transfers to disks, digests, and reports after the commit."""
         async with trio.open_nursery() as nursery:
             cores = max(2, os.cpu_count() or 2)
             self._shared = Resources(
@@ -122,7 +122,7 @@ class Writer:
                     await trio.sleep(_CHECK_S)
                     for upload in self._uploads:
                         upload.renew_if_long()
-                    if self._buffers.waiting:  # meanwhile others come to hold their memory for too long
+                    if self._buffers.waiting:  # an upload may have held its buffer for too long by now
                         self._free_memory()
             finally:
                 self._shared = None
@@ -140,10 +140,11 @@ class Writer:
     ) -> AsyncIterator[Stored]:
         """Read the whole body and store it; the result can be committed while the context is open.
 
-        The expected digests, and the late ones that follow the body, are compared when all of it was read. Not
-        `inline`: in chunks, however small it is, as the parts of uploads are. Raises Refused (BadDigest,
-        IncompleteBody, EntityTooLarge), Unavailable (NoSpace, TooFewDisks, SlowDown, what the metadata raises), and
-        whatever the body raises. If the context is left without `committed`, all that is on its way is dropped.
+        The expected digests, and the late ones that follow the body, are compared when all of it was read. If `inline`
+        is false, even a small body is stored in chunks, as parts of multipart uploads must be. Raises Refused
+        (BadDigest, IncompleteBody, EntityTooLarge), Unavailable (NoSpace, TooFewDisks, SlowDown, what the metadata
+        raises), and whatever the body raises. If the context is left without `committed`, all transfers in flight are
+        cancelled.
         """
         if self._shared is None:
             raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
@@ -175,7 +176,7 @@ class Writer:
             await self._buffers.trim()
 
     def _free_memory(self) -> None:
-        """An upload waits for a buffer: drop the oldest straggler, or end a chunk whose buffer is held for long."""
+        """Free memory for a waiting upload: cancel the oldest straggler, or cut a slowly filling chunk short."""
         for straggler in self._stragglers:
             del self._stragglers[straggler]
             straggler.drop()

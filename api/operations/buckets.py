@@ -30,11 +30,11 @@ from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
 CACHE_S = 10.0
-"""Maximum age of a cached row, for writes only: their commit checks it again (chosen)."""
+"""Maximum age of a cached row (chosen). Only writes use the cache, because their commit checks the bucket again."""
 _CACHE_MAX = 1024
 
 ABORTS_S = 30.0
-"""How long one request may abort uploads. Clients wait a minute, and their next request continues (chosen)."""
+"""How long one request may abort uploads (chosen). Clients wait a minute, and their retry continues the work."""
 _ABORTS_AT_ONCE = 16
 
 
@@ -59,7 +59,7 @@ class Buckets:
         return done.bucket
 
     async def delete(self, name: str, call: Call, *, with_uploads: bool = False) -> None:
-        """Delete an empty bucket. Multipart uploads in progress make it non-empty, or are aborted with it.
+        """Delete an empty bucket. Multipart uploads in progress make it non-empty, unless `with_uploads` aborts them.
 
         Raises Refused (NoSuchBucket, BucketNotEmpty: nothing is aborted then), Unavailable (TooManyUploads).
         """
@@ -71,8 +71,10 @@ class Buckets:
         await commit(self._meta, DeleteBucket(name=name), call, call.commit_key("DeleteBucket", name, "", None))
 
     async def find(self, name: str, call: Call) -> BucketFound:
-        """The bucket that the call was authorized for, or else that has the name, and its usage. Raises Refused
-        (NoSuchBucket)."""
+        """The bucket and its usage.
+
+        Raises Refused (NoSuchBucket), also if the call was authorized for an earlier bucket of that name.
+        """
         found = await self.now(name, call)
         call.check(found.bucket)
         return found
@@ -115,20 +117,25 @@ class Buckets:
         return await read(self._meta, GetBucketSetting(bucket=name, name=setting), call)
 
     async def set_setting(self, name: str, setting: str, value: bytes | None, call: Call) -> None:
-        """Set a setting, or remove it (None). The dialect defines its format. Raises Refused (NoSuchBucket,
-        BadSetting)."""
+        """Set a setting, or remove it (None).
+
+        `api.operations.settings` defines the format. Raises Refused (NoSuchBucket, BadSetting).
+        """
         _check_may_exist(name)
         command = SetBucketSetting(bucket=name, name=setting, value=value)
         await commit(self._meta, command, call, call.commit_key("SetBucketSetting", name, "", (setting, value)))
 
     async def access(self, name: str, call: Call) -> BucketAccessFound:
-        """All that a bucket says about access. Raises Refused (NoSuchBucket)."""
+        """A bucket's policy, ACL and other access settings. Raises Refused (NoSuchBucket)."""
         _check_may_exist(name)
         return await read(self._meta, GetBucketAccess(name), call)
 
     async def for_writing(self, name: str, call: Call) -> Bucket:
-        """A bucket's row, perhaps cached: for a command that names the bucket's id, and so is refused if the row is out
-        of date."""
+        """A bucket's row, perhaps from the cache.
+
+        Use it only for a command that names the bucket's id, because the metadata refuses such a command if the row is
+        out of date.
+        """
         cached = self._cache.get(name)
         if cached is not None and cached[0] > self._clock() and call.admitted.get(name) in (None, cached[1].bucket_id):
             return cached[1]
@@ -148,11 +155,12 @@ class Buckets:
 
 
 class _Deletion:
-    """Deletes a bucket with its multipart uploads in progress, as S3 does: only versions and delete markers keep one.
+    """Deletes a bucket and its multipart uploads in progress. As in S3, only versions and delete markers prevent that.
 
-    One command does it, or is refused and the uploads stay. In two cases uploads are aborted first, by a command each:
-    there are more than one command may abort (the bucket is then known to have no versions), or the cluster is of level
-    1, which does not have that command (versions are looked up here then).
+    Normally one command deletes both; if that command is refused, the uploads stay. In two cases the uploads are
+    aborted first, with one command each. Either the bucket has more uploads than one command may abort, and the refusal
+    shows that it has no versions. Or the cluster is at level 1 and lacks the combined command, and this class checks
+    for versions itself.
     """
 
     def __init__(self, meta: Metadata, clock: Callable[[], float], name: str, call: Call) -> None:
@@ -183,12 +191,14 @@ class _Deletion:
                 return
 
     def _step(self) -> Call:
-        """The call with the time that one command or query has."""
+        """The call with a new deadline, for one command or query."""
         return replace(self._call, deadline=self._clock() + self._step_s)
 
     async def _abort_all_unless_kept(self) -> None:
-        """Abort all uploads of a bucket without versions. The command that follows reports why a bucket is kept, or
-        that there is none."""
+        """Abort all uploads if the bucket has no versions.
+
+        If the bucket has versions or does not exist, the following `DeleteBucket` reports that.
+        """
         try:
             found = await read(self._meta, ListVersions(bucket=self._name, limit=1), self._step())
             if not found.versions and found.next_after is None:
@@ -224,6 +234,6 @@ class _Deletion:
 
 
 def _check_may_exist(name: str) -> None:
-    """Raises Refused for a name that no bucket can have: it is not looked up."""
+    """Raises Refused (NoSuchBucket) for a name that no bucket can have, without a query to the metadata."""
     if not may_exist(name):
         raise Refused("NoSuchBucket", f"there is no bucket {name[:80]!r}")

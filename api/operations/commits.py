@@ -1,4 +1,4 @@
-"""Reads and commits of one call, and the retries of a commit whose data was stored before it."""
+"""Reads and commits on behalf of one call, and retries of a commit that references already stored chunks."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -16,12 +16,15 @@ from metaraft.protocol.queries.objects import GetObject, ObjectFound
 
 
 async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
-    """The response to a query. Raises what the metadata does, and Refused if the caller may not have it any more
-    (AccessDenied), or the name of the bucket has gone to another one since the call was authorized (NoSuchBucket)."""
+    """Run a query, and confirm the call's authorization.
+
+    Raises the errors of the metadata client. Raises Refused if the caller has lost the permission (AccessDenied), or if
+    the bucket was deleted and created again since the call was authorized (NoSuchBucket).
+    """
     try:
         found = await meta.read(query, deadline=call.deadline, trace_id=call.trace_id)
     except Refused:
-        await call.authority.confirm(call)  # only the authorized may learn what is missing
+        await call.authority.confirm(call)  # only an authorized caller may learn that something is missing
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
         call.authority.note_found(ObjectName(query.bucket, query.key, query.which), found.version)
@@ -32,8 +35,10 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
 
 
 async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes | None = None) -> R:
-    """Commit once under the key, if the caller still may, and the call's buckets are still the same. Raises what the
-    metadata does."""
+    """Commit at most once under `key`, if the caller is still authorized and the call's buckets were not replaced.
+
+    Raises the errors of the metadata client.
+    """
     authority = call.authority
     while True:
         try:
@@ -49,7 +54,7 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
         except Unavailable as error:
             if error.code != "AccessChanged":
                 raise
-            await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # any read brings the revision
+            await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # updates the access revision
             authority.forget_objects()
             await authority.renew(call)
         else:
@@ -58,7 +63,7 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
 
 
 class Commits:
-    """Commits of what a request has stored or read before: they have a deadline of their own."""
+    """Commits that follow a transfer or a read in the same request. They get a deadline of their own."""
 
     def __init__(self, meta: Metadata, clock: Callable[[], float], commit_s: float) -> None:
         self._meta = meta
@@ -70,11 +75,11 @@ class Commits:
         return replace(call, deadline=max(call.deadline, self._clock() + self._commit_s))
 
     def is_over(self, call: Call) -> bool:
-        """There is no time left for another attempt."""
+        """Whether no time is left for another attempt."""
         return self._clock() >= call.deadline
 
     async def commit[R](self, command: Command[R], call: Call, key: bytes | None) -> R:
-        """Commit once under the key. Raises what the metadata does."""
+        """Commit at most once under `key`. Raises the errors of the metadata client."""
         try:
             return await commit(self._meta, command, call, key)
         except Refused as error:
@@ -88,7 +93,8 @@ class Commits:
         """Commit a command that references stored chunks. After Unavailable (PutAgain) the chunks are renewed, and the
         command is built again, with the acknowledgements known by then.
 
-        The key stays the same: what is unavailable did not happen, and its result is not kept.
+        The idempotency key stays the same, because a command that ends in Unavailable has no effect and no stored
+        result.
         """
         while True:
             try:

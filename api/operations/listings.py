@@ -1,7 +1,7 @@
 """Listings of a bucket's objects, versions and multipart uploads: page by page, keys in byte order.
 
-One query to the metadata looks at a bounded number of rows. A page therefore takes several, until it is full or its
-time is over: see `listing_until`.
+One query to the metadata looks at a bounded number of rows. So a page may take several queries. They continue until the
+page is full or its time is over (`listing_until`).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -27,7 +27,7 @@ response, even during an election."""
 
 
 def listing_until(now: float, call: Call) -> float:
-    """When to send no further query."""
+    """The time after which a listing sends no further query."""
     return now + min(LISTING_S, LISTING_SHARE * (call.deadline - now))
 
 

@@ -28,8 +28,10 @@ _MD5 = re.compile(r"[0-9a-f]{32}", re.ASCII)
 
 @dataclass(frozen=True, slots=True)
 class WholeExpected:
-    """Size and checksum of the whole object according to the client, or None. A composite value is without its
-    `-N`."""
+    """Size and checksum of the whole object according to the client, or None.
+
+    A composite checksum has no `-N` suffix here.
+    """
 
     size: int | None = None
     checksum: tuple[ChecksumAlgorithm, bytes] | None = None
@@ -155,7 +157,7 @@ def _compare(algorithm: ChecksumAlgorithm, value: bytes, possible: Sequence[byte
 
 
 def _crcs(algorithm: ChecksumAlgorithm, parts: Sequence[PartHead]) -> tuple[bytes, ...]:
-    """The full-object CRC and the composite one, if all parts have theirs; otherwise there is nothing to compare."""
+    """The full-object CRC and the composite CRC. Returns neither unless every part has a CRC of this algorithm."""
     values = [part.checksums[algorithm].value for part in parts if algorithm in part.checksums]
     if DIGESTS[algorithm].combine is None or len(values) < len(parts):
         return ()

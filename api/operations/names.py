@@ -39,7 +39,7 @@ def invalid_bucket(name: str) -> str | None:
 
 
 def check_bucket(name: str) -> str:
-    """The name itself. Raises Refused (InvalidBucketName)."""
+    """Return the name if a new bucket may have it. Raises Refused (InvalidBucketName)."""
     reason = invalid_bucket(name)
     if reason is not None:
         raise Refused("InvalidBucketName", f"bucket name {name[:80]!r} is not allowed: {reason}")

@@ -44,9 +44,10 @@ class Reads:
     ) -> ObjectFound:
         """The current version, or the one named.
 
-        `offset` (from the end if negative) or `part` is where the read will begin, if known: for an object with many
-        parts the response includes those. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion; MethodNotAllowed for
-        a delete marker that was named); `detail` then describes the delete marker, if there is one.
+        `offset` (from the end if negative) or `part` is where the read will begin, if known. For an object with many
+        parts, the response includes the first parts to read. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion;
+        MethodNotAllowed for a delete marker that was named); `detail` then describes the delete marker, if there is
+        one.
         """
         query = GetObject(bucket=bucket, key=key, with_holders=with_holders, which=version, offset=offset, part=part)
         found = await read(self._meta, query, call)
@@ -110,7 +111,7 @@ class Reads:
     async def digest(
         self, found: ObjectFound, span: Span, algorithms: Iterable[ChecksumAlgorithm], call: Call
     ) -> ContentDigests:
-        """The digests of a span, which is read for that. Raises what the reader does."""
+        """Read a span, and return its digests. Raises the errors of the reader."""
         digester = Digester(algorithms)
         content = self.content(found, span, call)
         if isinstance(content, bytes):

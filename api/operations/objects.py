@@ -1,8 +1,8 @@
 """Operations on objects: find, read, write, copy, delete, and set tags or an ACL.
 
 A write reads the bucket's row, stores the body and then commits once. Only the commit decides conditions. A request
-that is certain to fail is refused before its body is read, except under a client's idempotency key: then the result of
-the first attempt may be in the log.
+that is certain to fail is refused before its body is read. A request with a client's idempotency key is the exception,
+because the log may hold the result of its first attempt.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -29,7 +29,11 @@ from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import ObjectDone
 
 UNREAD = 0
-"""A revision that no version has. With it the commit refuses to copy a source that appeared after it was looked up."""
+"""A revision that no version has.
+
+A copy names it as the source's revision when the source was not found, so that the commit refuses a source that has
+appeared since.
+"""
 
 
 class Objects(Reads):
@@ -55,8 +59,8 @@ class Objects(Reads):
     ) -> Written:
         """Store a body as the current version of the key.
 
-        Raises Refused (NoSuchBucket, PreconditionFailed, BadDigest, IncompleteBody, EntityTooLarge) and Unavailable,
-        and then nothing is visible; or OutcomeUnknown.
+        Raises Refused (NoSuchBucket, PreconditionFailed, BadDigest, IncompleteBody, EntityTooLarge) or Unavailable;
+        after these errors nothing is visible. May also raise OutcomeUnknown.
         """
         row = await self._admit(bucket, key, condition, call)
         async with self._writer.store(
@@ -105,12 +109,12 @@ class Objects(Reads):
                 return done
 
     async def _same_place(self, row: Bucket, call: Call) -> Bucket:
-        """The bucket that has this name now, if the owner is the same and the stored chunks suit it."""
+        """The bucket that has this name now. Raises Unavailable unless its owner, space and scheme are unchanged."""
         fresh = (await self._buckets.now(row.name, call)).bucket
         if (fresh.space, fresh.scheme, fresh.owner) != (row.space, row.scheme, row.owner):
             raise Unavailable("BucketReplaced", f"bucket {row.name!r} was created again during the upload; try again")
         if row.name in call.admitted:
-            call.admit(fresh)  # the owner is the same, and so is the decision
+            call.admit(fresh)  # the owner is the same, so the authorization still holds
         self._buckets.keep(fresh)
         return fresh
 
@@ -167,7 +171,7 @@ class Objects(Reads):
             except Refused as error:
                 if refused is None or refused.code != error.code:
                     raise
-                raise refused from error  # its message also names the condition, and that it is about the source
+                raise refused from error  # the lookup's message also names the condition and the source
             else:
                 source_id = None if found is None else shown_version(found.bucket, found.version)
                 return Written.of(target, done, source_id)
@@ -186,7 +190,7 @@ class Objects(Reads):
     async def _checksums(
         self, found: ObjectFound, algorithm: ChecksumAlgorithm | None, call: Call
     ) -> dict[ChecksumAlgorithm, Checksum]:
-        """The checksum to put before those of the source, if one is requested."""
+        """The requested checksum of the copy, if any. The copy lists it before the checksums of the source."""
         if algorithm is None:
             return {}
         known = found.version.checksums.get(algorithm)

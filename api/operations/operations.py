@@ -40,7 +40,10 @@ class Operations:
         clock: Callable[[], float],
         commit_s: float,
     ) -> "Operations":
-        """Compose them. `scheme` is the default of new buckets; `commit_s` the time for a commit after a body."""
+        """Compose the operations.
+
+        `scheme` is the default for new buckets. `commit_s` is the time that a commit gets after its body is stored.
+        """
         buckets = Buckets(meta, scheme, clock)
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits)

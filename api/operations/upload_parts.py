@@ -1,8 +1,8 @@
 """Parts of multipart uploads: written from a body, or copied from another object.
 
-A part is stored like the body of an object, but always in chunks, and is committed by itself: after any crash the
-client continues from the parts that are listed. A copied part references the chunks of its source: they are read to
-compute digests, and not written again.
+A part is stored like the body of an object, but always in chunks. Each part has its own commit, so after a crash the
+client continues from the listed parts. A copied part references the chunks of its source. These chunks are read to
+compute digests, but are not written again.
 """
 
 from collections.abc import AsyncIterable, AsyncIterator, Callable
@@ -51,9 +51,9 @@ class UploadParts:
     ) -> PartStored:
         """Store a body as a part; it replaces one with the same number.
 
-        `expected.algorithms` are those of the request; the one that the upload needs is added. Raises Refused
-        (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidRequest for another checksum than that of the upload, and
-        what `Objects.put` raises for a body).
+        `expected.algorithms` are the checksums that the request asks for; this method adds the one that the upload
+        needs. Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidRequest for another checksum than that
+        of the upload, and what `Objects.put` raises for a body).
         """
         check_number(number)
         found = await self._uploads.upload(bucket, key, upload_id, call)
@@ -103,8 +103,8 @@ class UploadParts:
         """Copy a span of another object to the part `target` (bucket, key, upload id, number). `span_of` returns the
         span for the size of the source.
 
-        Raises Refused (what `put`, `Reads.source` and `span_of` do, EntityTooLarge), Unavailable (SourceChanged if
-        it changed during each attempt).
+        Raises Refused (the errors of `put`, `Reads.source` and `span_of`; EntityTooLarge), Unavailable (SourceChanged
+        if the source changed during each attempt).
         """
         bucket, key, upload_id, number = target
         check_number(number)
@@ -125,8 +125,10 @@ class UploadParts:
     async def _copy(
         self, target: UploadFound, number: int, source: Source, found: ObjectFound, span: Span, call: Call
     ) -> PartStored:
-        """Reference the span. If no part can reference it, its bytes are written again: it is inline, has too many
-        chunks, or has chunks under two schemes."""
+        """Make a part that references the chunks of the span.
+
+        The bytes are written again instead if the span is inline, has too many chunks, or has chunks under two schemes.
+        """
         algorithms = part_algorithms(target.upload, ())
         expected = ExpectedDigests(algorithms=algorithms)
         content = self._objects.content(found, span, call)

@@ -1,7 +1,8 @@
 """Multipart uploads: create, complete, abort. `api.operations.upload_parts` writes the parts.
 
-Completing an upload reads its list of parts, checks the request against it, and commits for the generation that was
-read; if a part changes meanwhile, the list is read again. The command has only part numbers, so it is always small.
+Completing an upload reads its list of parts, checks the request against it, and commits for the generation of the list
+that was read. If a part changes meanwhile, the list is read again. The command has only part numbers, so it is always
+small.
 """
 
 import os
@@ -26,7 +27,10 @@ from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, Crea
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
 
 NO_GENERATION = 0
-"""The generation of an upload that is missing: a request to complete it can only succeed as a repetition."""
+"""Stands for the generation of a missing upload.
+
+A request to complete it succeeds only as the retry of one that did.
+"""
 
 
 class _Whole(NamedTuple):
@@ -126,7 +130,8 @@ class Uploads:
     ) -> _Whole:
         """Read all parts and check the request against them.
 
-        If the upload is missing, an earlier attempt may have completed it; the command will find out.
+        If the upload is missing, an earlier attempt may have completed it. The metadata decides that when it applies
+        the command.
         """
         heads: dict[int, PartHead] = {}
         generation: int | None = None

@@ -1,11 +1,11 @@
 """Users and their access keys: add, list, remove.
 
 The format of names and keys is checked here, their uniqueness when the command is applied. Keys and ids that are not
-given are generated. A removed key is refused from the next request on (at feature level 1 up to
-`api.access.keyring.CACHE_S` later by other processes).
+given are generated. A removed key is refused from the next request on. At feature level 1, other processes may accept
+the key for up to `api.access.keyring.CACHE_S` longer.
 
-A user with `rights` on buckets is an IAM user in the account that owns them, with one inline policy; without, it is an
-account of its own.
+A user with `rights` on buckets is an IAM user in the account that owns those buckets, and has one inline policy. A user
+without `rights` is an account of its own.
 """
 
 import re
@@ -61,8 +61,11 @@ POLICY_NAME = "rights"
 
 @dataclass(frozen=True, slots=True)
 class NewKey:
-    """An access key to add. None: generated. `rights`, or the policy document `policy`, narrow what it may do to a part
-    of what its user may."""
+    """An access key to add.
+
+    An `access_key` or `secret_key` that is None is generated. `rights`, or the policy document `policy`, restrict the
+    key to a part of its user's permissions.
+    """
 
     access_key: str | None = None
     secret_key: str | None = field(default=None, repr=False)
@@ -74,7 +77,10 @@ class NewKey:
 
 @dataclass(frozen=True, slots=True)
 class NewUser:
-    """A user to add. None: generated (the display name is then the name, and there is no email address)."""
+    """A user to add.
+
+    By default the canonical id is generated, the display name is the name, and there is no email address.
+    """
 
     name: str
     key: NewKey = NewKey()
@@ -85,8 +91,11 @@ class NewUser:
 
 
 class Users:
-    """Operations on users. A request that is repeated under its idempotency key has one effect if all keys and ids are
-    given. Those generated here differ each time, so the repetition is refused: the user exists."""
+    """Operations on users.
+
+    A request that gives all keys and ids can be retried under its idempotency key, and takes effect once. Generated
+    keys and ids differ in each attempt, so the retry of any other request is refused because the user exists.
+    """
 
     def __init__(self, meta: AccessMetadata, keyring: Keyring, sealer: Sealer, root_access_key: str) -> None:
         self._meta = meta
@@ -113,14 +122,16 @@ class Users:
         key, row = self._key(new.key, new.name)
         commit_key = call.commit_key("AddUser", "", new.name, (user, self._content(key, row)))
         await commit(self._meta, AddUser(user, row), call, commit_key)
-        if document:  # until then the user may do nothing
+        if document:  # the user has no rights until this commit
             rule = SetInlinePolicy(Entity("user", user.account, user.name), POLICY_NAME, document)
             await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", new.name, document))
         return user, key
 
     async def set_rights(self, name: str, rights: Rights, call: Call) -> None:
-        """Replace the rights of a user that was added with some; other policies stay. Raises Refused (NoSuchUser,
-        NoSuchBucket, InvalidArgument)."""
+        """Replace the rights of a user that was added with rights.
+
+        Its other policies stay. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument).
+        """
         _check_may_exist(name)
         document = _document(rights, INLINE_CHARACTERS_MAX["user"])
         try:
@@ -148,13 +159,16 @@ class Users:
         _check_may_exist(name)
         key, row = self._key(new, name)
         if new.rights is not None:
-            await self._owners(new.rights.buckets, call)  # a misspelt bucket would be found out much later
+            await self._owners(new.rights.buckets, call)  # refuse a misspelt bucket now, not at the key's first use
         commit_key = call.commit_key("AddAccessKey", "", name, self._content(key, row))
         await commit(self._meta, AddAccessKey(row), call, commit_key)
         return key
 
     async def lacking_rights(self, access_key: str, granted: Rights, call: Call, context: Context) -> list[Rights]:
-        """The rights of a key that its user does not have, by place. It decides one typical request for each."""
+        """The rights in `granted` that the key's user lacks, by bucket or prefix.
+
+        Each right is tested by authorizing one typical request.
+        """
         user = replace(identity_of(await read(self._meta, GetIdentity(access_key), call)).caller, key_policy=None)
         authorizer, found = Authorizer(self._meta, self._keyring, may_exist), []
         for place in granted.places:
@@ -172,7 +186,10 @@ class Users:
     async def change_key(
         self, access_key: str, call: Call, *, active: bool | None = None, expires_ms: int | None = None
     ) -> None:
-        """Change what is not None; `expires_ms` 0: the key does not expire. Raises Refused (NoSuchAccessKey)."""
+        """Change the attributes that are not None.
+
+        An `expires_ms` of 0 means no expiry. Raises Refused (NoSuchAccessKey).
+        """
         _check_key_may_exist(access_key)
         change = ChangeAccessKey(access_key, active, expires_ms)
         await commit(self._meta, change, call, call.commit_key("ChangeAccessKey", "", access_key, change))
@@ -244,7 +261,10 @@ class Users:
         return key, row
 
     def _content(self, key: Credentials, row: AccessKey) -> tuple[object, ...]:
-        """What a repeated request must have in common: each sealing of the same secret differs."""
+        """The content for the idempotency key.
+
+        It has a mark of the secret, because the sealed form differs each time.
+        """
         return key.access_key, self._sealer.mark(key.secret_key), row.expires_ms, row.description, row.policy
 
 
@@ -288,7 +308,7 @@ def invalid_key(key: Credentials) -> str | None:
 
 
 def _check_may_exist(name: str) -> None:
-    """Raises Refused for a name that no user can have: it is not looked up."""
+    """Raises Refused (NoSuchUser) for a name that no user can have, without a query to the metadata."""
     if not _NAME.fullmatch(name):
         raise Refused("NoSuchUser", f"there is no user {name[:80]!r}")
 

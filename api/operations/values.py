@@ -1,6 +1,7 @@
 """Arguments and results of the operations, and the ids of uploads as text. Pure.
 
-The id of an upload has 16 bytes, the revision of its start and 8 random ones, shown as 32 hex digits.
+The id of an upload has 16 bytes: the revision that created the upload, and 8 random bytes. It is shown as 32 hex
+digits.
 """
 
 import re
@@ -98,7 +99,8 @@ class Written:
 class Deleted:
     """The version that was deleted permanently, or the delete marker that was created.
 
-    `existed`: there was a current version, or the one named. `delete_marker`: one was created or deleted.
+    `existed` is true if the key had a current version, or the named one. `delete_marker` is true if a delete marker was
+    created or deleted.
     """
 
     version_id: str | None
@@ -127,12 +129,12 @@ class PartStored:
 
 
 def shown_version(bucket: Bucket, version: Version) -> str | None:
-    """The id in responses; None if versioning was never enabled for the bucket."""
+    """The version id that responses show, or None if versioning was never enabled for the bucket."""
     return None if bucket.versioning == "off" else version_id(version.revision, version.null)
 
 
 def done_version(done: ObjectDone) -> str | None:
-    """The same for a version that a command wrote or changed."""
+    """Like `shown_version`, for a version that a command wrote or changed."""
     return None if done.versioning == "off" else version_id(done.revision, done.null)
 
 

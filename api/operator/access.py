@@ -3,10 +3,11 @@
     POST /access/check?bucket=                      200 {"statements": 2}, or why the policy in the body is refused
     POST /access/explain?user=&action=&resource=    200 {"allowed": true, "reason": "..."}
 
-Both use the code that serves requests, and change nothing. A policy in the body of `explain` replaces that of the
-bucket. `user` stands for a key without a policy of its own; if the user has no key that works, the response has a
-`note`. `access_key` instead of `user` is one key of it; without both, the request is anonymous. Parameters with a colon
-are condition keys, such as `aws:SourceIp`; others are those of the call itself.
+Both routes use the code that authorizes real requests, and change nothing. A policy in the body of `explain` replaces
+the bucket's policy. With `user`, the caller is a key of that user that has no policy of its own; the response has a
+`note` if the user has no working key. With `access_key`, the caller is that key. With neither, the caller is anonymous.
+A parameter with a colon in its name, such as `aws:SourceIp`, sets a condition key. All other condition keys have the
+values of the `explain` request itself.
 """
 
 import time
@@ -101,7 +102,7 @@ async def _of_user(meta: Metadata, query: Mapping[str, str], call: Call) -> tupl
 
 
 async def _of_key(meta: Metadata, query: Mapping[str, str], call: Call) -> Caller | str:
-    """Whose request it is, or why it is refused whatever it asks for."""
+    """The caller that `access_key` identifies, or the reason why every request with that key is refused."""
     access_key = query.get("access_key")
     if access_key is None:
         return ANONYMOUS.caller

@@ -33,7 +33,7 @@ NO_STORE = {"cache-control": "no-store"}
 
 
 class OperatorRequest(TrioRequest):
-    """Quart's request. `message` is the same request as the other APIs take it, and has the unread body."""
+    """Quart's request. `message` is the same request in the form that the other APIs take, and has the unread body."""
 
     principal = ANONYMOUS
 

@@ -1,6 +1,7 @@
 """The operator API: a Quart application with one blueprint per subject.
 
-Requests need the root key. It is checked before the route, so that nobody else learns which paths exist.
+Requests need the root key. The key is checked before routing, so that a client without it cannot learn which paths
+exist.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -23,7 +24,10 @@ SUBJECTS: Subjects = {
     b"status": (b"/status",),
     b"users": (b"/users", b"/keys"),
 }
-"""The first segments of paths, which name operations in the metrics, each with the prefixes that its 404 suggests."""
+"""The valid first segments of paths.
+
+Each names an operation in the metrics, and maps to the prefixes that a 404 below it suggests.
+"""
 
 
 def operator_app(

@@ -7,7 +7,7 @@
 | `ready` | the same, and this process has reached the cluster since its start |
 
 A check that fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the
-limit on requests in progress, so a busy process is not taken for a dead one.
+limit on requests in progress, so a busy process still passes them.
 """
 
 from collections.abc import Callable, Coroutine, Iterator
@@ -32,7 +32,7 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 
 CACHE_S = 1.0
-"""How long the result of a query to the quorum is used, because anybody may send checks."""
+"""How long the result of a metadata query is reused. Anybody may send checks, so they must not cost a query each."""
 
 PROBE_S = 3.0
 

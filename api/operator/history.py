@@ -1,6 +1,7 @@
 """Recent events of the cluster: the differences between its states, which this API process reads every `STEP_S`.
 
-They are kept in memory, so each process has its own, since its start. A change that is undone within a step is missed.
+The events are kept in memory, so each process has only those since its own start. A change that is undone within one
+step is missed.
 """
 
 import time
@@ -42,7 +43,7 @@ _NODE_STATES: dict[str, _Change] = {
     "new_disk": ("node_failed", "has a new disk that is not in use"),
     "refusing": ("node_failed", "refuses commands"),
 }
-"""Other states, such as `starting`, are transient."""
+"""The event for each state of a node. Other states, such as `starting`, are transient and make no event."""
 
 
 class Event(msgspec.Struct, frozen=True):
@@ -78,7 +79,10 @@ class Events:
             await self.poll()
 
     async def poll(self) -> None:
-        """Read the state, and record how it differs from the one before. Of the first state, only faults of nodes."""
+        """Read the state, and record how it differs from the previous one.
+
+        The first poll records only faults of nodes.
+        """
         facts = await self._read()
         changes = [*self._of_nodes(facts), *self._of_leader(facts), *self._of_repair(facts.repair)]
         before, self._health = self._health, facts.state
@@ -108,7 +112,8 @@ class Events:
         if repair is None:  # not known without a leader
             return
         before, self._made = self._made, (repair.made, repair.made_bytes)
-        has_progressed = repair.made > 0 and before not in (None, self._made)  # also a repair within one step
+        # Detects a repair that began and ended between two polls.
+        has_progressed = repair.made > 0 and before not in (None, self._made)
         if not self._is_repairing and (has_progressed or (repair.left and repair.step != "done")):
             self._is_repairing = True
             yield "repair_begun", "A repair has begun"

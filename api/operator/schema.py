@@ -12,10 +12,13 @@ from api.access.rights import Right
 
 
 class MemberFacts(msgspec.Struct):
-    """A metadata member: its `MemberStatus`. `set_hash` is equal at equal `applied`; `compared` is the newest index at
-    which a majority was found to be equal. The current scrub has read `walk_rows`; the last one ended at `walked_ms`,
-    by the wall clock. `error`: why the member cannot be reached, or how its database is corrupt. `host`: where this
-    process reaches it; empty for a Unix socket."""
+    """The state of a metadata member, from its `MemberStatus`.
+
+    Members with the same `applied` must have the same `set_hash`. `compared` is the newest index at which a majority
+    was found to be equal. The current scrub has read `walk_rows` rows, and the last scrub ended at `walked_ms` (wall
+    clock). `error` says why the member cannot be reached, or how its database is corrupt. `host` is where this process
+    reaches the member; it is empty for a Unix socket.
+    """
 
     name: str
     slot: int
@@ -41,12 +44,21 @@ class MemberFacts(msgspec.Struct):
 
 
 class ChunkdFacts(msgspec.Struct):
-    """A chunk daemon and its disk. `bad`: corrupt replicas that are not restored yet. `down_since_ms`: by state time,
-    from which its replicas are `absent` after a while. `draining`: how many chunks a draining disk still has (None: it
-    is not draining, or they are not counted yet). `latency_ms`: average time to the first byte of recent reads.
-    `scrubbed_ms`: end of the last scrub by the wall clock; `scrub_percent` of the present one are done, and it ends in
-    about `scrub_seconds_left`. `errors`: failed disk calls and corrupt replicas since the daemon's start. `host`: where
-    other nodes reach it; empty for a Unix socket, and for a daemon of another host while there is no leader."""
+    """The state of a chunk daemon and its disk.
+
+    `bad` counts the corrupt replicas that are not restored yet. `errors` counts the failed disk calls and the corrupt
+    replicas since the daemon's start. `latency_ms` is the average time to the first byte of recent reads.
+
+    `down_since_ms` is the state time at which the disk went down; `timings.absent_after_s` later the disk is `absent`.
+    `draining` counts the chunks that a draining disk still has. It is None if the disk is not draining, or the chunks
+    are not counted yet.
+
+    The last scrub ended at `scrubbed_ms` (wall clock). The present scrub is `scrub_percent` done, and ends in about
+    `scrub_seconds_left`.
+
+    `host` is where other nodes reach the daemon. It is empty for a Unix socket, and for a daemon of another host while
+    there is no leader.
+    """
 
     name: str
     up: bool

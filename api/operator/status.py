@@ -181,7 +181,7 @@ def _member(status: MemberStatus, differing: dict[int, str], place: Address) -> 
 
 
 def _chunkd(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: int) -> ChunkdFacts:
-    up = node.connected and not node.silent  # a process that was stopped keeps its connection
+    up = node.connected and not node.silent  # a stopped (SIGSTOP) process keeps its connection
     status = node.status if up else None
     state, reason = _state(node, status, config.base, up=up)
     disk = None if space is None else next((disk for disk in space.disks if disk.disk_id == node.disk_id), None)
@@ -230,7 +230,7 @@ def _state(node: NodeState, status: NodeStatus | None, folder: str, *, up: bool)
     if status is None:
         return ("starting" if up else "down"), ""
     if not node.unused:
-        if status.disk_id != node.disk_id:  # another disk, which is about to be looked up in the metadata
+        if status.disk_id != node.disk_id:  # the daemon has another disk, not yet looked up in the metadata
             return "starting", ""
         return status.state, status.reason
     command = replace_disk(node.name, folder)

@@ -1,4 +1,4 @@
-"""What users may do, in a few words, and their access keys with expiry and last use."""
+"""Describes the rights of users in a few words, and their access keys with expiry and last use."""
 
 from api.access.call import Call
 from api.access.rights import rights_in
@@ -12,7 +12,7 @@ from metaraft.protocol.iam.queries import AppliedPolicy, GetIdentity
 from metaraft.protocol.queries.users import GetAccessKey
 
 KEYS_MAX = 200
-"""Keys that one page of users may have, unless they are all of one user: each costs a read (chosen)."""
+"""The most keys in one page of users (chosen), because each key costs a read. A page of a single user may have more."""
 
 
 async def read_details(

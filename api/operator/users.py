@@ -10,8 +10,8 @@
     DELETE /keys/{access_key}          204
 
 Keys and ids that are not given are generated. Only the response to that request has the generated secret. A user with
-`buckets` and `rights` may do that and nothing else, and a key with them, or with the policy document `policy`, may do
-that part of what its user may.
+`buckets` and `rights` has those rights and no others. A key with `buckets` and `rights`, or with the policy document
+`policy`, is restricted to that part of its user's rights.
 """
 
 import time

@@ -132,11 +132,14 @@ class ObjectPort:
         counters: RequestCounters | None = None,
         spans: "SpanExporter | None" = None,
     ) -> None:
-        """`stalled`: number of requests in progress whose clients do not read, and so cost nothing. `requests_max`: how
-        many others there may be at the moment (default: `limits.requests_in_flight_max`). `audit` is called with each
-        request that has ended, its status and its error code. `origin` returns the address of the client and its
-        scheme for those of the connection and the headers. `polled`: paths that monitors read constantly, whose
-        successes are not logged. `counters`: those of the process. `spans` gets all requests."""
+        """`stalled` returns the number of requests whose clients do not read.
+
+        Such requests cost nothing, and `requests_max` returns how many others may be in progress (default:
+        `limits.requests_in_flight_max`). `audit` is called with each request that has ended, its status and its error
+        code. `origin` takes the address and scheme of the connection and the headers, and returns the client's address
+        and scheme. `polled` has the paths that monitors read constantly; their successes are not logged. `counters` are
+        those of the process. `spans` gets a span for every request.
+        """
         self._handler = handler
         self._error_response = error_response
         self._limits = limits
@@ -232,7 +235,7 @@ class ObjectPort:
 
 
 class _Exchange:
-    """The response to one request, with what its log line says."""
+    """Sends the response to one request, and records what the request log needs."""
 
     __slots__ = ("_counters", "_send", "code", "request_id", "scope", "sent", "started", "started_at", "status")
 

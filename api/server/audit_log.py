@@ -1,9 +1,9 @@
 """The audit log: one JSON line for each request that was refused for lack of rights, or that may have changed
 something.
 
-Lines go to a file, and to a webhook if one is configured. Each has its own queue and task, so neither delays a request
-or the other. Lines that do not fit a queue, or whose write fails, are dropped, and the next line that is written there
-counts them. Secrets, signatures and queries are in no line.
+Lines go to a file, and to a webhook if one is configured. Each destination has its own queue and task, so it delays
+neither a request nor the other destination. Lines that do not fit a queue, or whose write fails, are dropped. The next
+line written to that destination has their number. No line contains a secret, a signature or a query string.
 """
 
 import base64
@@ -28,7 +28,7 @@ from cluster.limits import MIB
 from cluster.log import get_logger
 
 FILE_BYTES_MAX = 64 * MIB
-"""A larger file is set aside as `.1`, and `.1` as `.2`."""
+"""A file that reaches this size is renamed to `.1`, after `.1` is renamed to `.2`, and so on."""
 
 FILES = 5
 """Files that are kept, the current one included."""
@@ -37,10 +37,12 @@ QUEUE_MAX = 10_000
 """Lines that wait for one destination (chosen: some seconds of the busiest process)."""
 
 QUEUED_OBJECTS_MAX = 50_000
-"""Objects in all those lines (chosen: 50 of the largest DeleteObjects, about 50 MiB with the longest keys)."""
+"""Objects in all queued lines of one destination (chosen: 50 of the largest DeleteObjects, about 50 MiB with the
+longest keys).
+"""
 
 NAME_CHARS_MAX = 1200
-"""Longer names are cut. No valid one is: the ARN of an object has up to 1,101 characters."""
+"""Longer names are truncated. Every valid name fits: the ARN of an object has up to 1,101 characters."""
 
 BATCH_S = 0.5
 """How long lines are collected."""
@@ -65,8 +67,11 @@ class ObjectEntry(msgspec.Struct, omit_defaults=True):
 
 
 class Line(msgspec.Struct, omit_defaults=True):
-    """One request. Without `user` it was anonymous, or failed to authenticate with `access_key`; `decided_by` says what
-    allowed or refused it. `dropped`: lines that are missing before this one."""
+    """The line of one request.
+
+    A line without `user` is of an anonymous request, or of one that failed to authenticate with `access_key`.
+    `decided_by` says what allowed or refused the request. `dropped` counts the lines that are missing before this one.
+    """
 
     time: str
     request_id: str
@@ -121,8 +126,8 @@ class _Destination:
         self._queue: deque[Line] = deque()
         self._queued = trio.Event()
         self._queued_objects = 0
-        self._dropped = 0  # after the last line in the queue
-        self._failed = 0  # before the first one: lines of all writes since the last success
+        self._dropped = 0  # lines dropped after the last line in the queue
+        self._failed = 0  # lines of all failed writes since the last success
 
     def put_nowait(self, line: Line) -> None:
         objects = self._queued_objects + len(line.objects)
@@ -164,7 +169,7 @@ class _Destination:
 
 
 def _after_dropped(line: Line, count: int) -> Line:
-    """A copy, because the destinations share a line."""
+    """The line with `count` added to `dropped`. Makes a copy, because the destinations share a line."""
     return msgspec.structs.replace(line, dropped=line.dropped + count) if count else line
 
 
@@ -195,7 +200,10 @@ class _NoRedirects(urllib.request.HTTPRedirectHandler):
 
 
 def _post(webhook: str, lines: bytes) -> None:
-    """Raises OSError or ValueError, whose text has neither the password nor the path, which may be a secret too."""
+    """Post lines to the webhook.
+
+    Raises OSError or ValueError. Their text contains neither the password nor the path, which may be a secret too.
+    """
     url = urlsplit(webhook.rstrip())
     userinfo, _, host = url.netloc.rpartition("@")
     headers = {"content-type": "application/x-ndjson"}

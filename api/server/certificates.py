@@ -21,7 +21,7 @@ class Certificate:
         self._files = certificate, key
         self._seen = self._versions()
         self.context = self._context = tls_context(certificate, key)
-        """For listeners; its callback gives each connection the newest certificate."""
+        """The context for listeners. Its callback gives each connection the newest certificate."""
         self.context.sni_callback = self._choose
 
     def _choose(self, connection: ssl.SSLObject | ssl.SSLSocket, _name: str | None, _context: ssl.SSLContext) -> None:

@@ -2,8 +2,9 @@
 
 The application runs in the connection's task, pulls the body from the socket and pushes the response into it, so no
 buffer in between can grow. `100 Continue` is sent when the application first reads the body, and so after
-authentication and conditions. For an empty body it precedes the response, because botocore 1.29 (Debian 12) misreads
-its next response without it. A response before the body was read closes the connection.
+authentication and conditions. For an empty body, `100 Continue` is sent just before the response, because otherwise
+botocore 1.29 (Debian 12) misreads its next response. A response that is sent before the body was read closes the
+connection.
 """
 
 import math
@@ -53,7 +54,7 @@ _JOIN_BYTES_MAX = 72 * 1024
 """Head and body up to this size are sent together: a system call costs more than the copy."""
 
 _HEAD_READ_BYTES = 32 * 1024
-"""Size of a read while waiting for a head: enough for it and a small body."""
+"""Size of a read while waiting for a head: enough for the head and a small body."""
 
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BODILESS = frozenset({204, 304})
@@ -119,12 +120,12 @@ class Connection:
             await trio.aclose_forcefully(stream)
 
     def close_if_idle(self) -> None:
-        """Close it if it waits for a request and none is arriving."""
+        """Close the connection if it is waiting for a request and none is arriving."""
         if self._idle and not has_arrivals(self._transport):
             self._scope.deadline = trio.current_time() + (0 if self._had_request else FIRST_S)
 
     def close_overdue(self) -> None:
-        """Close it after a timeout: it is idle, or its request head is too slow."""
+        """Close the connection after a timeout, because it is idle or its request head is too slow."""
         self._scope.cancel()
 
     async def _one_request(self, scheme: str) -> bool:
@@ -161,13 +162,14 @@ class Connection:
             return False  # the application failed: closing shows the client that the response is incomplete
         if not exchange.close:
             return not self.stopping.is_set()
-        if scheme == "http" or not exchange.body_read:  # unread bytes would reset the response (RFC 9112 9.6)
+        # Closing with unread bytes would reset the connection, and the response could be lost (RFC 9112 9.6).
+        if scheme == "http" or not exchange.body_read:
             await lingering_close(self._stream)
         return False
 
     def _extensions(self, head: Head) -> dict[str, object]:
         found: dict[str, object] = {}
-        if head.length is not None:  # a buffer with a part of a chunk's line has no data yet
+        if head.length is not None:  # in a chunked body, buffered bytes may be only part of a size line
             found[HAS_BODY_BYTES] = self.has_bytes
         if head.minor:  # in HTTP/1.0 a truncated head would look like a response without a body
             found[LATE_HEADERS] = {}
@@ -178,7 +180,8 @@ class Connection:
     async def _head(self) -> Head | None:
         """The head of the next request; None if the connection ends or times out. Raises Refused."""
         buffer, searched = self._buffer, 0
-        if buffer:  # pipelined: neither this nor the request before may have to wait for anything
+        # Yield to other tasks: pipelined requests might otherwise run one after another without ever waiting.
+        if buffer:
             await trio.lowlevel.checkpoint()
         idle_until = trio.current_time() + self.limits.keep_alive_s
         while True:
@@ -188,7 +191,7 @@ class Connection:
                 if end >= 0:
                     self.overdue_at = math.inf
                     head = parse_head(bytes(buffer[:end]), self.limits)
-                    del buffer[: end + 4]  # not before it was parsed: a refusal reads the dialect from it
+                    del buffer[: end + 4]  # only after parsing: a refusal needs the head to choose its dialect
                     self._had_request = True
                     if self._scope.deadline != math.inf:
                         self._scope.deadline = math.inf
@@ -225,7 +228,8 @@ class Connection:
         """The next bytes from the socket; b"" at the end."""
         if self._socket is None:
             return bytes(await self._stream.receive_some(most))
-        while True:  # trio's recv tries first, which mostly fails here, and costs as much as the wait
+        # Wait first. trio's recv tries to read first, which mostly fails here and costs as much as the wait.
+        while True:
             await trio.lowlevel.wait_readable(self._socket)
             try:
                 return os.read(self._socket.fileno(), most)
@@ -361,7 +365,7 @@ class Exchange:
             if self._minor:
                 self._in_chunks = True
                 headers.append((b"transfer-encoding", b"chunked"))
-            else:  # the end of the connection marks its end
+            else:  # closing the connection marks the end of the body
                 self.close = True
         head = response_head(status, headers, _date(int(time.time())), close=self.close)
         self._response_head = self._before_response + head

@@ -1,9 +1,9 @@
 """Limits on client connections: caps, timeouts, and stalled clients.
 
-A client stalls when it reads nothing for STALL_S: a proxy with full buffers, a paused download, a paused player. That
-may last for hours, so a stalled connection must not hold resources that others need: its buffers are released, it does
-not count as a request in progress, and the connection that has stalled longest is closed first when a limit is exceeded
-or another client needs its place. The limit on concurrent requests is enforced by `api.server.asgi`.
+A client stalls when it reads nothing for STALL_S, as a proxy with full buffers, a paused download or a paused player
+does. A stall may last for hours, so a stalled connection must not hold resources that others need. Its buffers are
+released, and it does not count as a request in progress. When a limit is exceeded or a new client needs room, the
+connection that has stalled longest is closed first. `api.server.asgi` enforces the limit on concurrent requests.
 """
 
 import ssl
@@ -39,7 +39,9 @@ LINGER_S = 2.0
 """How long the rest of an unread body is discarded before the connection closes, so that the response arrives."""
 
 STALL_S = 1.0
-"""A client that reads nothing for so long is stalled (chosen: others wait 5 s for memory)."""
+"""A client that reads nothing for this long is stalled (chosen: well below the 5 s that other requests wait for
+memory).
+"""
 
 _WATCH_S = 0.5
 """Interval of the check for overdue and stalled connections."""
@@ -56,18 +58,24 @@ type add their `headers`; the first message of the body ends the head."""
 
 TAKE_BACK = "trilith.take_back"
 """ASGI extension: in a body message, a function that the server calls with the number of unsent bytes when the client
-stalls. The application sends them again with its next message. It returns roughly how much memory stays in use. The
-server no longer uses the bytes after the call, and its `send` returns when the client reads again."""
+stalls. The function returns roughly how much memory stays in use. The application sends the unsent bytes again with its
+next message. The server does not use those bytes after the call, and the server's `send` returns when the client reads
+again.
+"""
 
 TLS_PIECE_BYTES = 64 * KIB
-"""Size of the pieces that are encrypted for TLS: progress is measured in them, and one stays in memory while the client
-does not read."""
+"""Size of the pieces that are encrypted for TLS.
+
+Progress is measured in whole pieces, and one piece stays in memory while the client does not read.
+"""
 
 type Stream = trio.SocketStream | trio.SSLStream[trio.SocketStream]
 type Listener = trio.abc.Listener[trio.SocketStream] | trio.SSLListener[trio.SocketStream]
 type ErrorResponse = Callable[[TrilithError, str, HTTPScope], Response]
-"""Returns the response to an error in the dialect of the request, whose scope may be as incomplete as that of
-`http1.outline`."""
+"""Returns the response to an error, in the dialect of the request.
+
+The scope may be as incomplete as one from `http1.outline`.
+"""
 
 
 class ClientGone(OSError):
@@ -80,10 +88,10 @@ class Closable(Protocol):
     overdue_at: float
 
     def close_if_idle(self) -> None:
-        """Close it if it waits for a request."""
+        """Close the connection if it is waiting for a request."""
 
     def close_overdue(self) -> None:
-        """Close it after a timeout: it is idle, or its request head is too slow."""
+        """Close the connection after a timeout, because it is idle or its request head is too slow."""
 
 
 class Sending(Protocol):
@@ -142,7 +150,7 @@ class Stalls:
         return False
 
     def close_older(self, least_s: float) -> None:
-        """Close connections that have waited for longer."""
+        """Close the stalled connections that have waited for longer than `least_s`."""
         now = trio.current_time()
         for sending in list(self._stalled):
             if now - self._waiting[sending] > least_s:
@@ -181,8 +189,10 @@ class Connections:
         return None
 
     def refuse(self, error: TrilithError, request_id: str, client: str, head: bytes = b"") -> bytes:
-        """The whole response to a request that is refused before it reaches the application. `head`: what was
-        received."""
+        """The whole response to a request that is refused before it reaches the application.
+
+        `head` has the bytes that were received.
+        """
         self.refused[error.code] += 1
         scope = outline(head)
         response = self._error_response(error, request_id, scope)
@@ -209,8 +219,10 @@ class Connections:
         self.stalls.close_older(graceful_s)
 
     async def watch(self) -> None:
-        """Close overdue connections until cancelled. One timer for all: one per connection would cost more than
-        parsing."""
+        """Close overdue connections until cancelled.
+
+        All connections share this timer, because a timer for each would cost more than parsing the request.
+        """
         while True:
             await trio.sleep(_WATCH_S)
             now = trio.current_time()
@@ -252,8 +264,10 @@ async def lingering_close(stream: Stream) -> None:
 
 
 async def reject_connection(stream: Stream, answer: bytes) -> None:
-    """Refuse a connection over a cap without reading a request. Not over TLS: the handshake would cost more than the
-    refusal saves."""
+    """Refuse a connection that exceeds a cap, without reading a request.
+
+    A TLS connection gets no response, because the handshake would cost more than the refusal saves.
+    """
     if isinstance(stream, trio.SocketStream):
         try:
             await send_all(stream, answer, LINGER_S)

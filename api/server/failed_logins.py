@@ -1,5 +1,7 @@
-"""Slows down clients that guess keys: after some failed authentications, each further failure of the same address is
-answered later. Requests that succeed are never delayed, so others behind the same proxy are not affected.
+"""Slows down clients that guess keys.
+
+After some failed authentications, the response to each further failure from the same address is delayed. Requests that
+succeed are never delayed, so other clients behind the same proxy are not affected.
 """
 
 import ipaddress
@@ -14,16 +16,16 @@ CODES = frozenset({"InvalidAccessKeyId", "InvalidClientTokenId", "InvalidCredent
 """Errors of a request whose key or signature is wrong."""
 
 FREE = 10
-"""Failures without a delay: programs with an old key repeat their requests."""
+"""Failures that are not delayed, because programs with an outdated key retry their requests."""
 
 HALF_LIFE_S = 60.0
-"""A failure counts half after so long."""
+"""Half-life of an address's count of failures."""
 
 ADDRESSES_MAX = 10_000
 """Addresses that are remembered; the one whose last failure is oldest is forgotten first."""
 
 WAITING_MAX = 100
-"""Responses that may wait at a time, because each holds a connection. Beyond it there is no delay."""
+"""Responses that may be delayed at the same time, because each holds a connection. Further ones are not delayed."""
 
 
 class FailedLogins:
@@ -35,7 +37,7 @@ class FailedLogins:
         self._waiting = 0
 
     def slowed(self, handler: Handler) -> Handler:
-        """The handler, whose responses to failed authentications may come later."""
+        """Wrap a handler so that its responses to failed authentications are delayed."""
 
         async def handle(request: Request) -> Response:
             response = await handler(request)

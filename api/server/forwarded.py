@@ -29,7 +29,7 @@ class TrustedProxies:
         client = peer
         for text in reversed(forwarded.split(",")):
             address = _address(text.strip())
-            if address is None:  # an unusable entry hides all before it
+            if address is None:  # entries before an invalid one cannot be trusted
                 break
             client = address
             if not self._has(client):

@@ -1,8 +1,9 @@
 """Parses and writes HTTP/1.1 for a server (RFC 9110, RFC 9112). Pure.
 
-Ignored are offers to upgrade, empty lines before a request, trailers and chunk extensions. Input that two parsers may
-interpret differently is refused, because a proxy in front may be the other one (request smuggling); each refusal closes
-the connection. Own code and not `httptools`, because these rules are stricter than the RFCs, which let a server accept:
+The parser ignores offers to upgrade, empty lines before a request, trailers and chunk extensions. It refuses input that
+two parsers may interpret differently, because a proxy in front may be the other parser (request smuggling). Each
+refusal closes the connection. This module is used instead of `httptools` because its rules are stricter than the RFCs,
+which let a server accept:
 
 * a line feed alone as the end of a line, or several spaces in the request line (RFC 9112 2.2, 3)
 * control characters in a header's value (RFC 9110 5.5)
@@ -77,7 +78,7 @@ def find_head(buffer: bytearray, searched: int, limits: Limits) -> int:
     `searched` is how many bytes an earlier call has searched.
     """
     most = limits.request_head_bytes_max
-    if not searched and (end := buffer.find(b"\r\n\r\n", 0, most)) >= 0:  # as a rule it arrives at once
+    if not searched and (end := buffer.find(b"\r\n\r\n", 0, most)) >= 0:  # usually the whole head arrives at once
         return end
     if len(buffer) > most and buffer.find(b"\r\n", 0, most) < 0:
         raise Refused(

@@ -135,7 +135,7 @@ class StrictProtocol(H11Protocol):
                 await self._refuse(error)
                 break
             except h11.RemoteProtocolError as error:
-                # its messages quote the input after a colon, and it may contain a key: that part is left out
+                # h11's messages quote the input after a colon. That part is left out, because it may contain a key.
                 what = str(error).partition(":")[0].partition(" b'")[0][:120]
                 await self._refuse(Refused("BadRequest", f"not valid HTTP/1.1: {what}"))
                 break
@@ -215,7 +215,8 @@ class StrictTaskGroup(TaskGroup):
                 await _run(app, scope, receive, send)
 
         async def put(event: ASGIReceiveEvent) -> None:
-            if event["type"] == "http.disconnect":  # also the application's own last send ends up here: never wait
+            # Never wait here: the application's own last send also causes this event.
+            if event["type"] == "http.disconnect":
                 send_channel.close()
                 return
             try:

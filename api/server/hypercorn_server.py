@@ -32,7 +32,7 @@ from api.server.hypercorn_protocol import StrictProtocol, StrictTaskGroup
 from cluster.log import get_logger
 
 _SEND_IDLE_S = 60.0
-"""A client that reads nothing for so long is disconnected: this server cannot release the buffers of its response."""
+"""A client that reads nothing for this long is disconnected, because Hypercorn cannot release lent buffers."""
 
 _log = get_logger("edge")
 
@@ -57,7 +57,7 @@ class StrictServer(TCPServer):
         self._head_deadline: float | None = None
         self._read_scope = trio.CancelScope()
         self._ending = False
-        self.overdue_at = math.inf  # it has timers of its own
+        self.overdue_at = math.inf  # this class enforces its timeouts itself
 
     async def run(self) -> None:
         """Serve the connection to its end."""

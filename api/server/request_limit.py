@@ -1,9 +1,9 @@
 """How many requests an API process handles at a time: fewer while the cluster responds late.
 
-A request that fails at its deadline costs as much as one that succeeds, so an overloaded cluster must refuse some at
-once, or it serves none. A linearizable read is timed twice a second. If it is slow, the limit falls to three quarters
-of the requests in progress; then it rises again, to `limits.requests_in_flight_max` at most. A read that fails says
-nothing about the load: there may be no leader.
+A request that fails at its deadline costs as much as one that succeeds. So an overloaded cluster must refuse some
+requests at once, or it completes none. The process times a linearizable read twice a second. After a slow read the
+limit falls to three quarters of the requests in progress. After a fast read it rises, up to
+`limits.requests_in_flight_max`. A failed read is ignored, because its cause may be a missing leader and not the load.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,11 +15,10 @@ from cluster.limits import Limits, Timings
 from cluster.log import get_logger
 
 REQUESTS_MIN = 32
-"""The limit does not fall below this (chosen: enough to commit in batches), or `requests_in_flight_max` if that is
-lower."""
+"""The lowest limit, unless `requests_in_flight_max` is lower still (chosen: enough to commit in batches)."""
 
 SLOW_SHARE = 0.2
-"""A read is slow if it takes this share of `timings.metadata_deadline_s` (chosen): a request needs several."""
+"""A read is slow if it takes this share of `timings.metadata_deadline_s` (chosen: a request needs several reads)."""
 
 PROBE_S = 0.5
 
@@ -27,7 +26,7 @@ _log = get_logger("http")
 
 
 class RequestLimit:
-    """The limit of one process. `run` must be running, else it is `limits.requests_in_flight_max`."""
+    """The limit of one process. It stays at `limits.requests_in_flight_max` unless `run` is running."""
 
     def __init__(self, limits: Limits, timings: Timings) -> None:
         self.requests_max = limits.requests_in_flight_max
@@ -47,7 +46,7 @@ class RequestLimit:
             self.adapt(trio.current_time() - began, in_flight())
 
     def adapt(self, read_s: float, in_flight: int) -> None:
-        """Adapt the limit after a read that took so long."""
+        """Adapt the limit after a read that took `read_s`."""
         before = self.requests_max
         if read_s > self._slow_s:
             self.requests_max = max(self._lowest, min(before, in_flight) * 3 // 4)

@@ -24,7 +24,7 @@ _ID_STEP = 0x9E3779B97F4A7C15  # odd, so that all 2^64 values come before one re
 
 
 def request_ids() -> Iterator[str]:
-    """Endless ids of 16 hex digits from a random start: practically unique, and they reveal nothing."""
+    """Endless ids of 16 hex digits. They begin at a random value, so they are practically unique among processes."""
     start = secrets.randbits(64)
     return (f"{number & _ID_MASK:016x}" for number in itertools.count(start, _ID_STEP))
 

@@ -1,8 +1,9 @@
 """Sends responses to clients of any speed, and releases borrowed buffers while a client reads nothing.
 
-The kernel tells a dead peer from a paused one: a living peer answers window probes, a dead one is given up after
-`tcp_retries2` of them, half an hour at most (tcp(7)). TCP_USER_TIMEOUT would end both, because Linux counts the time in
-which the window is closed. Keep-alive probes are not sent while data waits.
+The kernel distinguishes a dead peer from a paused one. A paused peer answers window probes; a dead peer is dropped
+after `tcp_retries2` unanswered probes, which take half an hour at most (tcp(7)). TCP_USER_TIMEOUT would drop both,
+because Linux also counts the time in which the window is closed. Keep-alive does not help, because its probes are not
+sent while data waits.
 """
 
 import os
@@ -39,8 +40,8 @@ class Sender:
     async def send(self, own: Buffer, lent: Buffer = b"", take_back: TakeBack | None = None) -> int:
         """Send `own`, then `lent`, which belongs to a shared pool. Raises ClientGone.
 
-        If the client stalls, `take_back` is called with the number of unsent bytes of `lent`, which are no longer used
-        then. Returns that number once the client reads again, 0 if all was sent.
+        If the client stalls, `take_back` is called with the number of unsent bytes of `lent`, and those bytes are not
+        used afterwards. Returns that number once the client reads again, or 0 if everything was sent.
         """
         try:
             if self._tls is None and not lent:  # most responses are sent by this one call
@@ -95,7 +96,7 @@ class Sender:
                 return
 
     def _check(self) -> None:
-        """Raises OSError if the client is gone, so that returned bytes are not fetched again."""
+        """Raises OSError if the client is gone, so that the download does not fetch the unsent bytes again in vain."""
         error = self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         if error:
             raise OSError(error, os.strerror(error))
@@ -109,7 +110,8 @@ class Sender:
 
     def give_back(self) -> int:
         """Release lent bytes, because the client has stalled. Returns roughly how much memory stays in use."""
-        take_back, self._take_back = self._take_back, None  # once: the client may stall again during `own` bytes
+        # Call `take_back` only once, although the client may stall again while `own` is sent.
+        take_back, self._take_back = self._take_back, None
         if take_back is None:
             return self._own_bytes + (0 if self._returned else self._lent_bytes)
         self._returned = True

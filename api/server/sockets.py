@@ -19,7 +19,7 @@ _UNSENT_BYTES_MAX = 256 * KIB
 """Bytes that the kernel buffers for a client that does not read. The default of up to 4 MiB is no faster (measured),
 and too much with thousands of such clients."""
 
-_TCP_NOTSENT_LOWAT = 25  # linux/tcp.h; a Python that was built for old systems, as conda's is, lacks it
+_TCP_NOTSENT_LOWAT = 25  # from linux/tcp.h; a Python built for old systems, such as conda's, lacks the constant
 
 
 def bind(listen: str, *, shared: bool) -> socket.socket:
@@ -48,8 +48,11 @@ def bind(listen: str, *, shared: bool) -> socket.socket:
 
 
 class BatchListener(trio.abc.Listener[trio.SocketStream]):
-    """Accepts the connections that wait together. Trio's listener yields to all other tasks after each one: in a busy
-    process the last of 64 would wait for half a second."""
+    """Accepts all waiting connections in one batch.
+
+    Trio's listener yields to all other tasks after each connection. In a busy process, the last of 64 connections would
+    then wait for half a second.
+    """
 
     def __init__(self, bound: socket.socket) -> None:
         self._listener = trio.SocketListener(trio.socket.from_stdlib_socket(bound))
@@ -61,7 +64,7 @@ class BatchListener(trio.abc.Listener[trio.SocketStream]):
         """The next connection."""
         if self._left:
             self._left -= 1
-            with suppress(OSError):  # none waits; other errors come again
+            with suppress(OSError):  # no connection waits; any other error recurs in the accept below
                 return trio.SocketStream(trio.socket.from_stdlib_socket(self._bound.accept()[0]))
         self._left = _ACCEPTS_MAX
         return await self._listener.accept()

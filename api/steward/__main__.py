@@ -1,6 +1,6 @@
 """`python -P -m api.steward --config FILE --node NAME`: one steward, the background worker.
 
-Exit codes are those of `cluster.exit_codes.RoleExit`. Of several stewards one works at a time.
+Exit codes are those of `cluster.exit_codes.RoleExit`. If several stewards run, only one works at a time.
 """
 
 import argparse

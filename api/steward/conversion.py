@@ -1,8 +1,8 @@
-"""Converts the objects of a bucket after its number of copies was changed.
+"""Converts the objects of a bucket after the bucket's number of replicas has changed.
 
-Each `Convert` command moves a bounded number of references to the bucket's new scheme. It stores a cursor, from which
-another steward can continue. No data moves here: afterwards `api.steward.repair.re_replication` makes the missing
-replicas and drops the surplus ones.
+Each `Convert` command moves a bounded number of references to the bucket's new scheme. The command stores a cursor,
+from which another steward can continue. Conversion moves no data. Afterwards repair
+(`api.steward.repair.re_replication`) makes the missing replicas and drops the surplus ones.
 """
 
 from collections.abc import Callable

@@ -1,7 +1,7 @@
 """Records in the metadata since when each disk has been down.
 
-After `timings.absent_after_s` the replicas of such a disk are made elsewhere (`api.steward.repair.replica_plan`).
-Because the metadata has the time, a change of steward does not restart that wait.
+After `timings.absent_after_s`, repair recreates the replicas of such a disk on other disks
+(`api.steward.repair.replica_plan`). The metadata stores the time, so a change of steward does not restart that wait.
 
 A disk counts as up again once its daemon is reliable (`chunkd.protocol.failure_detector`). It still counts as down if
 the daemon reports a failure, or serves another disk.
@@ -30,7 +30,7 @@ class DownDisks:
         self._meta = meta
         self._nodes = nodes
         self._timings = timings
-        self._unknown: dict[bytes, float] = {}  # disks without a node, and when that was first seen
+        self._unknown: dict[bytes, float] = {}  # when each disk was first seen without a daemon
 
     def job(self, epoch: int) -> Job:
         """The job for the steward of that epoch."""
@@ -45,7 +45,7 @@ class DownDisks:
         return self._timings.reconnect_s
 
     async def note(self, epoch: int) -> None:
-        """Note the disks whose state has changed. Raises what the metadata raises."""
+        """Record each disk that has gone down or has returned. Raises the errors of the metadata client."""
         space = await self._nodes.space.read()
         states = {state.disk_id: state for state in self._nodes.status()}
         now = trio.current_time()
@@ -53,7 +53,7 @@ class DownDisks:
             if disk.state == "removed":
                 continue
             state = states.get(disk.disk_id)
-            if state is None:  # no node of the cluster has it
+            if state is None:  # no configured daemon serves this disk
                 since = self._unknown.setdefault(disk.disk_id, now)
                 is_down = now - since >= DOWN_S
             else:
@@ -71,7 +71,7 @@ class DownDisks:
         try:
             await self._meta.commit(command, deadline=trio.current_time() + self._timings.metadata_deadline_s)
         except Refused as error:
-            if error.code != "NoSuchDisk":  # it was removed meanwhile
+            if error.code != "NoSuchDisk":  # the disk was removed meanwhile
                 raise
 
 

@@ -1,29 +1,30 @@
 """Garbage collection: aborts abandoned uploads, lowers reference counts, and deletes chunks without references.
 
-A round does these in turn, in small steps. Each step may be repeated or interrupted without harm: the next round does
-what is left. The horizon z is a revision that was the newest `timings.horizon_s` ago, or a few minutes ago while a disk
-is nearly full (`api.steward.horizon`).
+A round does these three tasks in turn, in small steps. Each step may be repeated or interrupted without harm, because
+the next round does what is left. The horizon z is the revision that was the newest `timings.horizon_s` ago. While a
+disk is nearly full, z is only a few minutes old (`api.steward.horizon`).
 
 Why no referenced chunk is deleted, even if a process is paused or restarted, or a message is late or sent twice:
 
-* A daemon gets the request to delete a chunk only after `MarkGarbage` was applied, at position p of the log: the
-  horizon is z from there on, and nothing references the chunk's row at p. The daemon deletes only if every
-  acknowledgement that it ever gave for the chunk had `seen < z`. After a restart it does not know them: then a revision
-  that was read after the restart stands for all, and no earlier `seen` is above it.
+* A daemon gets the request to delete a chunk only after `MarkGarbage` was applied, at position p of the log. From p on
+  the horizon is z, and at p nothing references the chunk's row. The daemon deletes the chunk only if every
+  acknowledgement that it ever gave for the chunk had `seen < z`. A restarted daemon does not know its earlier
+  acknowledgements. In their place it uses a revision that was read after the restart, which no earlier `seen` exceeds.
 * A commit after p that references the chunk is refused unless each of its acknowledgements has `seen >= z`. So each
-  disk that it names refuses to delete under z, however late the call arrives. If the daemon deleted first, it has
-  stored the chunk again since, because it handles put, renew and delete of one chunk one at a time. The row was
-  garbage, so its holders are those disks alone; a late acknowledgement is accepted only with such a `seen` as well.
-* A commit before p that still references the chunk keeps its count above 0, and then it is not marked at p. A copy of
-  an object or a part references chunks whose count is above 0, and raises it.
-* One file serves all schemes: a disk that is a holder in a live row of another scheme is not told to delete at p, and
-  one that such a row names later has `seen >= z`.
-* `DropHolder`, which removes a deleted replica from its row, carries z too and is void if the row was referenced since
-  p. So no disk is removed from a row after it has stored the chunk again.
+  disk that the commit names refuses to delete the chunk under z, however late the call arrives. If the daemon deleted
+  first, it has stored the chunk again since, because it handles put, renew and delete of one chunk one at a time. The
+  row was garbage, so those disks are its only holders. A late acknowledgement also needs `seen >= z` to be accepted.
+* If a commit before p still references the chunk, the chunk's reference count is above 0, so the chunk is not marked at
+  p. A copy of an object or of a part references only chunks whose count is above 0, and raises that count.
+* On a disk, one file holds the chunk for all schemes. If a live row of another scheme names the disk at p, the disk
+  gets no request to delete. If such a row names the disk later, the disk's acknowledgement has `seen >= z`.
+* `DropHolder` removes a deleted replica from the chunk's row. This command also carries z, and has no effect if the row
+  was referenced since p. So a disk that has stored the chunk again is never removed from the row.
 
-None of this rests on an epoch or a clock: these only keep two stewards from doing the same work, and give writers and
-readers their time. A daemon that refuses (the chunk was put or renewed after z) is tried again under a later horizon,
-if the chunk is still garbage then; one that is down, when it is back.
+None of this depends on an epoch or a clock. Epochs only keep two stewards from doing the same work, and clocks only
+give writers and readers time to finish. A daemon refuses to delete a chunk that was put or renewed after z. The
+collector then retries under a later horizon, if the chunk is still garbage. A daemon that is down is retried when it is
+back.
 """
 
 import math
@@ -50,13 +51,13 @@ from metaraft.protocol.queries.uploads import ListStaleUploads
 from metaraft.protocol.results import GarbageChunk
 
 REFERENCES = 200
-"""References that one command removes. All other commands wait for it: with 1,000 for over 100 ms (measured)."""
+"""References that one command removes. All other commands wait meanwhile: over 100 ms for 1,000 (measured)."""
 
 MARKED = 100
-"""Chunks in one result (chosen): it is stored with its command, and has about 100 bytes for each."""
+"""Chunks in one result of `MarkGarbage` (chosen). The result is stored, and takes about 100 bytes a chunk."""
 
 DELETED = 50
-"""Chunks in one call to a daemon (chosen): each is a rename on its disk, and a command."""
+"""Chunks in one call to a daemon (chosen). Each chunk costs a rename on the disk and a metadata command."""
 
 _log = get_logger("steward")
 
@@ -81,7 +82,7 @@ class GarbageCollector:
         self._horizon = horizon
         self._timings = timings
         self._logged: dict[str, str] = {}
-        self._failed: set[bytes] = set()  # disks, in this round
+        self._failed: set[bytes] = set()  # disks whose deletion failed in this round
         self._began = -math.inf  # when the last complete round began
 
     def job(self, epoch: int) -> Job:
@@ -90,7 +91,10 @@ class GarbageCollector:
         return Job("garbage_collection", partial(self._step, epoch), period_s(self._timings, nearly_full=True))
 
     async def _step(self, epoch: int) -> float:
-        """Run a round if one is due. Steps are more frequent than rounds: a nearly full disk makes one due sooner."""
+        """Run a round if one is due.
+
+        Steps are more frequent than rounds, because a nearly full disk shortens the wait for the next round.
+        """
         round_s, now = period_s(self._timings, nearly_full=self._horizon.nearly_full), trio.current_time()
         if now >= self._began + round_s:
             tally = Tally()
@@ -104,10 +108,10 @@ class GarbageCollector:
         return min(self._began + round_s - trio.current_time(), period_s(self._timings, nearly_full=True))
 
     async def round(self, epoch: int, tally: Tally) -> None:
-        """Do all that can be done now, counted into `tally`.
+        """Run one round, and count its work in `tally`.
 
-        Raises Refused (StaleSteward) when another process is the steward, and what the metadata raises; what was done
-        by then is not undone.
+        Raises Refused (StaleSteward) when another process is the steward, and the errors of the metadata client. An
+        error does not undo the work before it.
         """
         await self._abort_abandoned(epoch, tally)
         await self._dereference(epoch, tally)
@@ -116,7 +120,9 @@ class GarbageCollector:
     # ---- uploads and references
 
     async def _abort_abandoned(self, epoch: int, tally: Tally) -> None:
-        """As S3's AbortIncompleteMultipartUpload: the age of an upload counts, not its last part."""
+        """Abort uploads by the time of their creation, not of their last part, as AbortIncompleteMultipartUpload does
+        in S3.
+        """
         now_ms = self._meta.state_time_ms
         if not now_ms:
             return
@@ -150,8 +156,11 @@ class GarbageCollector:
     # ---- chunks
 
     async def _delete(self, epoch: int, tally: Tally) -> None:
-        """Mark garbage, and delete it and what was marked before. The horizon in force is as good as one from the
-        samples: with it a new steward continues the work of the one before."""
+        """Mark garbage, and delete all marked chunks, also those of earlier rounds.
+
+        The horizon in the metadata is as valid as one from the samples. A new steward uses that horizon to continue the
+        work of the previous steward.
+        """
         self._failed.clear()
         space = await self._nodes.space.read()
         horizon = max(space.horizon, self._horizon.at(self._meta.state_time_ms))
@@ -174,7 +183,7 @@ class GarbageCollector:
             async with throttled():
                 gone = await self._delete_chunks(node, batch, horizon)
                 if gone is None:
-                    self._failed.add(disk_id)  # skipped until the next round: the others do not wait for it
+                    self._failed.add(disk_id)  # skipped until the next round, so that other disks do not wait
                     tally.waiting += len(batch)
                     continue
                 tally.deleted += len(gone)
@@ -200,7 +209,7 @@ class GarbageCollector:
     # ---- commands
 
     async def _commit_all(self, commands: Iterable[DropHolder]) -> None:
-        """Commit concurrently, in any order. Raises one of the errors, when all have ended."""
+        """Commit concurrently, in any order. If commands fail, raises one of their errors after all have ended."""
         errors: list[TrilithError] = []
 
         async def commit(command: DropHolder) -> None:

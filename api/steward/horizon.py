@@ -1,11 +1,12 @@
-"""Which revision is old enough to be the horizon. Pure.
+"""Chooses the horizon: the revision below which garbage may be deleted. Pure.
 
 The horizon trails the newest revision by `timings.horizon_s` of state time, or, while a disk is nearly full, by
-`timings.horizon_full_s`. The age of a revision is known only from samples: each is a state time and the newest revision
-at about that time.
+`timings.horizon_full_s`. The age of a revision is known only from samples. A sample is a state time and the newest
+revision at about that time.
 
-The shorter time applies only to revisions that were noted since the disk became nearly full. So writers, which see the
-same status of the disk, have all of that time to renew the chunks that they stored before (`api.data.pending_chunks`).
+The shorter time applies only to revisions that were sampled after the disk became nearly full. Writers see the same
+status of the disk. So they have the whole shorter time to renew the chunks that they stored earlier
+(`api.data.pending_chunks`).
 """
 
 from bisect import bisect_right
@@ -15,23 +16,25 @@ from operator import itemgetter
 from cluster.limits import Timings
 
 SAMPLES = 60
-"""Rounds of garbage collection within the horizon's time (chosen)."""
+"""Rounds of garbage collection within `timings.horizon_s` (chosen)."""
 
 SAMPLES_FULL = 12
-"""Rounds, and samples, within the shorter time (chosen)."""
+"""Rounds, and samples, within `timings.horizon_full_s` (chosen)."""
 
 PERIOD_S_MIN = 1.0
 """Shortest time between two rounds of garbage collection, however short the horizon is (chosen)."""
 
 
 def full_s(timings: Timings) -> float:
-    """By how much the horizon trails while a disk is nearly full."""
+    """Seconds by which the horizon trails the newest revision while a disk is nearly full."""
     return min(timings.horizon_s, timings.horizon_full_s)
 
 
 def period_s(timings: Timings, *, nearly_full: bool) -> float:
-    """Seconds from the start of one round of garbage collection to the next. Samples are as frequent as rounds while a
-    disk is nearly full."""
+    """Seconds from the start of one round of garbage collection to the next.
+
+    Samples are always taken at the period for a nearly full disk.
+    """
     period = timings.horizon_s / SAMPLES
     return max(PERIOD_S_MIN, min(period, full_s(timings) / SAMPLES_FULL) if nearly_full else period)
 
@@ -40,7 +43,7 @@ class Horizon:
     """Samples of the newest revision, as far back as they are needed."""
 
     def __init__(self, behind_ms: int, full_behind_ms: int | None = None) -> None:
-        """`full_behind_ms`: by how much it trails while a disk is nearly full; None: by no less."""
+        """`full_behind_ms` replaces `behind_ms` while a disk is nearly full. None means the same as `behind_ms`."""
         self._behind_ms = behind_ms
         self._full_behind_ms = behind_ms if full_behind_ms is None else full_behind_ms
         self._full_since_ms: int | None = None
@@ -52,7 +55,7 @@ class Horizon:
         return self._full_since_ms is not None
 
     def note(self, state_time_ms: int, revision: int, *, nearly_full: bool = False) -> None:
-        """Add a sample. A time before the last one (estimates differ) counts as the last one."""
+        """Add a sample. State times are estimates, so a time before that of the last sample is raised to match it."""
         if self._samples:
             state_time_ms = max(state_time_ms, self._samples[-1][0])
         if not nearly_full:
@@ -64,7 +67,7 @@ class Horizon:
             self._samples.popleft()  # the next one is old enough already
 
     def at(self, state_time_ms: int) -> int:
-        """The newest revision that was noted long enough before; 0 if none was."""
+        """The newest sampled revision that is old enough to be the horizon, or 0 if there is none."""
         until_ms = state_time_ms - self._behind_ms
         if self._full_since_ms is not None and self._full_since_ms <= state_time_ms - self._full_behind_ms:
             until_ms = max(until_ms, state_time_ms - self._full_behind_ms)

@@ -1,7 +1,7 @@
-"""The steward's lease: acquired when it is free, renewed while the work runs; the work ends when it is lost.
+"""The steward's lease. A process acquires the lease when it is free, and works until it loses the lease.
 
-No clock can rule out that two processes take themselves for the holder at the same time, and none needs to: commands of
-a replaced one are refused by their epoch (`metaraft.protocol.commands.steward.AcquireLease`).
+No clock can prevent two processes from acting as the holder at the same time, and safety does not depend on one. The
+metadata refuses the commands of a replaced steward by their epoch (`metaraft.protocol.commands.steward.AcquireLease`).
 """
 
 from collections.abc import Awaitable, Callable
@@ -16,7 +16,7 @@ from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS
 
 RENEW_S = STEWARD_LEASE_MS / 1000 / 3
-"""Two renewals may fail before the lease ends. Processes that wait for it try as often."""
+"""Two renewals may fail before the lease ends. A process that waits for the lease retries at the same interval."""
 
 _log = get_logger("steward")
 
@@ -30,8 +30,10 @@ class StewardLease:
         self._timings = timings
 
     async def hold(self, work: Callable[[int], Awaitable[None]]) -> None:
-        """Acquire the lease and run `work(epoch)`, in a loop. The work is cancelled when the lease is lost; it returns
-        if it learns of that first."""
+        """Acquire the lease and run `work(epoch)`, in a loop.
+
+        The work is cancelled when the lease is lost. If `work` notices the loss first, it returns.
+        """
         while True:
             epoch = await self._acquire()
             _log.info("lease_acquired", epoch=epoch)

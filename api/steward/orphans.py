@@ -1,19 +1,19 @@
 """Deletes orphans: replicas on a disk that no row names, once they are old enough.
 
-Orphans come from writes that ended before their commit, and from late replicas that no process was left to report. A
-replica also becomes an orphan when its garbage chunk is referenced again without that disk. The sweep lists the chunks
-of each daemon, and looks each one up in the metadata.
+Orphans come from writes that ended before their commit, and from late replicas whose writer ended before it reported
+them. A replica also becomes an orphan when its garbage chunk is referenced again without that disk. The sweep lists the
+chunks of each daemon, and looks each one up in the metadata.
 
-An orphan of a referenced chunk is kept while that chunk has too few replicas. The steward then adds it to the chunk's
-row (`api.steward.repair.replicas`). This happens after restoring an older backup, whose rows name the disks of that
-time.
+An orphan of a referenced chunk is kept while that chunk has too few replicas. The steward then adds the orphan to the
+chunk's row (`api.steward.repair.replicas`). This happens after restoring an older backup, whose rows name the disks of
+that time.
 
-Why no replica is deleted that a row names, or will name: the metadata reads that no row names the disk for the chunk
-together with the space's horizon H, which is in force then. A row can name the disk later only through an
-acknowledgement with `seen >= H` (a commit, or a late acknowledgement, with another one is void), and the daemon deletes
-only chunks whose every acknowledgement had `seen < H`. A writer that is still active renews its chunks and so keeps
-them; if it did not renew them in time, its commit is refused with PutAgain. A daemon on another disk than the one that
-the query was about refuses.
+The sweep deletes no replica that a row names or will name. One query reads both the space's current horizon H and the
+fact that no row names the disk for the chunk. A row can name the disk later only through an acknowledgement with `seen
+>= H`, because the metadata accepts no older one, in a commit or as a late acknowledgement. The daemon deletes a chunk
+only if each of its acknowledgements had `seen < H`. An active writer renews its chunks and so keeps them. If the writer
+renews too late, its commit is refused with PutAgain. A daemon refuses to delete if it serves another disk than the one
+in the query.
 """
 
 import math
@@ -39,8 +39,11 @@ PAGE = 500
 """Chunks in one step (chosen): some milliseconds of a daemon's time and of the leader's."""
 
 HORIZONS = 4
-"""A disk is swept once in so many times `timings.horizon_s` (chosen): nothing younger than that is deleted anyway. One
-that is nearly full is swept again after `timings.horizon_full_s`: failed uploads may be what has filled it."""
+"""Interval between the sweeps of a disk, in multiples of `timings.horizon_s` (chosen).
+
+An orphan younger than the horizon is not deleted anyway. A nearly full disk is swept again after
+`timings.horizon_full_s`, because failed uploads may have filled it.
+"""
 
 _log = get_logger("steward")
 
@@ -84,7 +87,7 @@ class OrphanSweep:
         statuses = [state.status for state in self._nodes.status() if state.disk_id == node.disk_id]
         quarantined = [replica.chunk_id for status in statuses if status is not None for replica in status.bad]
         deleted = 0
-        for batch in batched(quarantined, PAGE, strict=False):  # the daemon does not list them
+        for batch in batched(quarantined, PAGE, strict=False):  # `list` omits quarantined replicas
             async with throttled():
                 deleted += await self._delete_orphans(node, batch)
         after, more = b"", True

@@ -1,1 +1,1 @@
-"""Changes of what buckets and objects say about access: policies, ACLs, ownership, public access block."""
+"""Changes the access settings of buckets and objects: policies, ACLs, ownership, public access block."""

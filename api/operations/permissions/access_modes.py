@@ -1,7 +1,8 @@
 """Access modes: who may list and read a bucket, in one word. Pure.
 
 A mode is one statement of the bucket's policy, recognised by its whole content. All other statements of the policy are
-kept, byte for byte. They and ACLs can open the bucket whatever its mode is, so a mode is always reported with them.
+kept, byte for byte. Those statements and ACLs can make the bucket public in any mode, so a report of the mode also
+lists them.
 """
 
 from collections.abc import Iterator
@@ -19,8 +20,10 @@ _SIDS: dict[AccessMode, str] = {"public-read": "PublicRead", "authenticated-read
 
 
 class Exposure(msgspec.Struct, frozen=True):
-    """Something besides the mode that makes a bucket public, and how to end that. Not `certain`: it depends on the
-    objects, which are not read."""
+    """A statement or ACL that makes a bucket public apart from its mode, and the remedy.
+
+    `certain` is false if the exposure depends on the ACLs of objects, which the report does not read.
+    """
 
     by: str
     remedy: str
@@ -28,7 +31,7 @@ class Exposure(msgspec.Struct, frozen=True):
 
 
 class AccessReport(msgspec.Struct, frozen=True, omit_defaults=True):
-    """The access mode of a bucket. `other_statements`: how many more its policy has."""
+    """The access mode of a bucket. `other_statements` counts the policy's statements besides that of the mode."""
 
     access: AccessMode
     other_statements: int
@@ -59,7 +62,7 @@ def _by_acls(rules: Rules, bucket: str) -> Iterator[Exposure]:
     if grants := public_grants(rules.acl):
         granted = ", ".join(f"{grant.permission} for {grant.grantee.rpartition('/')[2]}" for grant in grants)
         yield Exposure(f"its ACL ({granted})", f"`aws s3api put-bucket-acl --bucket {bucket} --acl private`")
-    flags = {  # the call replaces all four
+    flags = {  # put-public-access-block replaces all four flags
         "BlockPublicAcls": True,
         "IgnorePublicAcls": True,
         "BlockPublicPolicy": rules.block.block_policy,
@@ -102,7 +105,7 @@ def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgs
         found = _mode_of(raw, bucket)
         if found is None:
             others.append(raw)
-        elif mode != "public-read":  # the wider one of two
+        elif mode != "public-read":  # if the policy has both modes, the wider one counts
             mode = found
     return mode, others
 

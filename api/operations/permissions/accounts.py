@@ -1,5 +1,7 @@
-"""Finds the accounts, users and roles that policies and ACLs name, so that nothing is granted to somebody who does not
-exist and whose name may be taken later."""
+"""Finds the accounts, users and roles that policies and ACLs name.
+
+A grant to a principal that does not exist must be refused, because somebody else could take that name later.
+"""
 
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
@@ -22,7 +24,7 @@ _ABSENT = ("NoSuchUser", "NoSuchEntity")
 
 @dataclass(frozen=True, slots=True)
 class Accounts:
-    """Finds accounts. `root` is the canonical id of the operator's."""
+    """Finds accounts. `root` is the canonical id of the operator's account."""
 
     meta: Metadata
     root: str
@@ -49,8 +51,11 @@ class Accounts:
             return None
 
     async def bind(self, policy: Policy, call: Call) -> Policy:
-        """The policy, bound to the users and roles that have its names now. Raises Refused (MalformedPolicy) if a
-        principal does not exist. Services, identity providers and federated users are not looked up."""
+        """Bind a policy to the users and roles that have the names of its principals now.
+
+        Raises Refused (MalformedPolicy) if a principal does not exist. Services, identity providers and federated users
+        are not looked up.
+        """
         principals = sorted(policy.principals)
         accounts = {account_id(self.root): self.root, account_id(call.principal.name): call.principal.name}
         wanted = {name: number for name in principals if (number := _account_in(name))}

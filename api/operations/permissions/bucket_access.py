@@ -1,6 +1,7 @@
-"""What a bucket says about access: read and change it.
+"""Reads and changes the access rules of a bucket: policy, ACL, ownership and public access block.
 
-A change is checked against the other rules of the bucket. If they change before the commit, it is checked again.
+A change is checked against the other rules of the bucket. If those rules change before the commit, the check is
+repeated.
 """
 
 from codecs import BOM_UTF8
@@ -41,10 +42,10 @@ from metaraft.protocol.iam.model import (
 from metaraft.protocol.queries.buckets import BucketAccessFound
 
 CONFIRM_REMOVAL = "x-amz-confirm-remove-self-bucket-access"
-"""The header with which a client accepts that it may not change the policy again."""
+"""The header by which a client confirms a policy that would keep the client from changing the policy again."""
 
 POLICY_BODY_BYTES_MAX = 4 * TEXT_BYTES_MAX
-"""A policy may be in UTF-32."""
+"""Four bytes for each character, because a policy may be sent in UTF-32."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +61,7 @@ class BucketAccess:
         return bucket_rules(await self._read(bucket, call))
 
     async def _read(self, bucket: str, call: Call) -> BucketAccessFound:
-        """Members at level 1 may not know access rules, and have none."""
+        """Read the bucket and its rules. A cluster at level 1 has no rules, and its members may not know the query."""
         if self.authorizer.has_rules:
             return await self.buckets.access(bucket, call)
         return BucketAccessFound((await self.buckets.find(bucket, call)).bucket, {}, 0)
@@ -85,10 +86,12 @@ class BucketAccess:
     async def check_policy(
         self, bucket: str, document: bytes, call: Call, context: Context, *, confirmed: bool = False
     ) -> Policy:
-        """The policy, if the caller could set it. `confirmed`: also one that does not allow the caller to change it
-        again. Raises Refused (MalformedPolicy; AccessDenied if it is public and the bucket blocks that, or locks the
-        caller out)."""
-        await self.authorizer.check(bucket, call, lambda _: None)  # that there is one
+        """Parse a policy, and check that the caller could set it.
+
+        Raises Refused: MalformedPolicy; AccessDenied if the policy is public and the bucket blocks public policies, or
+        if the caller could not change the policy again. `confirmed` turns that last check off.
+        """
+        await self.authorizer.check(bucket, call, lambda _: None)  # only checks that the bucket exists
         policy = await self.accounts.bind(parse(document, "bucket", bucket), call)
 
         def accept(rules: Rules) -> None:
@@ -113,7 +116,8 @@ class BucketAccess:
     async def set_mode(self, bucket: str, mode: AccessMode, call: Call) -> AccessReport:
         """Change the access mode. Raises Refused (AccessDenied if the bucket blocks public access; MalformedPolicy if
         the policy gets too large; LevelTooLow), Unavailable (AccessChanged)."""
-        before = (await self.rules(bucket, call)).policy  # not from the cache: there may be no commit to confirm it
+        # Bypass the cache: if nothing changes, no commit follows that would detect a stale policy.
+        before = (await self.rules(bucket, call)).policy
         document = with_mode(None if before is None else before.text, bucket, mode)
         policy = None if document is None else parse(document, "bucket", bucket)
         if policy is not None and before is not None and before.incarnations:
@@ -135,8 +139,10 @@ class BucketAccess:
     # ---- ACL, ownership, public access block
 
     async def set_acl(self, bucket: str, acl: Acl, call: Call) -> None:
-        """Replace the ACL of the bucket; one without effect is not stored. Raises Refused as `accept_acl`, and
-        LevelTooLow."""
+        """Replace the ACL of the bucket. Under BucketOwnerEnforced an ACL has no effect, and is not stored.
+
+        Raises Refused as `accept_acl` does, and LevelTooLow.
+        """
         rules = await self.authorizer.check(bucket, call, partial(accept_acl, acl=acl))
         if rules.ownership != "BucketOwnerEnforced":
             await self._set(bucket, BUCKET_ACL, encode_setting(acl), call)
@@ -171,7 +177,10 @@ class BucketAccess:
         await self._set(bucket, BUCKET_PUBLIC_ACCESS_BLOCK, value, call)
 
     async def _set(self, bucket: str, setting: str, value: bytes | None, call: Call) -> None:
-        """Members at level 1 would store a setting, and not enforce it."""
+        """Store or remove a rule.
+
+        Storing is refused at level 1, where members would keep the rule but not enforce it.
+        """
         if value is not None and not self.authorizer.has_rules:
             message = "access rules can be set from feature level 2 on; `trilith level --raise` raises it"
             raise Refused("LevelTooLow", message)
@@ -179,8 +188,11 @@ class BucketAccess:
 
 
 def accept_acl(rules: Rules, acl: Acl) -> None:
-    """Raises Refused: AccessControlListNotSupported if the bucket has no ACLs and the list is not the owner's own,
-    AccessDenied if it is public and the bucket blocks that."""
+    """Check that a bucket accepts an ACL.
+
+    Raises Refused: AccessControlListNotSupported if the bucket has ACLs turned off and `acl` is not just the owner's
+    own; AccessDenied if `acl` is public and the bucket blocks public ACLs.
+    """
     if not accepts_acl(rules.ownership, rules.owner, acl):
         message = "The bucket does not allow ACLs: its owner owns all objects in it (BucketOwnerEnforced)"
         raise Refused("AccessControlListNotSupported", message)
@@ -198,7 +210,7 @@ def _blocked(how: str) -> Refused:
 
 
 def _may_change(policy: Policy, bucket: str, rules: Rules, call: Call, context: Context) -> bool:
-    """Whether the caller could replace the policy, too."""
+    """Whether the caller could still replace the policy once it is in force."""
     changed = replace(rules, policy=policy)
     arn = f"arn:aws:s3:::{bucket}"
     return decide(call.principal.caller, "s3:PutBucketPolicy", arn, context.facts(), changed).allowed
@@ -209,8 +221,10 @@ def _stored(policy: Policy | None) -> str | None:
 
 
 def _as_sent(document: bytes, policy: Policy) -> bytes:
-    """The document as it was sent, without a byte-order mark, which JSON parsers refuse. The policy's own text, if that
-    is not UTF-8, or is padded beyond the size limit."""
+    """The document as it was sent, but without a byte-order mark, which JSON parsers refuse.
+
+    Returns `policy.text` instead if the document is not UTF-8, or is padded beyond the size limit.
+    """
     document = document.removeprefix(BOM_UTF8)
     try:
         document.decode()

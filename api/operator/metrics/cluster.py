@@ -115,6 +115,6 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
 
 
 def of_usage(found: Mapping[str, UsageFound]) -> Iterator[Metric]:
-    """The metrics of buckets by name; that of all has an empty name."""
+    """The usage metrics. `found` maps bucket names to their usage, and the empty name to the total."""
     yield from gauges((), _USAGE, [((), found[""])] if "" in found else [])
     yield from gauges(("bucket",), _BUCKET_USAGE, [((name,), one) for name, one in found.items() if name])

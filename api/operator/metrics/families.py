@@ -1,7 +1,7 @@
 """Converts what is known about API processes and their host to metric families.
 
-Names follow https://prometheus.io/docs/practices/naming/. Labels have names of nodes, operations and error codes,
-never text of clients.
+Names follow https://prometheus.io/docs/practices/naming/. Labels contain names of nodes, operations and error codes,
+never text that a client sent.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -16,7 +16,7 @@ from api.operator.metrics.process import Durations, Port, ProcessMetrics
 _BOUNDS = (*map(str, DURATIONS_S), "+Inf")
 
 type Row[T] = tuple[str, str, Callable[[T], float | None]]
-"""A metric of things of one kind: its name, its help, and the value of one, None if it has none."""
+"""The definition of a metric: its name, its help text, and a function that returns an item's value or None."""
 
 _PORTS: tuple[Row[Port], ...] = (
     ("trilith_http_requests_in_progress", "Requests in progress.", lambda port: port.requests),
@@ -43,7 +43,7 @@ _RESOURCES: tuple[Row[ProcessFacts], ...] = (
 def gauges[T](
     labels: tuple[str, ...], table: Iterable[Row[T]], items: Collection[tuple[tuple[str, ...], T]]
 ) -> Iterator[Metric]:
-    """The gauges of a table for these items, each with the values of its labels."""
+    """One gauge for each row of `table`. Each of `items` is the values of the labels, and the item to measure."""
     for name, text, value_of in table:
         family = GaugeMetricFamily(name, text, labels=labels)
         for values, item in items:
@@ -60,7 +60,10 @@ def states(
     possible: Iterable[str],
     present: Iterable[tuple[tuple[str, ...], str]],
 ) -> Metric:
-    """Whether each item is in each possible state, which is the last label."""
+    """A gauge that is 1 for an item's present state and 0 for the other possible states.
+
+    The state is the last label.
+    """
     family = GaugeMetricFamily(name, text, labels=labels)
     for item, state in present:
         for one in dict.fromkeys((*possible, state)):
@@ -69,7 +72,7 @@ def states(
 
 
 def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]:
-    """The metrics of the API processes; None: one does not respond."""
+    """The metrics of the API processes. `found` has None for a process that does not respond."""
     responds: Row[ProcessMetrics | None] = (
         "trilith_api_up",
         "Whether the API process responds; without that its metrics are missing.",

@@ -1,11 +1,11 @@
 """`GET /metrics`: the metrics of the API processes behind this port, of their host and of the cluster.
 
-It needs the root key, or a token that permits nothing else: `Authorization: Bearer TOKEN`, or HTTP Basic with the token
-as password. That is the token in `metrics.token_file`, or one that is derived from a cluster key, and so valid on all
-hosts. The files are read for each request, so a new token is valid at once.
+The request needs the root key, or a token that permits nothing else: `Authorization: Bearer TOKEN`, or HTTP Basic with
+the token as password. The token is either the one in `metrics.token_file`, or one derived from a cluster key, which is
+valid on all hosts. The files are read for each request, so a new token is valid at once.
 
-The format is Prometheus' text format, or OpenMetrics if the client accepts it. It is written in a thread: that takes
-some milliseconds.
+The format is Prometheus' text format, or OpenMetrics if the client accepts it. A thread renders the response, because
+that takes some milliseconds.
 """
 
 import contextlib
@@ -58,7 +58,7 @@ class Metrics:
         self._logged = ""
 
     async def has_token(self, message: Request) -> bool:
-        """Whether a request asks for the metrics with a valid token. If so, that is noted for the logs."""
+        """Whether a request asks for the metrics with a valid token. If so, records operation and user for the logs."""
         if message.path != b"/metrics":
             return False
         try:
@@ -115,7 +115,7 @@ class Metrics:
     def _rendered(
         self, accept: str, processes: dict[str, ProcessMetrics | None], facts: StatusFacts, usage: dict[str, UsageFound]
     ) -> tuple[bytes, str]:
-        # Imported at the first scrape: it takes as long as a third of the start of this process.
+        # Imported at the first scrape, because the import takes a third as long as the start of this process.
         from prometheus_client.core import Metric
         from prometheus_client.exposition import choose_encoder
         from prometheus_client.registry import Collector

@@ -1,6 +1,6 @@
-"""What the metrics say about this host: its processes by their pid files, and when its certificates expire.
+"""Metrics of this host: the resources of its processes, found by their pid files, and the expiry of its certificates.
 
-Source: proc(5). Blocking: for a thread.
+Source: proc(5). These functions block, so call them in a thread.
 """
 
 import os
@@ -32,8 +32,10 @@ class ProcessFacts:
 
 
 def processes(config: Config, own_name: str) -> Iterator[ProcessFacts]:
-    """The processes of the cluster on this host. Those that are not run by `trilith up` have no pid file, except for
-    this one they are left out."""
+    """The processes of the cluster on this host.
+
+    A process that `trilith up` did not start has no pid file and is left out, unless it is this process.
+    """
     run = config.path(config.run)
     for node in config.nodes:
         pid = os.getpid() if node.name == own_name else read_pid(run / f"{node.name}.pid")
@@ -41,12 +43,12 @@ def processes(config: Config, own_name: str) -> Iterator[ProcessFacts]:
             try:
                 yield _process(node.name, Path("/proc", str(pid)))
             except (OSError, ValueError):
-                continue  # it has just ended
+                continue  # the process has just ended
 
 
 @cache
 def _booted_s() -> int:
-    """When the machine was started. The kernel counts all interrupts for this file."""
+    """When the machine was started. Cached, because the kernel sums all interrupts for each read of this file."""
     return int(Path("/proc/stat").read_bytes().partition(b"\nbtime ")[2].split()[0])
 
 
@@ -65,8 +67,11 @@ def _process(name: str, folder: Path) -> ProcessFacts:
 
 
 def certificates(config: Config) -> Iterator[tuple[str, float]]:
-    """The certificates on this host, and when each expires (Unix time): `https` those of the API processes, and those
-    with which the nodes know each other."""
+    """The certificates on this host, and when each expires (Unix time).
+
+    A name that ends in `https` is the HTTPS certificate of an API process. The others authenticate the nodes to each
+    other.
+    """
     for node in config.api:
         if node.tls_cert:
             yield from _expiry(f"{node.name} https", config.path(node.tls_cert))

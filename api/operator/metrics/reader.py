@@ -20,7 +20,7 @@ def metrics_reader(
     nodes: Nodes,
     events: Events,
 ) -> Callable[[], ProcessMetrics]:
-    """A function that returns the present metrics. `ports` are by name, and may still be added."""
+    """A function that returns the present metrics. `ports` is keyed by name, and the caller may add ports later."""
     program = version("trilith")
 
     def read() -> ProcessMetrics:

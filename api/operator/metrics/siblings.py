@@ -1,9 +1,9 @@
 """The metrics of all API processes that share an operator port.
 
-The kernel gives each connection to one of them, so a scrape meets only one, and another one the next time. Therefore
-each serves its metrics to the others on a Unix socket, and a response has those of all, labelled by process: sums are
-right, and no counter seems to decrease. A process that does not respond is reported as down, and its series are
-missing until it does; then they begin with its own counts.
+The kernel gives each connection to any one of these processes, so successive scrapes reach different processes.
+Therefore each process serves its metrics to the others on a Unix socket. A response has the metrics of all, labelled by
+process, so sums are right and no counter seems to decrease. A process that does not respond is reported as down, and
+its series are missing. When it responds again, its series resume with its own counts.
 """
 
 import socket
@@ -26,7 +26,7 @@ TIMEOUT_S = 2.0
 """A sibling that takes longer counts as down (chosen: Prometheus waits for ten seconds)."""
 
 BYTES_MAX = 4 * MIB
-"""Of the response of a sibling, which has some ten kilobytes."""
+"""The largest response that is read from a sibling. A usual one has some tens of kilobytes."""
 
 _ACCEPT_PAUSE_S = 0.1
 """Pause after the process ran out of file descriptors."""
@@ -115,7 +115,7 @@ class Siblings:
         return self._names
 
     def _find_others(self) -> tuple[str, ...]:
-        """The other API processes of this host with the same listener. They may have to be looked up in the DNS."""
+        """The other API processes of this host with the same listener. May block on a DNS lookup."""
         listens = {node.name: node.operator_listen for node in self._config.api}
         same = [name for name, listen in listens.items() if listen == listens[self._me.name] and name != self._me.name]
         if not same:

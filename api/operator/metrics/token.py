@@ -1,7 +1,8 @@
 """The token with which Prometheus reads the metrics of all hosts.
 
-It is derived from the cluster key, which each host with an API has, and does not reveal that key. An API accepts the
-token of each key in its file, so scrapes go on while the cluster key is replaced, until the former key is removed.
+The token is derived from the cluster key, which each host with an API has, and does not reveal that key. An API process
+accepts the token of every key in its key file. So scrapes keep working while the cluster key is replaced, until the
+former key is removed.
 """
 
 from blake3 import blake3
@@ -10,7 +11,7 @@ from cluster.config import Config
 from cluster.identity import read_cluster_keys
 
 PREFIX = "cluster-"
-"""Distinguishes a derived token from one that was chosen or is random, which must never be overwritten."""
+"""Marks a derived token. A token without this prefix was chosen or is random, and must never be overwritten."""
 
 _CONTEXT = "trilith 2026 metrics token v1"
 

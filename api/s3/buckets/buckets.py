@@ -25,7 +25,7 @@ from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket
 
 BUCKETS_LISTED_MAX = 10_000
-"""In one response (S3: ListBuckets, max-buckets)."""
+"""The most buckets in one response (S3: ListBuckets, max-buckets)."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,8 +1,8 @@
 """Listings of a bucket: objects (ListObjects and ListObjectsV2), versions, and multipart uploads.
 
 A page is truncated if and only if entries follow, or if it ended early because it had to scan too many rows. In the
-second case it always has its next marker, even where S3 omits it: a page without entries has no last key to use
-instead.
+second case the page always has a next marker, even where S3 omits one, because the page may be empty and so have no
+last key to continue from.
 """
 
 from dataclasses import dataclass, replace
@@ -67,7 +67,7 @@ class ListingHandlers:
         page = await self.listing.page(bucket, parameters.prefix, parameters.delimiter, after, parameters.limit, call)
         if page.next_after is None or not _is_full(parameters, page) or page.next_after == _last(page):
             return page
-        # The page has scanned rows after its last entry that are not entries. Perhaps no entry follows at all.
+        # After its last entry the page scanned only rows that are not entries. Check whether any entry follows at all.
         ahead = await self.listing.page(bucket, parameters.prefix, parameters.delimiter, page.next_after, 1, call)
         follows = ahead.objects or ahead.prefixes or ahead.next_after is not None
         return page if follows else replace(page, next_after=None)
@@ -125,9 +125,9 @@ def _next_marker(parameters: ListParameters, page: Page) -> str | None:
 def _without_last_null(found: VersionsFound) -> VersionsFound:
     """The page, without its last version if that is a null version with newer versions of the same key before it.
 
-    The marker of a null version is only `null`. By the next request that can be another version or none, and then the
-    newer versions would be listed again. If the null version is the latest, that does no harm. A page keeps at least
-    one entry.
+    The marker of a null version is just `null`. By the next request, that marker may name another version or none, and
+    the newer versions would then be listed again. This does no harm if the null version is the latest. A page keeps at
+    least one entry.
     """
     if found.next_after is None or len(found.versions) < 2:
         return found

@@ -25,7 +25,7 @@ from api.s3.protocol.unsupported_headers import STORAGE_CLASS
 from cluster.errors import Refused
 
 ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
-"""In the order of the document."""
+"""The attributes, in the order in which the response has them."""
 
 _HEADER = "x-amz-object-attributes"
 

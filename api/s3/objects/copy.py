@@ -1,8 +1,8 @@
 """CopyObject: creates an object that shares the data of another one.
 
 Metadata and tags are copied too, unless a directive replaces them with those of the request; the redirect location is
-never copied. A copy of an object onto itself must change something. Another checksum algorithm takes longer, because
-then the data is read.
+never copied. A copy of an object onto itself must change something. A copy that asks for another checksum algorithm
+takes longer, because it must read the data.
 """
 
 from collections.abc import Mapping
@@ -95,7 +95,7 @@ class CopyHandler:
         )
 
     async def _check_source(self, source: Source, request: S3Request) -> dict[str, str]:
-        """The tags of the source. Raises Refused (InvalidRequest) if it is too large for one request.
+        """The tags of the source. Raises Refused (InvalidRequest) if the source is too large for one request.
 
         A missing source is no error here: this request may be a retry whose first attempt has copied it.
         """

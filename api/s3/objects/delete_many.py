@@ -29,10 +29,10 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
 
 KEYS_MAX = 1000
-"""S3: DeleteObjects."""
+"""The most entries in one request (S3: DeleteObjects)."""
 
 CONCURRENT_DELETES = 16
-"""Per request: enough to fill a batch in the log, and few enough not to delay other requests (chosen)."""
+"""Concurrent deletes of one request (chosen): enough to fill a batch in the log, too few to delay other requests."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,9 +78,10 @@ class DeleteObjectsHandler:
     ) -> None:
         for group in groups:
             for entry in group:
-                # With a common authority, a change of the rules that refuses one entry would refuse all.
+                # Each entry gets its own `Authority`. With a shared one, a change of the rules that refuses one entry
+                # would refuse all.
                 call = replace(request.call, authority=Authority(), notes=Notes())
-                code = "OutcomeUnknown"  # if it is cancelled
+                code = "OutcomeUnknown"  # the audit log gets this code if the delete is cancelled
                 try:
                     outcomes[entry], code = await self._delete(replace(request, call=call), entry), ""
                 except TrilithError as error:

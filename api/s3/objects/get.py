@@ -1,6 +1,6 @@
 """Reads of one object: GetObject, HeadObject.
 
-They are evaluated in the order of RFC 9110 13.2.2: the version, its conditions, then the range.
+A request is evaluated in the order of RFC 9110 13.2.2: the version, its conditions, then the range.
 """
 
 from dataclasses import dataclass

@@ -1,9 +1,10 @@
 """PostObject: uploads by HTML forms.
 
-The fields before the file are checked like the headers of other requests (see `api.s3.dialect`): the signature of the
-policy (a form without a policy is anonymous), the conditions of the policy, the permission of its signer to write
-there, unsupported features. Only then the file is read. It is stored only after the whole form has arrived, with a size
-that the policy allows. Source: S3, 'Browser-based uploads using POST'.
+The fields before the file are checked like the headers of other requests (see `api.s3.dialect`). The checks cover, in
+order, the signature of the policy, the conditions of the policy, the signer's permission to write the key, and
+unsupported features. A form without a policy is anonymous. The file is read only after these checks. The object is
+committed only after the whole form has arrived, with a size that the policy allows. Source: S3, 'Browser-based uploads
+using POST'.
 """
 
 import re
@@ -136,13 +137,17 @@ class _FormReader:
             assert isinstance(event, FieldRead), "a form without a file is refused"
             if event.name not in fields:
                 fields[event.name] = event.value
-            elif event.name.startswith(METADATA):  # joined: S3, 'HTML forms', has one condition for all
+            # Join repeated metadata fields: one policy condition covers all their values (S3, 'HTML forms').
+            elif event.name.startswith(METADATA):
                 fields[event.name] += f",{event.value}"
             else:
                 raise invalid_argument(event.name, event.value, "This field is given more than once.")
 
     def file(self, size_range: SizeRange | None) -> RequestBody:
-        """The data of the file, which can be read once. It ends after the rest of the form was read. Raises Refused."""
+        """The data of the file, which can be read once.
+
+        The iteration ends after the rest of the form was read, and raises Refused.
+        """
         self._range = size_range
         return self
 
@@ -175,8 +180,11 @@ class _FormReader:
 
 
 def _effective(headers: Mapping[str, str], fields: Mapping[str, str]) -> dict[str, str]:
-    """The headers of a PutObject that has the same effect, for condition keys. A policy that requires `x-amz-acl`, say,
-    is not met by a header of the form, which is ignored, nor by a field that only copies have."""
+    """The headers of a PutObject with the same effect as the form, for condition keys.
+
+    A policy that requires `x-amz-acl`, for example, must not be met by a header of the POST request, because the upload
+    ignores that header. Nor may a field that only copies act on meet a condition.
+    """
     general = {name: value for name, value in headers.items() if not name.startswith(_OF_OBJECTS)}
     stored = {name: value for name, value in fields.items() if _PUT.acts_on(name) and not name.startswith("if-")}
     return general | stored

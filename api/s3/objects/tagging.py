@@ -17,7 +17,10 @@ from cluster.errors import Refused
 from cluster.limits import KIB
 
 TAGGING_BYTES_MAX = 64 * KIB
-"""Ten tags of 128 and 256 characters, written in character references, have 40 KiB (chosen)."""
+"""The largest body (chosen).
+
+Ten tags with keys of 128 and values of 256 characters take 40 KiB as character references.
+"""
 
 
 @dataclass(frozen=True, slots=True)

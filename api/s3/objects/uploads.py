@@ -110,7 +110,10 @@ class UploadHandlers:
         return no_content()
 
     async def _check_created(self, request: S3Request, upload: bytes, created_ms: int) -> None:
-        """Raises Refused (PreconditionFailed) if the upload was created in another second, which never changes."""
+        """Raises Refused (PreconditionFailed) unless the upload was created in the second of `created_ms`.
+
+        The time of creation never changes, so this check need not be part of the commit.
+        """
         try:
             found = await self.reads.upload(request.bucket, request.key, upload, request.call)
         except Refused as error:

@@ -1,4 +1,4 @@
-"""Finds whom the access control lists in requests mean."""
+"""Reads the access control lists (ACLs) in requests, and resolves their grantees to canonical ids."""
 
 from dataclasses import dataclass
 
@@ -18,13 +18,15 @@ ACL_BYTES_MAX = 128 * KIB
 
 @dataclass(frozen=True, slots=True)
 class Acls:
-    """The lists in requests."""
+    """Resolves the ACLs in requests."""
 
     access: BucketAccess
 
     async def resolve(self, requested: RequestedAcl, owner: str, bucket_owner: str, call: Call) -> Acl:
-        """The list with canonical ids. `bucket_owner` is empty for the list of a bucket. Raises Refused
-        (InvalidArgument, UnresolvableGrantByEmailAddress)."""
+        """The ACL with canonical ids as grantees. `bucket_owner` is empty for the ACL of a bucket.
+
+        Raises Refused (InvalidArgument, UnresolvableGrantByEmailAddress).
+        """
         if requested.canned:
             return canned_acl(requested.canned, owner, bucket_owner)
         names = {("CanonicalUser", known): known for known in (owner, bucket_owner or owner, call.principal.name)}
@@ -53,7 +55,7 @@ class Acls:
 
 
 def requested_acl(request: S3Request, body: bytes, owner: str) -> RequestedAcl:
-    """The list that PutBucketAcl or PutObjectAcl sets: in the headers, or in the body, which must name the owner.
+    """The ACL that PutBucketAcl or PutObjectAcl sets, from the headers or from a body that names the owner.
 
     Raises Refused (UnexpectedContent, MissingSecurityHeader, MalformedACLError, AccessDenied; as `acl_in_headers`).
     """

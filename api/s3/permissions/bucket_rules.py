@@ -1,4 +1,4 @@
-"""Handlers for what a bucket says about access: policy, ACL, object ownership, public access block.
+"""Handlers for the access rules of a bucket: policy, ACL, object ownership, public access block.
 
 Source: S3 API reference, the page of each operation.
 """
@@ -81,13 +81,13 @@ class BucketRuleHandlers:
     # ---- ACL
 
     async def acl(self, request: S3Request) -> Response:
-        """The grants that count."""
+        """The grants that are in effect."""
         rules = await self.acls.access.rules(request.bucket, request.call)
         acl = () if rules.ownership == "BucketOwnerEnforced" else effective_acl(rules.block, rules.acl)
         return xml_response(write_acl(rules.owner, acl or canned_acl("private", rules.owner), request.call.principal))
 
     async def set_acl(self, request: S3Request) -> Response:
-        """Replace the list by the one in the headers or in the body."""
+        """Replace the ACL by the one in the headers or in the body."""
         body = await read_body(request, most=ACL_BYTES_MAX)
         rules = await self.acls.access.rules(request.bucket, request.call)
         requested = requested_acl(request, body, rules.owner)

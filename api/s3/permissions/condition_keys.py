@@ -44,7 +44,7 @@ def request_facts(
     facts |= {f"s3:{key}": query[name] for name, key in _PARAMETERS.items() if name in query}
     facts |= {f"s3:{name}": headers[name] for name in _HEADERS if name in headers}
     if _COPY_SOURCE in headers:
-        with suppress(Refused):  # the handler refuses it
+        with suppress(Refused):  # the handler refuses an invalid source
             source = parse_source(headers[_COPY_SOURCE])
             facts[f"s3:{_COPY_SOURCE}"] = f"{source.bucket}/{source.key}"
     if operation in _CREATES_OBJECT:
@@ -53,8 +53,11 @@ def request_facts(
 
 
 def _header_tags(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """Those in the header, which a copy ignores unless it replaces the tags of its source. Invalid ones are refused by
-    the handler."""
+    """The tags in `x-amz-tagging`.
+
+    A copy ignores that header unless it replaces the tags of its source. Invalid tags count as none here, because the
+    handler refuses them.
+    """
     if _COPY_SOURCE in headers and headers.get(_TAGGING_DIRECTIVE) != "REPLACE":
         return {}
     try:

@@ -1,7 +1,7 @@
 """Authorizes the creation of a bucket with an access control list and object ownership, and sets them.
 
-Source: S3 API reference, 'CreateBucket'. A bucket exists for a moment before they are set: nobody but its owner has
-access to it then.
+Source: S3 API reference, 'CreateBucket'. A new bucket exists for a moment before its ACL and ownership are set. During
+that moment only its owner has access.
 """
 
 from dataclasses import dataclass
@@ -22,7 +22,7 @@ _OWNERSHIP = "x-amz-object-ownership"
 
 @dataclass(frozen=True, slots=True)
 class NewAccess:
-    """What a new bucket says about access. None: the default."""
+    """The ownership and ACL that a request asks for in a new bucket. None means the default."""
 
     ownership: Ownership | None
     acl: Acl | None
@@ -30,12 +30,12 @@ class NewAccess:
 
 @dataclass(frozen=True, slots=True)
 class NewBuckets:
-    """Decisions about new buckets."""
+    """Authorizes and sets the ownership and ACL of new buckets."""
 
     acls: Acls
 
     async def authorize(self, request: S3Request, constraint: str) -> NewAccess:
-        """Check all that a request for a bucket in a region (`constraint`) asks for.
+        """Authorize a CreateBucket request with its ownership and ACL. `constraint` is the requested region.
 
         Raises Refused (AccessDenied, InvalidArgument, InvalidBucketAclWithObjectOwnership,
         InvalidBucketAclWithBlockPublicAccessError; as `acl_in_headers` and `Acls.resolve`).
@@ -64,7 +64,9 @@ class NewBuckets:
         return NewAccess(cast(Ownership | None, ownership), acl)
 
     async def apply(self, request: S3Request, new: NewAccess) -> None:
-        """Set it, in a bucket that exists. It may have existed before, with a policy that forbids that.
+        """Set the ownership and ACL of the bucket that was just created.
+
+        Both are authorized again, because the bucket may have existed before, with a policy that forbids the change.
 
         Raises Refused (AccessDenied; as `BucketAccess.set_ownership` and `set_acl`).
         """

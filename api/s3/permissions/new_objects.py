@@ -1,8 +1,8 @@
 """Authorizes what a request gives to a new object besides its data: tags and an access control list.
 
-PutObject alone does not suffice for them (S3: 'Required permissions for Amazon S3 API operations'). While the owner of
-the bucket owns all objects (BucketOwnerEnforced), lists have no effect: those that give nothing to others are accepted,
-because many clients always send one, and all others are refused.
+The permission for PutObject does not cover tags or an ACL (S3: 'Required permissions for Amazon S3 API operations').
+While the bucket's owner owns all objects (BucketOwnerEnforced), ACLs have no effect. An ACL that grants nothing to
+others is then accepted, because many clients always send one. Any other ACL is refused.
 """
 
 from collections.abc import Mapping
@@ -40,10 +40,11 @@ class NewObjects:
     async def _acl(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
     ) -> Acl | None:
-        """The list that a request gives to a new object, (bucket, key); None if it has no effect. Notes in `call` who
-        owns the object.
+        """The ACL that a request gives to the new object `target`, or None if the ACL has no effect.
 
-        Raises Refused (AccessControlListNotSupported; AccessDenied if the caller may not set a list, or the bucket
+        Records the object's owner in `call`.
+
+        Raises Refused (AccessControlListNotSupported; AccessDenied if the caller may not set an ACL, or the bucket
         refuses public ones; those of `Acls.resolve` and `acl_in_headers`), Unavailable.
         """
         requested = acl_in_headers(headers)

@@ -40,7 +40,7 @@ class ObjectAclHandlers:
         return xml_response(write_acl(owner, shown, request.call.principal), *version_headers(version_id))
 
     async def put(self, request: S3Request) -> Response:
-        """PutObjectAcl. A bucket with ACLs disabled refuses any list but the owner's, even for a missing object."""
+        """PutObjectAcl. A bucket with ACLs disabled refuses any ACL but the owner's, even for a missing object."""
         body = await read_body(request, most=ACL_BYTES_MAX)
         access, call = self.acls.access, request.call
         rules = await access.rules(request.bucket, call)
@@ -52,7 +52,7 @@ class ObjectAclHandlers:
         owner = rules.owner if enforced else access.authorizer.owner_of(found.version, found.bucket)
         acl = await self.acls.resolve(requested_acl(request, body, owner), owner, rules.owner, call)
         await access.authorizer.check(request.bucket, call, partial(accept_acl, acl=acl))
-        if enforced:  # the list has no effect
+        if enforced:  # the ACL has no effect
             return empty_response(*version_headers(shown_version(found.bucket, found.version)))
         version = requested_version(request.query)
         try:

@@ -1,6 +1,7 @@
 """Decides when the steward scans all chunks for missing replicas. Pure: the caller passes the time.
 
-Such a scan is called a count. It finds the chunks with too few replicas (short chunks) that nobody has reported.
+Such a scan is called a count. It finds the chunks with too few replicas (short chunks) that no daemon or writer has
+reported.
 
 | event | a count follows |
 |---|---|
@@ -10,8 +11,8 @@ Such a scan is called a count. It finds the chunks with too few replicas (short 
 | a reported chunk could not be restored | unless chunks are known to be short: those counts are repeated anyway |
 | a disk takes chunks again | if chunks are short |
 
-A count reads all chunk rows. So one count serves all events before it, and the next waits for `SLEEP_PER_STEP` times
-its duration: a daemon that flaps does not keep the steward counting.
+A count reads all chunk rows, so one count covers all events before it. The next count waits for `SLEEP_PER_STEP` times
+the duration of the last, so that a flapping daemon does not keep the steward counting.
 """
 
 import math
@@ -34,7 +35,7 @@ class CountTriggers:
         self._not_before = -math.inf
 
     def note_nodes(self, nodes: Iterable[NodeState]) -> None:
-        """The present states of all daemons."""
+        """Record the present states of all daemons."""
         statuses = [node.status for node in nodes if node.status and node.connected and not node.silent]
         daemons = {(status.disk_id, status.boot, status.short_dropped) for status in statuses}
         able = {status.disk_id for status in statuses if status.state == "ok"}
@@ -60,6 +61,6 @@ class CountTriggers:
         self._unfinished = False
 
     def is_due(self, now: float, *, known_short: bool) -> bool:
-        """Whether to count. `known_short`: the last count has left something to do."""
+        """Whether a count is due. `known_short` is true if the last count found work that is not finished."""
         wanted = self._able_again if known_short else self._left_short
         return (wanted or self._changed or self._unfinished) and now >= self._not_before

@@ -1,20 +1,21 @@
-"""Brings all replicas to where they belong: restores missing ones, moves others, and drops surplus ones.
+"""Repairs all chunks: restores missing replicas, moves misplaced ones, and drops surplus ones.
 
 Rules (`api.steward.repair.replica_plan` decides for a single chunk):
-* A replica counts if the metadata names the disk for it and the daemon there has it. A daemon that does not respond is
-  expected to return, and counts as having its replicas until its disk is absent.
-* A chunk of which a daemon reports a corrupt or missing replica is repaired within seconds. If no replica is left,
-  all chunks are counted, so that the status shows the loss.
+* A replica counts if the chunk's row names the disk and the disk's daemon has the replica. A daemon that does not
+  respond is expected to return, so its replicas count until its disk is absent.
+* If a daemon reports a corrupt or missing replica, the chunk is repaired within seconds. If no replica is left, the
+  steward counts all chunks, so that the status shows the loss.
 * A chunk that a writer has stored on too few disks is restored within seconds
   (`api.steward.repair.short_reports`).
-* All chunks are checked when the disks have changed (one was added, replaced, removed or drained, is absent or has
-  returned, or has another weight), a bucket was converted, or reports may not name all short chunks
-  (`api.steward.repair.count_triggers`), and until nothing is left to do; otherwise once in `HORIZONS` times
-  `timings.horizon_s`, because a replica may vanish unnoticed.
+* The steward checks all chunks after three kinds of event. The disks have changed: one was added, replaced, removed or
+  drained, is absent, has returned, or has a new weight. A bucket was converted. Or some chunks may have too few
+  replicas without a report (`api.steward.repair.count_triggers`). The check repeats until nothing is left to do.
+  Without an event it runs once in `HORIZONS` times `timings.horizon_s`, because a replica may vanish unnoticed.
 * Chunks with a single replica are restored first, then the other under-replicated ones; only then do replicas move.
-* The metadata has the progress, so another steward continues where the last one stopped. It has no cursor until all
-  chunks with a single replica were tried: before that another steward begins with a count.
-* The last replicas of a new chunk arrive after its commit. Some may be copied here as well, which is harmless.
+* The metadata stores the progress, so another steward continues where the last one stopped. The progress has no cursor
+  until all chunks with a single replica were tried. A steward that takes over before then begins with a count.
+* The last replicas of a new chunk arrive after its commit. Repair may copy some of these replicas as well, which is
+  harmless.
 """
 
 import math
@@ -57,33 +58,41 @@ SETTLE_S = 5.0
 """After this time late replicas have arrived, and were reported (chosen)."""
 
 HORIZONS = 4
-"""Chosen, as for the search for orphans (`api.steward.orphans`)."""
+"""Interval between routine checks of all chunks, in multiples of `timings.horizon_s` (chosen, as for orphans)."""
 
 DRAINING_S = 300.0
-"""Interval of the checks while a disk is draining (chosen): uploads that began before that may still store chunks
-there."""
+"""Interval of the checks while a disk is draining (chosen).
+
+Uploads that began before the drain may still store chunks on that disk.
+"""
 
 REMEMBERED_MAX = 10_000
-"""Chunks of a count that are remembered by name."""
+"""The most chunks whose ids a count keeps in memory."""
 
 _QUERIED_MAX = 1000
 
 WORKED_MAX = 100
-"""Chunks whose replicas are made before those that are surplus then are dropped (chosen): disks need little room for
-both."""
+"""Chunks in one batch (chosen).
+
+The surplus replicas of a batch are dropped before the next batch is copied, so disks need little extra space.
+"""
 
 _log = get_logger("steward")
 
 
 class DisksChanged(Exception):
-    """The work was planned for other disks."""
+    """The disks have changed since the work was planned."""
 
 
 @dataclass(slots=True)
 class Count:
-    """What a check of all chunks found. `short`: chunks with too few replicas, of which `lost` have none; the first are
-    in `names`. `singles` of them have one replica; the first are in `single`. `missing` and `moving`: replicas to be
-    made and their bytes, because a chunk is short, or belongs to another disk. `surplus`: replicas to be dropped."""
+    """The result of a check of all chunks.
+
+    `short` counts the chunks with too few replicas. Of these, `lost` have no replica and `singles` have one. `names`
+    and `single` list the first `REMEMBERED_MAX` short and single chunks. `missing` is the number and the bytes of the
+    replicas to make for short chunks. `moving` is the same for replicas that belong on another disk. `surplus` counts
+    the replicas to drop.
+    """
 
     chunks: int = 0
     short: int = 0
@@ -99,7 +108,7 @@ class Count:
 
     @property
     def to_do(self) -> int:
-        """What a further pass could do: 0 if all is as it should be, or cannot be repaired."""
+        """How much work is left for a further pass. Lost chunks do not count, because they cannot be repaired."""
         return self.short - self.lost + self.moving[0] + self.surplus
 
     def add(self, one: Located, plan: ReplicaPlan, absent: Set[bytes]) -> None:
@@ -157,13 +166,14 @@ class ReReplication:
         self._triggers = CountTriggers()
 
     def check_soon(self) -> None:
-        """Check all chunks again, because the number of copies of some has changed, or some are lost."""
+        """Schedule a check of all chunks, because some have a new number of replicas or are lost."""
         self._check_soon = True
 
     def jobs(self, epoch: int) -> list[Job]:
         """The jobs for the steward of that epoch."""
         self._triggers = CountTriggers()
-        # Storing the progress of an interrupted pass would use its old epoch, and that refusal would end this lease.
+        # Forget the progress of an interrupted pass. Storing it would use the old epoch, and the metadata's refusal
+        # would end the new lease.
         self._progress = RepairProgress(b"", "done", 0, 0)
         return [
             Job("watch_disks", self._watch_nodes, POLL_S),
@@ -258,7 +268,7 @@ class ReReplication:
             self._progress = last
             await self._finish_pass(disks)
         else:
-            self._progress = msgspec.structs.replace(self._progress, step="done")  # of the last work
+            self._progress = msgspec.structs.replace(self._progress, step="done")  # the earlier work is over
         found = await self.count(self._epoch)
         if not found.to_do:
             return resumed or not found.lost
@@ -272,7 +282,7 @@ class ReReplication:
         return resumed or found.to_do < first
 
     async def _finish_pass(self, disks: DiskSet) -> None:
-        """Search all chunks for what is left of the present step and the next. Raises DisksChanged."""
+        """Scan the chunks from the cursor on, to finish the present step and the next. Raises DisksChanged."""
 
         async def restore(chunks: Sequence[ListedChunk]) -> Work:
             return await self._replicas.restore(chunks, disks)
@@ -287,8 +297,10 @@ class ReReplication:
             self._on_surplus()
 
     async def _restore_found(self, found: Count, disks: DiskSet) -> None:
-        """Restore the chunks that a count has found to be short, those with a single replica first; no search for them
-        follows if all are known by name. Raises DisksChanged."""
+        """Restore the short chunks that a count has found, those with a single replica first.
+
+        If the count kept the ids of all short chunks, the pass skips its scan for them. Raises DisksChanged.
+        """
         for batch in batched(found.single, WORKED_MAX, strict=False):
             await self._check_disks(disks)
             await self._replicas.restore(batch, disks)
@@ -357,7 +369,7 @@ class ReReplication:
         finally:
             self._triggers.note_scanned(trio.current_time(), trio.current_time() - began)
         if 0 < found.short <= REMEMBERED_MAX:
-            if space.under_replicated is not None:  # else they may be new ones, whose last replicas are late
+            if space.under_replicated is not None:  # otherwise they may be new chunks with replicas in flight
                 await self._report_count(space.revision, found)
             await trio.sleep(SETTLE_S)
             found = await self._recheck(found, disks)
@@ -375,7 +387,7 @@ class ReReplication:
         return found
 
     async def _recheck(self, found: Count, disks: DiskSet) -> Count:
-        """The count with the chunks that are still short."""
+        """Check the short chunks of a count again, and return the corrected count."""
         names = found.names
         others = found.chunks - found.short
         found = replace(found, chunks=others, short=0, lost=0, singles=0, missing=(0, 0), names={}, single=[])
@@ -409,7 +421,7 @@ class ReReplication:
         return page
 
     async def _check_disks(self, disks: DiskSet) -> None:
-        """Raises DisksChanged if other disks are in use than those."""
+        """Raises DisksChanged if the disks in use differ from `disks`."""
         if self._disks(await self._nodes.space.read()).identity != disks.identity:
             raise DisksChanged
 

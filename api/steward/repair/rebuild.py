@@ -1,7 +1,8 @@
 """Reads chunks that no disk has in full, and stores them again.
 
-A corrupt replica stays in quarantine, and its valid blocks can be read. Replicas with different corrupt blocks together
-have the whole chunk, as clients get it (`api.data.replica_reader`).
+A corrupt replica stays in quarantine, and its valid blocks can be read. If the replicas are corrupt in different
+blocks, together they hold the whole chunk. Reads by clients combine replicas in the same way
+(`api.data.replica_reader`).
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -24,7 +25,7 @@ _log = get_logger("repair")
 
 @dataclass(frozen=True, slots=True)
 class Quarantined:
-    """The corrupt replicas of each disk. Daemons name the first 1,000; `complete`: these are all."""
+    """The corrupt replicas of each disk. A daemon lists at most 1,000; `complete` is true if none was left out."""
 
     replicas: dict[bytes, set[bytes]]
     complete: bool
@@ -60,8 +61,11 @@ async def find_quarantined(
 async def read_chunk(
     chunk: ListedChunk, disks: Sequence[ChunkClient], timings: Timings, on_silent: Callable[[bytes], object]
 ) -> bytearray | None:
-    """The chunk, each block from a disk where it is valid. None if a block is valid on no disk that responds;
-    `on_silent` is called with the ids of the others."""
+    """Read a chunk, taking each block from a disk where that block is valid.
+
+    Returns None if no responding disk has a valid copy of some block. `on_silent` is called with the id of each disk
+    that does not respond.
+    """
     data = bytearray()
     sources = list(disks)
     while len(data) < chunk.size:
@@ -70,7 +74,7 @@ async def read_chunk(
             try:
                 await _read_on(data, chunk, disk, timings)
             except Corrupt:
-                pass  # it may have a later block
+                pass  # the disk may still have a valid later block
             except TrilithError as error:
                 sources.remove(disk)
                 if error.code != "NoSuchChunk":
@@ -83,7 +87,7 @@ async def read_chunk(
 
 
 async def _read_on(data: bytearray, chunk: ListedChunk, disk: ChunkClient, timings: Timings) -> None:
-    """Append what follows, up to the first corrupt block. Raises as `ChunkClient.get`."""
+    """Append the next blocks to `data`, up to the first corrupt block. Raises as `ChunkClient.get` does."""
     deadline = trio.current_time() + timings.request_deadline_s
     async with disk.get(chunk.chunk_id, len(data), chunk.size - len(data), deadline=deadline) as pieces:
         async for piece in pieces:

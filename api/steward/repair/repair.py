@@ -1,7 +1,8 @@
-"""Makes missing replicas, and reports unknown ones to the metadata.
+"""Makes missing replicas, and adds existing replicas to the metadata where their rows lack them.
 
-A replica is copied from daemon to daemon; `api.steward.repair.replica_plan` chooses the disk. Reported or made, it
-counts only through an acknowledgement under the present revision, which is committed like a late one.
+A replica is copied from daemon to daemon; `api.steward.repair.replica_plan` chooses the disk. A found or new replica
+counts only once the daemon has acknowledged it under the present revision. That acknowledgement is committed like a
+writer's late acknowledgement.
 
 The chunk's id chooses the source, so all nodes share the work. After an error the next source is tried, unless the
 error is the target's own.
@@ -28,10 +29,13 @@ from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
 
 LARGE_AT_ONCE = 4
-"""Chunks on their way between daemons (chosen): clients are served meanwhile."""
+"""Large chunks that are copied at the same time (chosen). The limit leaves capacity for clients."""
 
 SMALL_AT_ONCE = 16
-"""The same for chunks of up to `SMALL_BYTES` (chosen): their copies mostly wait, and disks sync several together."""
+"""The same limit for chunks of up to `SMALL_BYTES` (chosen).
+
+Small copies mostly wait, and a disk syncs several of them together.
+"""
 
 SMALL_BYTES = MIB
 
@@ -43,13 +47,13 @@ CHUNKS_PER_REVISION = 50
 passed its revision, which takes three minutes while a disk is nearly full (`timings.horizon_full_s`)."""
 
 _TRANSIENT = ("NotConnected", "Overloaded", "ShuttingDown")
-"""Errors of a copy that cost no time, and may be those of its source."""
+"""Errors that end a copy at once, and that the source may have caused."""
 
 _OF_TARGET = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
 """Errors of a copy that only its target raises."""
 
 type Outcome = Literal["made", "source failed", "target failed", "either failed"]
-"""`either failed`: a stall or a lost connection, which does not show the daemon that caused it."""
+"""`either failed` is a stall or a lost connection. Such an error does not show which daemon caused it."""
 
 type Place = tuple[Scheme, bytes]
 """A chunk under its scheme."""
@@ -73,7 +77,7 @@ class CopyJob:
 
 @dataclass(slots=True)
 class _Failures:
-    """What is not tried again for the other chunks of one call: `targets`, and `pairs` of source and target."""
+    """Failed `targets`, and failed `pairs` of source and target. The other chunks of the same call skip them."""
 
     targets: set[bytes] = field(default_factory=set)
     pairs: set[tuple[bytes, bytes]] = field(default_factory=set)
@@ -87,7 +91,7 @@ class _Failures:
         return min(left, key=suspect.__contains__, default=None)
 
     def note(self, outcome: Outcome, job: CopyJob, source: bytes, target: bytes) -> None:
-        """A target has also failed if it has with each of several sources."""
+        """Record the outcome of a copy. A target also counts as failed if copies from all of several sources failed."""
         if outcome == "either failed":
             self.pairs.add((source, target))
         with_all = len(job.sources) > 1 and all((each, target) in self.pairs for each in job.sources)
@@ -118,7 +122,7 @@ class Repair:
     async def report(
         self, unknown: Mapping[Place, tuple[ListedChunk, set[bytes]]], disks: Iterable[ChunkClient]
     ) -> dict[Place, set[bytes]]:
-        """Renew replicas that the metadata does not know, and add them to it."""
+        """Renew the replicas that the metadata does not know, and add them to their rows."""
         if not any(there for _, there in unknown.values()):
             return {}
         space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
@@ -143,12 +147,12 @@ class Repair:
     async def copy(
         self, lacking: Mapping[Place, tuple[ListedChunk, set[bytes]]], disks: Iterable[ChunkClient]
     ) -> dict[Place, set[bytes]]:
-        """Make the missing replicas of chunks, each of which has one on some of these disks."""
+        """Make the missing replicas of chunks. Each chunk has a replica on at least one of `disks`."""
         if not lacking:
             return {}
         by_id = {disk.disk_id: disk for disk in disks}
         space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
-        used = DiskSet.of(space.disks, 0, math.inf)  # none is absent: `there` decides
+        used = DiskSet.of(space.disks, 0, math.inf)  # no disk counts as absent; only `there` matters
         jobs = []
         for chunk, there in lacking.values():
             plan = plan_replicas(chunk, there, used, by_id.keys())
@@ -175,7 +179,7 @@ class Repair:
         made: dict[Place, set[bytes]] = {}
 
         async def make_one(job: CopyJob, targets: Iterator[bytes]) -> None:
-            """One replica, on the first disk that takes it. All replicas of a chunk share the iterator."""
+            """Make one replica, on the first target that accepts it. The tasks of one chunk share the iterator."""
             for target in targets:
                 sources = job.ordered_sources()
                 while sources:
@@ -212,7 +216,7 @@ class Repair:
         return False
 
     def _slot(self, size: int) -> trio.CapacityLimiter:
-        """What limits the copies of chunks of this size."""
+        """The limiter for copies of chunks of this size."""
         return self._small if size <= SMALL_BYTES else self._large
 
     async def _pace(self, size: int) -> None:

@@ -1,13 +1,13 @@
-"""Which replicas of a chunk are to be made, and which are surplus. Pure.
+"""Plans which replicas of a chunk to make, and which to drop as surplus. Pure.
 
 Rules:
 * A disk counts unless it was removed or is **absent**: its daemon has been down for `timings.absent_after_s`. Absent
   disks stay holders, so their replicas count again when they return.
-* A chunk belongs to the first disks in the order of `cluster.placement`, of those that are active, not absent, and have
-  the replica already or can take it.
+* A chunk's replicas belong on the first eligible disks in the order of `cluster.placement`. A disk is eligible if it is
+  active, is not absent, and either has the replica or can take it.
 * While a chunk has fewer replicas than its bucket requires, missing ones are made, and none is dropped.
-* Otherwise replicas move: those missing where they belong are made first, and when all are there, the others are
-  surplus. A draining disk never belongs to a chunk, so all its replicas move.
+* Otherwise replicas move. First they are made on the disks where they belong. When all those disks have one, the
+  replicas on other disks are surplus. No replica belongs on a draining disk, so all its replicas move.
 """
 
 from collections.abc import Iterable, Mapping, Set
@@ -50,8 +50,12 @@ class DiskSet:
 
 @dataclass(frozen=True, slots=True)
 class ReplicaPlan:
-    """`lacking`: replicas fewer than required. `missing` replicas are to be made on the first of `targets` that take
-    one. `surplus` disks are to be dropped from the holders, because those in `kept` have the chunk."""
+    """What one chunk needs.
+
+    The chunk has `lacking` fewer replicas than required. `missing` replicas are to be made, on the first of `targets`
+    that accept one. The disks in `surplus` are to be dropped from the holders, because the disks in `kept` have the
+    chunk.
+    """
 
     lacking: int = 0
     missing: int = 0
@@ -66,7 +70,7 @@ class ReplicaPlan:
 
 
 def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: Set[bytes]) -> ReplicaPlan:
-    """The plan for a chunk that is `there` on these disks. `able`: the disks that can take another replica."""
+    """Plan the replicas of a chunk. The disks in `there` have the chunk; those in `able` can take a replica."""
     wanted = chunk.scheme.disks
     counting = frozenset(there - disks.absent)
     order = [disk.disk_id for disk in place(chunk.chunk_id, disks.places)]
@@ -81,5 +85,5 @@ def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: S
     if targets:
         return ReplicaPlan(missing=len(targets), targets=targets)
     kept = (home + sorted(counting.difference(home)))[:wanted]
-    gone = frozenset(chunk.holders).difference(there)  # holders that have lost it, or have it in quarantine
+    gone = frozenset(chunk.holders).difference(there)  # holders whose replica is lost or in quarantine
     return ReplicaPlan(surplus=tuple(sorted((counting | gone).difference(kept))), kept=tuple(kept))

@@ -1,7 +1,7 @@
 """Works on the replicas of a page of chunks: finds them, makes missing ones, and drops surplus ones.
 
-Silent daemons (`api.data.nodes`) are left out, because each call would wait for its deadline. Their replicas count, but
-they are neither sources nor targets, and no replica is dropped in reliance on theirs.
+Silent daemons (`api.data.nodes`) are not called, because each call would wait for its deadline. Their replicas still
+count. A silent daemon is neither the source nor the target of a copy, and its replica never justifies dropping another.
 """
 
 from collections.abc import Iterable, Mapping, Sequence, Set
@@ -34,8 +34,11 @@ _log = get_logger("steward")
 
 @dataclass(frozen=True, slots=True)
 class Located:
-    """A chunk with its replicas: the disks on which it is `there`, those whose daemons have `confirmed` it, and those
-    where it was `made` since. A daemon that does not respond counts as having its replicas."""
+    """A chunk and the disks that have its replicas.
+
+    `there` includes the holders whose daemons do not respond. `confirmed` has only the disks whose daemons reported the
+    replica. `made` has the disks that got a new replica after the chunk was located.
+    """
 
     chunk: ListedChunk
     there: set[bytes]
@@ -43,14 +46,17 @@ class Located:
     made: set[bytes] = field(default_factory=set)
 
     def is_single(self, absent: Set[bytes]) -> bool:
-        """Whether one replica is left of several, not counting the absent disks."""
+        """Whether the chunk should have several replicas and has only one. Absent disks do not count."""
         return len(self.there - absent) == 1 < self.chunk.scheme.disks
 
 
 @dataclass(slots=True)
 class Work:
-    """How many replicas were made and dropped, and how many chunks were left without any. `short` chunks were left
-    with too few; `failed` has the ids of those among them that a disk could have taken."""
+    """The result of work on some chunks.
+
+    `made` and `dropped` count replicas. `lost` counts the chunks left without a replica, and `short` those left with
+    too few. `failed` has the ids of the short chunks that a disk could have taken.
+    """
 
     made: int = 0
     dropped: int = 0
@@ -69,8 +75,10 @@ class Replicas:
         self._repair = repair
 
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[Located]:
-        """Find the replicas of some chunks. Those that the metadata does not know are added to it if a chunk needs
-        them."""
+        """Find the replicas of some chunks.
+
+        If a chunk has too few, replicas that its row does not name are added to the row.
+        """
         async with throttled():
             nodes = self._nodes.responding()
             wanted = {node: [chunk.chunk_id for chunk in chunks if node.disk_id in chunk.holders] for node in nodes}
@@ -84,7 +92,7 @@ class Replicas:
         return located
 
     async def _add_unknown(self, short: Sequence[Located]) -> None:
-        """Look for the chunks on the other disks, and add what is found."""
+        """Look for the chunks on disks that their rows do not name, and add the replicas found there to the rows."""
         nodes = self._nodes.responding()
         wanted = {node: [one.chunk.chunk_id for one in short if node.disk_id not in one.there] for node in nodes}
         found = await find_replicas(wanted, self._deadline())
@@ -135,7 +143,7 @@ class Replicas:
                     found.add(disk_id)
 
     async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int) -> Work:
-        """Make replicas where they belong, and drop those that are surplus then."""
+        """Make replicas on the disks where they belong, then drop the replicas that have become surplus."""
         located = await self.locate(chunks)
         work = await self._make(list(zip(located, self.plan(located, disks), strict=True)))
         plans = zip(located, self.plan(located, disks), strict=True)
@@ -143,8 +151,10 @@ class Replicas:
         return work
 
     async def _drop(self, crowded: Sequence[Located], disks: DiskSet, epoch: int) -> int:
-        """Drop the surplus replicas of chunks; returns their number. All other replicas must exist, on disks that work,
-        and one of them must have been made just now, or be verified."""
+        """Drop the surplus replicas of chunks, and return their number.
+
+        All kept replicas of a chunk must exist on working disks. One of them must be newly made, or pass verification.
+        """
         made = {one.chunk.place: one.made for one in crowded}
         chunks = [
             msgspec.structs.replace(one.chunk, holders=tuple({*one.chunk.holders, *one.there})) for one in crowded
@@ -172,7 +182,7 @@ class Replicas:
         return sum(map(len, surplus.values()))
 
     async def _make(self, wanted: Sequence[tuple[Located, ReplicaPlan]]) -> Work:
-        """Make replicas, and add them to the located ones."""
+        """Make replicas, and record them in each chunk's `Located`."""
         work = Work()
         nodes = {node.disk_id: node for node in self._nodes.responding()}
         jobs = [
@@ -214,7 +224,7 @@ async def find_replicas(wanted: Mapping[ChunkClient, Sequence[bytes]], deadline:
 
 
 async def read_rows(meta: Metadata, scheme: Scheme, chunk_ids: Sequence[bytes], deadline: float) -> list[ListedChunk]:
-    """Those of the chunks that are referenced under a scheme."""
+    """Read the rows of the chunks under a scheme, and return those that have references."""
     found = await meta.read(GetHolders(scheme, tuple(chunk_ids)), deadline=deadline)
     return [
         ListedChunk(scheme, chunk_id, chunk.size, chunk.holders)

@@ -1,6 +1,6 @@
 """Restores the chunks that writers have reported with too few replicas (`api.data.late_acks.ShortReports`).
 
-A daemon keeps a report until the steward has dealt with it, so another steward finds what is left.
+A daemon keeps a report until the steward has handled it, so a new steward finds the remaining reports.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -14,15 +14,17 @@ from cluster.errors import TrilithError
 from cluster.limits import Timings
 
 TRIES = 3
-"""For a chunk whose copy fails, `timings.reconnect_s` apart (chosen); then it is left to a count."""
+"""Attempts to copy a chunk, `timings.reconnect_s` apart (chosen). After these the chunk waits for a full scan."""
 
 type Restore = Callable[[Sequence[bytes]], Awaitable[Work]]
 """Restores the chunks with these ids."""
 
 
 async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_left: Callable[[], object]) -> bool:
-    """Restore one page of each daemon's reports; returns whether more wait. `on_left` is called if a chunk stays short.
-    Raises what `restore` raises."""
+    """Restore the chunks in one page of each daemon's reports, and return whether more reports wait.
+
+    `on_left` is called if a chunk still has too few replicas. Raises what `restore` raises.
+    """
     reporting = {state.disk_id for state in nodes.status() if state.status is not None and state.status.short}
     waiting = False
     for node in [node for node in nodes.responding() if node.disk_id in reporting]:
@@ -34,14 +36,14 @@ async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_lef
             continue
         if not await _restore_all(chunk_ids, timings, restore):
             on_left()
-        with suppress(TrilithError):  # they are read again
+        with suppress(TrilithError):  # after an error the same reports are read again
             await node.next_short(chunk_ids, deadline=trio.current_time() + timings.metadata_deadline_s)
             waiting |= more
     return waiting
 
 
 async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Restore) -> bool:
-    """Whether all the chunks have their replicas afterwards."""
+    """Restore the chunks, with retries. Returns whether all of them have enough replicas afterwards."""
     work = await restore(chunk_ids)
     without_disk = 0
     for _ in range(TRIES - 1):

@@ -10,12 +10,12 @@ from contextlib import asynccontextmanager
 import trio
 
 SLEEP_PER_STEP = 3.0
-"""So the steward works a quarter of the time at most (chosen)."""
+"""Sleep after a step, in multiples of its duration (chosen). The steward works at most a quarter of the time."""
 
 
 @asynccontextmanager
 async def throttled() -> AsyncIterator[None]:
-    """One step of work, then the sleep; none after a step that failed."""
+    """Run one step of work, then sleep. A step that raises is not followed by a sleep."""
     began = trio.current_time()
     yield
     await trio.sleep(SLEEP_PER_STEP * (trio.current_time() - began))
