@@ -26,7 +26,7 @@ _MODULES = {
     "policy": ".users.policies",
     "share": ".users.share",
     "cluster-key": ".users.cluster_key",
-    "node": ".hosts.invite",  # it adds `invite` to the group of `api.cli.nodes.node`
+    "node": ".hosts.invite",  # this module adds `invite` to the group in `api.cli.nodes.node`
     "join": ".hosts.join",
     "host": ".hosts.host",
     "member": ".metadata.member",
@@ -39,7 +39,7 @@ _MODULES = {
     "man": ".shell.man",
     "chaos": "chaos.__main__",  # `api` does not depend on `chaos`, and knows only this name
 }
-"""The module of each command. The command has its own name there, or else it is the module's `main`."""
+"""The module of each command. The module defines the command under the command's name, or else as `main`."""
 
 _SUMMARIES = {
     "chaos": "Fault injection, simulation and benchmarks.",
@@ -69,7 +69,7 @@ _OTHER_NAMES = {
     "run": "up",
     "stop": "down",
 }
-"""What other programs call our commands, for suggestions."""
+"""The names that other programs use for these commands. They are used to suggest the right command."""
 
 
 class _Commands(click.Group):

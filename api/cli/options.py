@@ -99,7 +99,7 @@ class Bucket(Text):
     name = "bucket"
 
     def convert(self, value: str, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """The name alone. The server checks it."""
+        """Return the name without a scheme or trailing slash. The server validates the name."""
         bucket = without_scheme(super().convert(value, param, ctx)).removesuffix("/")
         if not bucket:
             self.fail(f"{value!r} names no bucket", param, ctx)
@@ -201,7 +201,7 @@ def shape_options[**P, R](
 
 def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":
     """The shape given by the options, for this machine."""
-    from cluster.local.create import Shape, default_apis  # many commands have options, few need it
+    from cluster.local.create import Shape, default_apis  # imported late: most commands do not need it
 
     values = {"apis": default_apis()} | defaults | {name: value for name, value in given.items() if value is not None}
     if "members" in values:
@@ -210,11 +210,12 @@ def shape_of(given: dict[str, Any], **defaults: int) -> "Shape":
 
 
 _DOCUMENT_BYTES_MAX = 1024 * 1024
-"""Far more than a document can have: the server refuses it with the limit in force."""
+"""Far more than a valid document can have. The server refuses a document that is too long, and names its own limit."""
 
 
 def read_document(file: str, what: str) -> bytes:
-    """The bytes of a file, or of standard input (-): the server knows its encodings. Raises Refused (EmptyFile)."""
+    """Read a file, or standard input (-), as bytes, because the server detects the encoding. Raises Refused
+    (EmptyFile)."""
     if file == "-":
         document = sys.stdin.buffer.read(_DOCUMENT_BYTES_MAX)
     else:

@@ -65,7 +65,7 @@ def command[**P](function: Callable[P, None]) -> Callable[P, None]:
             except (TrilithError, OSError) as error:
                 print_error(error, as_json=bool(kwargs.get("as_json")))
                 sys.exit(exit_code(error))
-        except BrokenPipeError:  # the reader is gone; also the flush at exit must not fail
+        except BrokenPipeError:  # the reader has exited; redirect the output, so that the flush at exit cannot fail
             with open(os.devnull, "wb") as nowhere:
                 os.dup2(nowhere.fileno(), 1)
             sys.exit(CommandExit.BROKEN_PIPE)
@@ -79,7 +79,7 @@ _WAYS_OUT = {
     "NoSuchBucket": "`trilith mb NAME` makes a bucket, `trilith ls` lists yours",
     "InvalidCredentials": "`trilith user add NAME` on a host of the cluster creates a key and prints its secret",
 }
-"""What to do after an error of the server, by its code. It does not know the commands."""
+"""Advice for errors of the server, by code. It is added here, because the server does not know the commands."""
 
 
 def print_error(error: TrilithError | OSError, *, as_json: bool = False) -> None:
@@ -102,14 +102,14 @@ _ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGon
 
 
 class Skipped:
-    """What a command for many objects could not transfer, while it went on with the others."""
+    """The objects that a command skipped after an error, while it continued with the other objects."""
 
     def __init__(self) -> None:
         self.errors: dict[str, TrilithError] = {}
 
     @contextlib.contextmanager
     def errors_of(self, name: str) -> Iterator[None]:
-        """Record an error that concerns only this object; others are raised."""
+        """Record an error that concerns only this object. Other errors are raised."""
         try:
             yield
         except TrilithError as error:
@@ -161,8 +161,11 @@ def say(text: str) -> None:
 
 
 def confirm(otherwise: str = "nothing was changed") -> None:
-    """Ask the user to confirm what was printed. Raises Refused (NotConfirmed) with the text `otherwise`, also without a
-    terminal. No connection should be open meanwhile, because the user may take long."""
+    """Ask the user to confirm what was printed.
+
+    Raises Refused (NotConfirmed) with the message `otherwise` if the user declines or no answer can be read. Close all
+    connections first, because the user may take a long time.
+    """
     with contextlib.suppress(click.Abort):  # Ctrl-C, or no terminal
         if click.confirm("Continue?", err=True):
             return

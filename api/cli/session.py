@@ -1,4 +1,4 @@
-"""Runs a command with connections of its own to the metadata and all chunk daemons."""
+"""Runs a command that opens its own connections to the metadata members and the chunk daemons."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
@@ -47,7 +47,7 @@ def _run_within[C, T](opened: AbstractAsyncContextManager[C], act: Callable[[C],
         async with opened as connections:
             try:
                 found = await act(connections)
-            except (TrilithError, OSError) as error:  # raised outside the nursery, which would wrap it in a group
+            except (TrilithError, OSError) as error:  # raised later, because the nursery would wrap it in a group
                 found = error
         return found
 

@@ -18,11 +18,13 @@ _LONG_BYTES = 64 * MIB
 
 
 def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]:
-    """A function that finds an object below a folder of keys. It returns None for a missing one, and for all if the
-    user may not list the keys. Raises Refused (NoSuchBucket).
+    """Return a function that looks up an object below a folder of keys. Raises Refused (NoSuchBucket).
 
-    One page of the listing answers for up to 1,000 objects. If there are more, each is a request, because the bucket
-    may have far more objects than are looked for."""
+    The function returns None for a missing object. It returns None for every object if the user may not list keys.
+
+    If the folder has up to 1,000 objects, one page of the listing serves all lookups. Otherwise each lookup is a
+    request, because the bucket may have far more objects than the caller looks up.
+    """
     try:
         page = next(listings.objects(client, Name(target.bucket, as_folder(target.key))))
     except Refused as error:
@@ -57,7 +59,7 @@ def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) ->
         if crc is None or facts["etag"] != entry.etag:
             return False
     if entry.size > _LONG_BYTES:
-        client.close()  # the server would close it before the file is read
+        client.close()  # the server would close the idle connection while the file is read
     with file.open("rb") as opened:
         if crc is not None:
             return f"{_crc64nvme(opened):016x}" == crc

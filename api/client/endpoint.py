@@ -1,4 +1,4 @@
-"""Finds the endpoint and the keys for a command. The first of these decides:
+"""Finds the endpoint and the keys for a command. The first of these sources that is present is used:
 
 1. `--endpoint`, with the keys of the environment: AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, else AWS_PROFILE.
 2. The folder of a local cluster, `--dir` or TRILITH_DIR: its `endpoints.json` and root key.
@@ -35,9 +35,10 @@ _WHERE_KEYS_ARE = (
 class Access:
     """An endpoint and its keys.
 
-    `ca_file` replaces the system's certificate authorities for HTTPS. With `certificate` (DER) only this certificate is
-    accepted, whatever its host name: it is that of a local cluster, read from its folder. `directory` is that folder.
-    An endpoint that is not `confirmed` gets the keys only once it is known to be Trilith.
+    `ca_file` replaces the system's certificate authorities for HTTPS. `certificate` (DER) is the certificate of a local
+    cluster, read from the cluster's folder, `directory`. If `certificate` is set, the client accepts only this
+    certificate, whatever its host name. Unless `confirmed` is set, the client checks that the endpoint is Trilith
+    before it sends the keys.
     """
 
     endpoint: str
@@ -110,8 +111,10 @@ def require_endpoint(endpoint: str) -> str:
 
 
 def with_environment_keys(endpoint: str, source: str) -> Access:
-    """Access to an endpoint, which `source` named. A profile is only used if AWS_PROFILE names it: the keys of the
-    default one are seldom those of this store."""
+    """Access to an endpoint, with the keys from the environment. `source` names the endpoint's origin, for messages.
+
+    A profile is used only if AWS_PROFILE names it, because the default profile seldom has the keys of this store.
+    """
     endpoint = require_endpoint(endpoint)
     values = {name: os.environ.get(name, "") for name in _KEY_VARIABLES}
     profile: dict[str, str] = {}
@@ -141,13 +144,14 @@ def _read_profile() -> dict[str, str]:
     found: dict[str, str] = {}
     files = {
         os.environ.get("AWS_CONFIG_FILE") or "~/.aws/config": "default" if name == "default" else f"profile {name}",
-        os.environ.get("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials": name,  # it wins, as in the AWS CLI
+        # the credentials file takes precedence, as in the AWS CLI
+        os.environ.get("AWS_SHARED_CREDENTIALS_FILE") or "~/.aws/credentials": name,
     }
     for file, section in files.items():
         parser = RawConfigParser(default_section="")
         try:
             parser.read(os.path.expanduser(file), "utf-8")
-        except (Error, UnicodeDecodeError) as error:  # its text may quote a secret
+        except (Error, UnicodeDecodeError) as error:  # the error's text may quote a secret
             raise Refused("NoProfile", f"{file} is not a file of profiles ({type(error).__name__})") from None
         if parser.has_section(section):
             found |= parser[section]

@@ -1,8 +1,10 @@
 """A small blocking HTTP client for the commands, with one connection and streamed bodies.
 
-Each error response becomes one of the four kinds of errors. Unavailable and OutcomeUnknown are retried if the call is
-repeatable: reads always, writes under one Idempotency-Key. Once an attempt of a write may have happened, the call ends
-with the result of the command or with OutcomeUnknown, whatever later attempts return.
+Each error response becomes Refused, Unavailable, OutcomeUnknown or Corrupt. Unavailable and OutcomeUnknown are retried
+if the call is repeatable. All attempts of a write carry the same Idempotency-Key.
+
+Once an attempt of a write may have taken effect, a later Unavailable is raised as OutcomeUnknown. So is a later refusal
+with status 404, 409 or 412, because the earlier attempt may have caused it.
 """
 
 import contextlib
@@ -29,11 +31,11 @@ from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unava
 
 PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
-_TIMEOUT_S = 90.0  # without a byte; the limits of the server are shorter
-_BACKOFF_S_MAX = 10.0  # also where Retry-After is longer
+_TIMEOUT_S = 90.0  # the longest silence on a connection; the server's own timeouts are shorter
+_BACKOFF_S_MAX = 10.0  # also limits a longer Retry-After
 _ERROR_BYTES_MAX = 64 * 1024
 
-http.client._MAXHEADERS = 2000  # type: ignore[attr-defined]  # its 100 are too few for the metadata of an object
+http.client._MAXHEADERS = 2000  # type: ignore[attr-defined]  # the default of 100 is too low for object metadata
 
 
 class Source(Protocol):
@@ -115,7 +117,8 @@ class Client:
         sock = None if connection is None else connection.sock
         if sock is not None:
             with contextlib.suppress(OSError):  # closed meanwhile
-                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # also under TLS, whose own shutdown is not thread-safe
+                # Shut down the plain socket even under TLS, because the TLS shutdown is not thread-safe.
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)
 
     def call(
         self,
@@ -129,8 +132,11 @@ class Client:
         repeatable: bool = True,
         presigned: bool = False,
     ) -> Response:
-        """Send a request, with retries if `repeatable`. `body` opens the source again for each attempt; with `size`
-        None it is sent chunked. A `presigned` path has its signature. Raises one of the four kinds."""
+        """Send a request, with retries if `repeatable`. Raises Refused, Unavailable, OutcomeUnknown or Corrupt.
+
+        `body` opens the source again for each attempt. If `size` is None, the body is sent with chunked encoding.
+        `presigned` means that `path` already contains a signature.
+        """
         sent = dict(headers or {})
         _refuse_bad_headers(sent)
         writes = method not in ("GET", "HEAD")
@@ -211,7 +217,7 @@ class Client:
         return response
 
     def sign(self, _method: str, _target: str, headers: dict[str, str]) -> dict[str, str]:
-        """The headers of one attempt, for clients that sign each."""
+        """Return the headers for one attempt. A subclass that signs each attempt overrides this method."""
         return headers
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
@@ -238,7 +244,7 @@ class Client:
         self._connection.auto_open = 0  # reconnecting would bypass the check above
         if not self._confirmed:
             self._confirm(self._connection)
-            return self._connected()  # the server may have closed it
+            return self._connected()  # the server may have closed the connection after its response
         return self._connection
 
     def _confirm(self, connection: http.client.HTTPConnection) -> None:
@@ -344,7 +350,8 @@ def _status(error: TrilithError) -> str:
 
 
 def _error(method: str, target: str, response: Response) -> TrilithError:
-    """The error of an error response. One without our JSON is from a proxy or from another server."""
+    """Convert an error response to an error. A response in none of Trilith's formats comes from a proxy or another
+    server."""
     raw = response.beginning(_ERROR_BYTES_MAX)
     body: ErrorBody | None
     try:

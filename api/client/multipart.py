@@ -1,8 +1,8 @@
 """Stores a large file in parts, and resumes an interrupted upload.
 
-The state of an upload (`api.client.resume_state`) describes the file: if the file has changed or the upload is
-gone, the upload starts from scratch. The object becomes visible when all parts are stored. It is completed with the
-MD5s computed here, and the server's response is checked against them.
+The stored state of an upload (`api.client.resume_state`) describes the file. If the file has changed or the upload is
+gone, the upload starts from scratch. The object becomes visible when all parts are stored. The client completes the
+upload with the MD5s that it computed itself, and checks the server's response against them.
 """
 
 import contextlib
@@ -30,15 +30,16 @@ from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
 from cluster.limits import MIB
 
 LARGE_BYTES = 64 * MIB
-"""Larger files are stored in parts. A smaller one needs fewer requests as a whole, and is resent within seconds."""
+"""Files larger than this are stored in parts. A smaller file needs fewer requests when it is sent whole, and can be
+sent again within seconds."""
 
 _GONE = ("NoSuchUpload", "NoSuchBucket")
 
 
 @dataclass(frozen=True, slots=True)
 class UploadOptions:
-    """Options of the command line. `part_bytes` None: derived from the file's size. Without `resume` an interrupted
-    upload is aborted and a new one begun."""
+    """Options of the command line. If `part_bytes` is None, it is derived from the file's size. Without `resume`, an
+    interrupted upload is aborted and a new upload begins."""
 
     part_bytes: int | None = None
     jobs: int = JOBS
@@ -72,8 +73,8 @@ def put_parts(
 ) -> dict[str, Any]:
     """Store a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
 
-    `note` is called with advice for the user when this raises. Raises Refused (FileChanged) and what `Client.call`
-    raises; the upload then remains, to be resumed.
+    Raises Refused (FileChanged) and the errors of `Client.call`, after calling `note` with advice for the user. The
+    upload then remains and can be resumed. It is aborted instead if the file has changed or resuming is off.
     """
     with (
         file.open("rb") as opened,
@@ -100,7 +101,7 @@ def put_parts(
             if kept is not None and resumes:
                 kept.write(msgspec.structs.replace(state, upload_id=upload.upload_id))
         wanted = pieces(facts.st_size, upload.part_bytes)
-        client.close()  # the server would close it before the parts are stored
+        client.close()  # the server would close the idle connection while the parts are stored
         sender = Sender(access, opened.fileno(), upload, meter)
         meter.start(target.key, facts.st_size)
         try:
@@ -125,14 +126,15 @@ def _open_state(endpoint: str, target: Name, file: Path, note: Callable[[str], N
     with contextlib.ExitStack() as stack:
         try:
             kept = stack.enter_context(resume_state.open_state(endpoint, target, file))
-        except (OSError, RuntimeError) as error:  # pathlib raises it without a home directory
+        except (OSError, RuntimeError) as error:  # pathlib raises RuntimeError if there is no home directory
             note(f"an upload of {file} cannot be resumed, because its state cannot be stored: {error}")
             kept = None
         yield kept
 
 
 def _resumed(client: Client, kept: ResumeFile, target: Name, now: State, options: UploadOptions) -> Upload | None:
-    """The interrupted upload, if it exists and is of the same file; one that cannot be resumed is aborted."""
+    """Return the interrupted upload if it still exists and the file is unchanged. An upload that cannot be resumed is
+    aborted."""
     before = kept.read()
     if before is None:
         return None
@@ -211,7 +213,8 @@ def abort(client: Client, target: Name, upload_id: str) -> bool:
     """Abort an upload. Returns False if it did not exist."""
     try:
         client.call("DELETE", upload_path(target.bucket, upload_id), query={"key": target.key}).body()
-    except (Refused, OutcomeUnknown) as error:  # unknown, but gone: possibly aborted by an earlier attempt
+    # OutcomeUnknown with a code in `_GONE` means that an earlier attempt may have aborted the upload.
+    except (Refused, OutcomeUnknown) as error:
         if error.code not in _GONE:
             raise
         return False

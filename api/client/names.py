@@ -1,7 +1,7 @@
 """`bucket/key` names on the command line, and their mapping to files.
 
-A key is any text: only the first slash separates it from the bucket. A key that would be a file outside the target
-folder, or has no valid file name, is refused and never changed.
+A key may be any text, and only the first slash separates it from the bucket. A key that would map to a file outside the
+target folder, or to an invalid file name, is refused instead of being changed.
 """
 
 import contextlib
@@ -16,7 +16,7 @@ from cluster.errors import Refused
 
 @dataclass(frozen=True)
 class Name:
-    """A bucket, with a key or a prefix of keys (may be empty), and a version of that key unless it is the current one.
+    """A bucket with a key or a prefix of keys, which may be empty. `version` is None for the key's current version.
 
     Raises Refused (InvalidKey) if it is not UTF-8.
     """
@@ -51,7 +51,7 @@ def parse(text: str) -> Name:
 
 
 def with_key(text: str, version: str | None = None) -> Name:
-    """A name that must have a key, of a version of it. Raises click.UsageError."""
+    """Parse a name that must have a key, and add `version` to it. Raises click.UsageError."""
     name = parse(text)
     if not name.key:
         raise click.UsageError(f"{text!r} names no key; write BUCKET/KEY")
@@ -74,14 +74,16 @@ def as_folder(prefix: str) -> str:
 
 
 def relative_to(prefix: str, key: str) -> str:
-    """The name below a target of a key found under `prefix`: all after the prefix's last slash, as `cp -r` does."""
+    """The relative name of a key that was found under `prefix`: the part after the prefix's last slash, as in
+    `cp -r`."""
     return key[prefix.rfind("/") + 1 :]
 
 
 def file_for(folder: Path, key: str, prefix: str, folders: Container[Path] = ()) -> Path:
     """The file below `folder` for a key found under `prefix`.
 
-    Raises Refused (UnsafeKey), also if it is one of the `folders` that other keys need (`a` beside `a/b`).
+    Raises Refused (UnsafeKey) if the key cannot be a file there. That includes a file whose path is one of the
+    `folders` that other keys need (`a` beside `a/b`).
     """
     parts = relative_to(prefix, key).split("/")
     if any(part in ("", ".", "..") or "\0" in part or len(part.encode()) > 255 for part in parts):

@@ -1,7 +1,7 @@
 """Calls on objects over `http.Client`: put, get, copy, remove, stat.
 
-A download is checked against the object's SHA-256, or its CRC-64/NVME if it was stored in parts, before the file gets
-its final name; an upload against the SHA-256 of the bytes sent.
+A download is checked against the object's SHA-256 before the file gets its final name. An object that was stored in
+parts is checked against its CRC-64/NVME instead. An upload is checked against the SHA-256 of the bytes sent.
 """
 
 import contextlib
@@ -53,7 +53,7 @@ def put_stream(client: Client, target: Name, meter: Meter, headers: dict[str, st
     meter.start(target.key, None)
     source = _Metered(
         cast(BufferedReader, sys.stdin.buffer).read1, meter
-    )  # does not wait for a full buffer of a slow pipe
+    )  # read1 does not wait until a slow pipe has filled the buffer
     sent = {"Content-Type": "application/octet-stream", **headers}
     response = client.call("PUT", object_path(target), headers=sent, body=lambda: source, repeatable=False)
     return _verified(decode(response, dict[str, Any]), source, target)

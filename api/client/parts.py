@@ -29,10 +29,11 @@ PART_BYTES_MAX = 5 * GIB
 """S3: Amazon S3 multipart upload limits."""
 
 JOBS = 4
-"""Threads: while one part is committed, others are transferred."""
+"""The default number of threads. While one part is committed, other parts are transferred."""
 
 ATTEMPTS = 8
-"""Attempts per request, over some 35 s: enough for a killed server to restart, whose backoff is 10 s at most."""
+"""Attempts per request. They span about 35 s, which is enough for a killed server to restart, because the restart
+backoff is at most 10 s."""
 
 
 class Piece(NamedTuple):
@@ -75,8 +76,11 @@ def pieces(size: int, part_bytes: int) -> list[Piece]:
 
 
 class Sender:
-    """Stores the parts of one upload from an open file. `etags` has the stored parts, `resumed` counts those that the
-    server already had; both are valid after a failure, too."""
+    """Stores the parts of one upload from an open file.
+
+    `etags` has the ETag of each stored part. `resumed` counts the parts that the server already had. Both are also
+    valid after a failure.
+    """
 
     def __init__(self, access: Access, descriptor: int, upload: Upload, meter: Meter) -> None:
         self._access = access

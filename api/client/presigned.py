@@ -21,15 +21,17 @@ def presigned_link(
     setting: str = "",
     more: Mapping[str, str] | None = None,
 ) -> str:
-    """A link to an object, or to a setting of an object or a bucket such as `cors`, at the endpoint of `access`, signed
-    with its key. `now`: Unix seconds. `more`: further parameters, such as response-content-type. Raises Refused
-    (InvalidKey, BadEndpoint)."""
+    """Build a link to an object, or to a `setting` (such as `cors`) of an object or a bucket.
+
+    The link points to the endpoint of `access` and is signed with its key. `now` is in Unix seconds. `more` has further
+    query parameters, such as response-content-type. Raises Refused (InvalidKey, BadEndpoint).
+    """
     url = urlsplit(access.endpoint)
     host = url.netloc.lower()
     if not host.isascii():
         raise Refused("BadEndpoint", f"endpoint {access.endpoint!r} must have the ASCII form of its host, xn--...")
     if url.port == _DEFAULT_PORTS[url.scheme]:
-        host = host.rpartition(":")[0]  # clients leave it out of the Host header, which is signed
+        host = host.rpartition(":")[0]  # clients leave a default port out of the Host header, which is signed
     parameters = dict(more or {})
     if setting:
         parameters[setting] = ""
@@ -40,7 +42,8 @@ def presigned_link(
 
 
 def _sent_path(name: Name) -> str:
-    """The path as browsers keep it: they remove segments `.` and `..`, unless the slashes around them are encoded."""
+    """The path in a form that browsers do not change. They remove the segments `.` and `..`, unless the slashes around
+    these segments are encoded."""
     segments = name.key.split("/")
     if name.key in (".", ".."):
         raise Refused("InvalidKey", f"browsers cannot open a link to the key {name.key!r}; copy it to another key")

@@ -22,7 +22,7 @@ _BYTES_MAX = 1 << 20
 
 
 class State(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An upload in progress, the file as it was at its start, and the headers of the future object."""
+    """An upload in progress, with the file's size and time at the start of the upload, and the new object's headers."""
 
     endpoint: str
     bucket: str

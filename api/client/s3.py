@@ -1,6 +1,6 @@
-"""A blocking S3 client: the client of the commands with Signature Version 4 and S3's XML errors.
+"""A blocking S3 client, which adds Signature Version 4 and S3's XML errors to `api.client.http.Client`.
 
-All `x-amz-` headers are signed, and the body by its Content-MD5 or its SHA-256.
+The signature covers all `x-amz-` headers. It covers the body through the body's Content-MD5 or SHA-256.
 """
 
 import contextlib
@@ -21,7 +21,8 @@ _DEFAULT_PORTS = {"http": 80, "https": 443}
 _TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests"})
 """Codes of errors with a status of 4xx or 503 that are worth another attempt."""
 _QUOTED = "quoted:"
-"""Before the name of a header whose value is percent-encoded until it is signed: `Client` accepts only ASCII."""
+"""Prefix for the name of a header whose value is percent-encoded, because `Client` accepts only ASCII. `sign` removes
+the prefix and decodes the value."""
 
 
 class S3Client(Client):
@@ -55,7 +56,7 @@ class S3Client(Client):
         raw = response.beginning(_ERROR_BYTES_MAX)
         try:
             node = xml.parse(raw, root_of(raw))
-            node = node.find("Error") or node  # IAM has an element around it
+            node = node.find("Error") or node  # IAM wraps the error in another element
         except Refused:
             node = xml.Node("Error")
         code = node.value("Code") or f"Http{response.status}"
@@ -85,14 +86,15 @@ def path_of(bucket: str, key: str = "") -> str:
 
 
 def forwarded_header(name: str, value: str) -> tuple[str, str]:
-    """A header of a response, for a request of `S3Client`. UTF-8 keeps its bytes; other text is read as Latin-1."""
+    """Convert a response header so that `S3Client` can send it in a request. A value in UTF-8 keeps its bytes, and any
+    other value is read as Latin-1."""
     with contextlib.suppress(UnicodeDecodeError):
         value = value.encode("latin-1").decode()
     return _QUOTED + name, quote(value)
 
 
 def root_of(document: bytes) -> str:
-    """The name of the root element as far as a search finds it; `xml.parse` checks it."""
+    """Guess the name of the root element by a simple search. `xml.parse` then checks the name."""
     start = 0
     while (start := document.find(b"<", start)) >= 0:
         name = document[start + 1 : start + 100].split(b">")[0].split()

@@ -1,1 +1,1 @@
-"""A cluster on one machine: creation, supervisor, endpoints file."""
+"""The processes and files of one host: creation of a cluster, the supervisor, key files, systemd."""

@@ -1,8 +1,11 @@
 """Creates a cluster: configuration, keys and prepared folders (`trilith init`, and the first `trilith up`).
 
-A draft of the configuration is written before anything that it names, and renamed into place when everything exists. So
-`up` never starts a cluster that an interrupted `init` left incomplete: the draft names the folders that never belonged
-to a cluster, and they are created again from scratch. Journals are created only here: a member without one never votes.
+A draft of the configuration is written first, and is renamed into place when everything that it names exists. So `up`
+never starts a cluster that an interrupted `init` left incomplete. The folders that a leftover draft names never
+belonged to a cluster, and are created again from scratch.
+
+A member's journal is created only here or for a successor (`metaraft.members.folders`). A member without a journal
+never votes.
 """
 
 import os
@@ -54,15 +57,18 @@ _SOCKET_NAME_BYTES = 32  # for the longest node name and the suffix
 
 
 APIS_MAX = 4
-"""API processes that a new cluster has at most, unless told otherwise (chosen)."""
+"""The upper limit of the default number of API processes in a new cluster (chosen)."""
 
 
 _CPU_QUOTA = Path("/sys/fs/cgroup/cpu.max")
 
 
 def default_apis() -> int:
-    """API processes for this machine: one uses a core at most, and the other processes need as much. The quota of a
-    container counts (cgroups(7), cpu.max)."""
+    """The default number of API processes: one for every two cores.
+
+    An API process uses at most one core, and the other processes together need as much again. A container's CPU quota
+    limits the number of cores (cgroups(7), cpu.max).
+    """
     cores = float(os.process_cpu_count() or 1)
     with suppress(OSError, ValueError):  # no quota
         quota, period = map(int, _CPU_QUOTA.read_text().split())
@@ -72,7 +78,8 @@ def default_apis() -> int:
 
 @dataclass(frozen=True)
 class Shape:
-    """Processes and addresses of a new cluster. `address`: that of this host, if other hosts will join."""
+    """Processes and addresses of a new cluster. `address` is this host's address, and is set if other hosts will
+    join."""
 
     members: int = 3
     chunkds: int = 3
@@ -88,8 +95,8 @@ class Shape:
 
 @dataclass(frozen=True)
 class Origin:
-    """What a restored cluster starts from: a verified snapshot of the old cluster's metadata, facts about that cluster,
-    and its key files, if the new one is to use them."""
+    """What a restored cluster starts from: a verified backup of the old cluster's metadata, and facts about the old
+    cluster. The old key files are set only if the new cluster is to use them."""
 
     snapshot: Path
     facts: Restored
@@ -137,7 +144,7 @@ def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Confi
 
 
 def require_utf8_path(directory: Path) -> None:
-    """Raises Refused (BadFolder) for a path that no configuration, which is UTF-8, can hold."""
+    """Raises Refused (BadFolder) if the path is not UTF-8, because the configuration file could not contain it."""
     try:
         str(directory).encode()
     except UnicodeEncodeError:
@@ -181,7 +188,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
             MemberConfig(name=name, slot=slot, incarnation=secrets.token_hex(16), listen=listens[name], directory=name)
             for slot, name in enumerate(members, 1)
         ),
-        chunkd=tuple(  # on one machine, only the daemons separate the replicas: each is a zone
+        chunkd=tuple(  # on one host, each daemon is its own zone, so that replicas go to different daemons
             ChunkdConfig(
                 name=name,
                 disk_id=secrets.token_hex(16),
@@ -206,8 +213,11 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
 
 
 def socket_folder(directory: Path, cluster_id: str) -> str:
-    """Folder of the Unix sockets: `run`, relative to the configuration, so that the cluster's folder can be moved; if
-    that path is too long, a short one that only this cluster uses."""
+    """The folder of the Unix sockets.
+
+    It is normally `run`, relative to the configuration, so that the cluster's folder can be moved. If that path is too
+    long for a socket, it is a short temporary path that only this cluster uses.
+    """
     own = directory / RUN_NAME
     if len(str(own).encode()) + _SOCKET_NAME_BYTES <= UNIX_PATH_BYTES_MAX:
         return RUN_NAME

@@ -1,4 +1,4 @@
-"""`endpoints.json`: the URLs of a folder's cluster. It exists only while a supervisor runs, once all is ready."""
+"""`endpoints.json`: the URLs of a folder's cluster. The file exists from when the cluster is ready until it stops."""
 
 import shlex
 from pathlib import Path

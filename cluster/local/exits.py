@@ -1,4 +1,4 @@
-"""The start and the end of a child process: waits for them, and describes an end."""
+"""Waits until a child process is ready or has exited, and describes its exit."""
 
 import os
 import signal
@@ -9,7 +9,7 @@ import trio
 from cluster.exit_codes import RoleExit
 from cluster.process import open_pidfd
 
-_POLL_S = 0.5  # without a pidfd
+_POLL_S = 0.5  # polling interval when no pidfd can be opened
 
 type End = int | OSError
 """How a process ended: its exit code (negative: a signal), or why it could not be started."""

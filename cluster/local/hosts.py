@@ -1,8 +1,8 @@
 """Decides which nodes of a configuration run on this host.
 
-If `host` is set, it decides: a name or an address of a machine. Else the address that other nodes dial decides, which
-only one host has; APIs and stewards, which no node dials, run where their key is. A member that has moved has its
-address in its folder.
+A node whose `host` is set runs on the host with that name or address. Otherwise a member or chunk daemon runs on the
+host that has the address which other nodes dial. No node dials an API or a steward, so these run on the host that has
+their key. A member that has moved keeps its new address in its folder.
 """
 
 import contextlib
@@ -15,7 +15,7 @@ import msgspec
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, StewardConfig, UnixAddress, address
 
 _ANYWHERE = "localhost"
-"""The default of `host`: not set."""
+"""The default value of `host`, which means that no host is set."""
 
 LISTEN_FILE = "listen"
 """File in a member's folder with its listen address, if that differs from the configured one."""
@@ -49,8 +49,8 @@ def _is_here(config: Config, node: MemberConfig | ChunkdConfig) -> bool:
 
 
 def moved_to(config: Config, node: MemberConfig | ChunkdConfig) -> str:
-    """The address of a member that was created in its folder for another address than the configured one; '' of all
-    others."""
+    """The address in a member's folder, if the member was created for another address than the configured one. For all
+    other nodes, an empty string."""
     if isinstance(node, MemberConfig):
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):
             return Path(config.path(node.directory), LISTEN_FILE).read_text("utf-8").strip()
@@ -72,8 +72,8 @@ def is_this_host(name: str) -> bool:
 
 
 def is_named(name: str) -> bool:
-    """Whether a name is the host name of this machine, or the beginning of its full one: `trilith-0.trilith-hosts` of
-    `trilith-0.trilith-hosts.default.svc.cluster.local`."""
+    """Whether a name is this host's name, or a prefix of its fully qualified name. For example,
+    `trilith-0.trilith-hosts` matches `trilith-0.trilith-hosts.default.svc.cluster.local`."""
     own, name = socket.gethostname().lower(), name.lower()
     return name in (own, own.partition(".")[0]) or (
         "." in name and f"{socket.getfqdn().lower()}.".startswith(f"{name}.")
@@ -81,8 +81,11 @@ def is_named(name: str) -> bool:
 
 
 def _is_own(family: socket.AddressFamily, host: str | int) -> bool:
-    """Packets to a local address have that address as their source. To bind it would be no test: some hosts can bind
-    addresses that they do not have (net.ipv4.ip_nonlocal_bind)."""
+    """Whether this host has an address. If so, the kernel chooses that same address as the source of packets to it.
+
+    Binding the address would prove nothing, because some hosts can bind addresses that they do not have
+    (net.ipv4.ip_nonlocal_bind).
+    """
     address = ipaddress.ip_address(str(host).partition("%")[0])
     if address.is_unspecified or address.is_loopback:
         return True

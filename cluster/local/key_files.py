@@ -1,9 +1,9 @@
 """The files of the root key and of the cluster keys on one host, and how commands replace them while API processes run.
 
-Each API process reads the files again when they change, and notes in `run/NAME.keys` which versions it uses. So a
-command can first have a new secret accepted everywhere, and only then let clients or processes use it. While the root
-key's secret is replaced, `credentials.json.accepted` has the secrets that are accepted besides the one in
-`credentials.json`.
+Each API process reads the files again when they change, and records in `run/NAME.keys` which versions it uses. So a
+command can wait until every process accepts a new secret before any client or process uses that secret. While the root
+key's secret is being replaced, `credentials.json.accepted` lists the secrets that are accepted in addition to the one
+in `credentials.json`.
 """
 
 import os
@@ -27,7 +27,7 @@ LOAD_S = 60.0
 """How long a command waits for the API processes, which check the files every 2 s (chosen)."""
 
 _ACCEPTED_MAX = 16
-"""Secrets of the root key that are accepted at once (chosen)."""
+"""The most secrets of the root key that are accepted at the same time (chosen)."""
 
 type Versions = tuple[tuple[int, int] | None, ...]
 
@@ -57,7 +57,7 @@ def accepted_file(config: Config) -> Path:
 
 
 def versions(config: Config) -> Versions:
-    """Which versions of the files are there."""
+    """The current versions of the key files."""
     files = (config.path(config.identity.credentials), accepted_file(config), config.path(config.identity.cluster_key))
     return tuple(file_version(file) for file in files)
 
@@ -75,7 +75,8 @@ def read_accepted(config: Config, now: float) -> tuple[AcceptedSecret, ...]:
 
 
 def note_loaded(config: Config, name: str, used: Versions) -> None:
-    """Note which versions this API process uses; empty: it has yet to read them. Raises OSError."""
+    """Record which versions this API process uses. Empty `used` means that it has not read the files yet. Raises
+    OSError."""
     file = _noted(config, name)
     file.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = file.with_name(f"{file.name}.tmp")
@@ -113,8 +114,10 @@ def _noted(config: Config, name: str) -> Path:
 
 
 def replace_root_secret(config: Config, secret: str, *, revoke: bool) -> int:
-    """Replace the secret of the root key on this host, without a moment at which one that is in use is refused. Returns
-    until when the former one is accepted, in Unix seconds; with `revoke`, it no longer is.
+    """Replace the secret of the root key on this host, so that a secret in use is never refused in between.
+
+    Returns the Unix time until which the former secret is accepted. With `revoke`, the former secret is refused at
+    once.
 
     Raises Refused (NoKeys, TooManySecrets), Unavailable (ConfigInUse, KeysNotLoaded).
     """

@@ -1,6 +1,6 @@
-"""`restored.json`, beside the configuration: facts about the cluster whose snapshot a cluster was restored from.
+"""`restored.json`, beside the configuration of a restored cluster: facts about the cluster that made the backup.
 
-Only the disks that it lists can be adopted: objects refer to no others.
+Only the disks that this file lists can be adopted, because the restored objects refer to no other disks.
 """
 
 from pathlib import Path
@@ -67,7 +67,8 @@ def read_restored(folder: Path) -> Restored:
 
 
 def place_disk(config: Config, disk: OldDisk, folder: Path, name: str | None, sockets: str) -> Config:
-    """The configuration with a chunk daemon for the disk in `folder`, new or changed.
+    """Return the configuration with a chunk daemon for the disk in `folder`. The daemon is added, or updated if it
+    exists.
 
     A new daemon's Unix socket, if it uses one, is in the folder `sockets`. Raises Refused (BadConfig).
     """

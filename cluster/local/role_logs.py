@@ -17,7 +17,7 @@ def last_reason(log_file: Path) -> str:
 
 
 def last_error(log_file: Path) -> str:
-    """The same if that line is an error, else nothing."""
+    """Like `last_reason`, but empty unless the last line of the log is an error."""
     text = _read_end(log_file)
     return reason_in(text) if _last_entry(text).get("level") in ("error", "critical") else ""
 
@@ -32,7 +32,8 @@ def _read_end(log_file: Path) -> bytes:
 
 
 def reason_in(text: bytes) -> str:
-    """The same for the text of a log. A last line that is not JSON is returned as it is."""
+    """The `reason` (else the event) in the last line of a log's text. A last line that is not JSON is returned as it
+    is."""
     entry = _last_entry(text)
     return str(entry.get("reason") or entry.get("event") or "")
 
@@ -46,7 +47,8 @@ def _last_entry(text: bytes) -> dict[str, object]:
 
 
 def set_aside(log_file: Path, bytes_max: int) -> None:
-    """Copy a larger log to `.log.1` and truncate it. Its writer appends; lines written in between are lost."""
+    """If a log exceeds `bytes_max`, copy it to `.log.1` and truncate it. The role keeps appending to the same file, so
+    lines that are written between the copy and the truncation are lost."""
     if log_file.exists() and log_file.stat().st_size > bytes_max:
         shutil.copyfile(log_file, log_file.with_suffix(".log.1"))
         os.truncate(log_file, 0)

@@ -1,7 +1,7 @@
 """Adds chunk daemons to `cluster.toml`, removes them, and changes the address of a member, without changing anything
 else that a person wrote there.
 
-The file is replaced atomically. A change is only made if the new text means exactly what it should.
+The file is replaced atomically. A change is made only if the new text parses to exactly the intended configuration.
 """
 
 import json
@@ -45,7 +45,7 @@ def add_section(folder: str, node: ChunkdConfig) -> Config:
 def remove_section(folder: str, name: str) -> Config:
     """Remove the section of a chunk daemon with its comments; returns the new configuration. Raises as `add_section`.
 
-    A comment belongs to the header directly below it, else to the key directly above it; others stay.
+    A comment belongs to the header directly below it, or else to the key directly above it. Other comments stay.
     """
 
     def expect(document: dict[str, Any]) -> None:
@@ -57,7 +57,7 @@ def remove_section(folder: str, name: str) -> Config:
 def move_member(folder: str, name: str, place: TcpAddress) -> Config:
     """Set the address at which the other nodes reach a member; returns the new configuration. Raises as `add_section`.
 
-    `dial` and `host` get their defaults: they described its former host.
+    `dial` and `host` are reset to their defaults, because they described the member's former host.
     """
     changes = {"listen": str(place), "dial": "", "host": "localhost"}
 
@@ -70,7 +70,8 @@ def move_member(folder: str, name: str, place: TcpAddress) -> Config:
 
 
 def _changed(text: str, name: str, changes: dict[str, str]) -> str:
-    """The text with other values of keys that the member's section has."""
+    """Return the text with new values for the keys in `changes`, in the member's section. Missing keys are not
+    added."""
     lines = text.splitlines(keepends=True)
     starts = [number for number, line in enumerate(lines) if _HEADER.match(line)] + [len(lines)]
     for start, following in pairwise(starts):
@@ -120,7 +121,7 @@ def _edit(
     expect: Callable[[dict[str, Any]], None],
     by_hand: str,
 ) -> Config:
-    file = Path(folder, FILE_NAME).resolve()  # a link stays one
+    file = Path(folder, FILE_NAME).resolve()  # replace the target of a symbolic link, not the link
     with locked_for_change(file.with_name(LOCK_FILE)):
         text = decode_text(file.read_bytes())
         wanted = {"chunkd": [], **tomllib.loads(text)}

@@ -2,21 +2,24 @@
 
 Rules:
 
-* All processes start at once and end in order: HTTP and background work, then consensus, then data.
-* A process is restarted with backoff, which doubles, and is reset once the process was ready or ran for some seconds.
-* A process that ends with a code of `NOT_RESTARTED` stays down and is reported, until an operator has fixed the cause
+* All processes start at once. They end in order: APIs and stewards, then members, then chunk daemons.
+* A process is restarted with a backoff that doubles. The backoff is reset once the process has been ready or has run
+  for some seconds.
+* A process that exits with a code of `NOT_RESTARTED` is reported and stays down, until an operator has fixed the cause
   and requests a start (`ask_to_start`: a file NAME.start beside the lock, and SIGUSR1). A request that arrives before
-  such an end counts too, unless the process becomes ready after it.
-* A request to start an unknown node adds it: the configuration is read again. Only chunk daemons are added in this way,
-  and members that have moved to this host.
-  A request to end one (`ask_to_end`: NAME.end) ends its process and forgets the node; a later request to start it is
-  fulfilled after that.
-* A request to stop a node (`ask_to_stop`: NAME.stop) ends its process until a request to start it, or until the next
-  supervisor. Files tell other programs: NAME.stopped that a node is stopped on request, NAME.ready that it is ready.
-* No request ends the supervisor, whatever is in the folder of requests or in the configuration: errors are reported.
+  such an exit also counts, unless the process becomes ready after the request.
+* A request to start an unknown node makes the supervisor read the configuration again and add the node. This works only
+  for chunk daemons, and for members that have moved to this host.
+* A request to end a chunk daemon (`ask_to_end`: NAME.end) ends its process and forgets the node. A start request that
+  arrives meanwhile is fulfilled after the process has ended.
+* A request to stop a node (`ask_to_stop`: NAME.stop) ends its process. The node stays down until a start request or the
+  next supervisor.
+* Other programs read a node's state from files: NAME.stopped means stopped on request, and NAME.ready means ready.
+* A bad request file or a bad configuration never ends the supervisor. It reports the error and continues.
 * Roles are started as modules by name (`python -P -m ROLE`); the supervisor knows nothing else of them.
-* The lock file shows that a supervisor runs. Its children end with it; the next one waits for those still ending.
-* A full disk or a closed terminal does not end it: what cannot be written is dropped.
+* The lock file shows that a supervisor runs. The children end with their supervisor, and the next supervisor waits for
+  those that are still ending.
+* A full disk or a closed terminal does not end the supervisor. Output that cannot be written is dropped.
 """
 
 import contextlib
@@ -52,8 +55,9 @@ from cluster.process import (
 )
 
 RUN_NAME = "run"
-"""Folder beside the configuration, with the supervisor's lock, pid file and log, and requests to it. It cannot be set:
-an edit would hide a running supervisor. By default the roles' sockets, pid files and logs are there too."""
+"""The folder beside the configuration with the supervisor's lock, pid file, log and request files. It is not
+configurable, because a change would hide a running supervisor. By default the roles' sockets, pid files and logs are
+there too."""
 
 LOCK_FILE = "supervisor.lock"
 PID_FILE = "supervisor.pid"
@@ -64,7 +68,7 @@ STOP_SUFFIX = ".stop"
 STOPPED_SUFFIX = ".stopped"
 READY_SUFFIX = ".ready"
 _STABLE_S = 5.0  # after running this long, the backoff is reset, as after readiness
-_LOG_BYTES_MAX = 64 * 1024 * 1024  # a larger log is rotated; so at most two of these per process
+_LOG_BYTES_MAX = 64 * 1024 * 1024  # a larger log is rotated, so each process has at most two logs of this size
 _LOG_CHECK_S = 30.0
 _SHUTDOWN_ORDER = (("api", "api.steward"), ("metaraft",), ("chunkd",))  # clients before their servers
 
@@ -111,9 +115,9 @@ def locked(run: Path) -> Iterator[None]:
         except BlockingIOError:
             holder = f"a supervisor (process {read_pid(run / PID_FILE)})"
             raise Refused("AlreadyRunning", f"{holder} already runs the cluster in {run.parent}") from None
-        # A killed supervisor left it; a client that sees the new pid file must not see old endpoints.
+        # A killed supervisor may have left this file. A client that sees the new pid file must not see old endpoints.
         (run.parent / ENDPOINTS_FILE).unlink(missing_ok=True)
-        before = signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # may arrive before there is a handler
+        before = signal.signal(signal.SIGUSR1, signal.SIG_IGN)  # a request may arrive before the handler is installed
         try:
             write_pid(run / PID_FILE, os.getpid())
             yield
@@ -278,7 +282,7 @@ class Supervisor:
 
     async def _serve_requests(self, nursery: trio.Nursery, *, task_status: trio.TaskStatus[None]) -> None:
         with trio.open_signal_receiver(signal.SIGUSR1) as asked:
-            self._fulfil_requests(nursery)  # those that came before there was a handler
+            self._fulfil_requests(nursery)  # requests that arrived before the handler was installed
             task_status.started()
             async for _ in asked:
                 if not self._ending:
@@ -310,13 +314,13 @@ class Supervisor:
                 child.wanted.set()
 
     def _requests(self, suffix: str) -> list[str]:
-        """The names in the requests with this suffix, which are deleted."""
+        """Delete the request files with this suffix, and return the node names in them."""
         names, found = [], list[Path]()
         with self._errors_reported("the requests to start or end nodes"):
             found += Path(self._config.base, RUN_NAME).glob(f"*{suffix}")
         for request in found:
             with self._errors_reported("a request to start or end a node"), contextlib.suppress(FileNotFoundError):
-                request.unlink()  # missing: it was withdrawn
+                request.unlink()  # a missing file means that the request was withdrawn
                 names.append(request.name.removesuffix(suffix))
         return names
 
@@ -339,8 +343,8 @@ class Supervisor:
             self._add(child.name, nursery)
 
     async def _end_orphan(self, child: Child) -> None:
-        """End the node's process of a supervisor that was killed. It has got SIGTERM but may still hold the node's
-        folder and sockets, which a second process cannot open."""
+        """End the node's process if a killed supervisor left it behind. The process has received SIGTERM, but may still
+        hold the node's folder and sockets, which a second process cannot open."""
         with (
             self._errors_reported(f"an earlier process of {child.name}"),
             opened_process(self._pid_file(child.name)) as handle,
@@ -394,8 +398,8 @@ class Supervisor:
     def _start(self, command: list[str], log_file: Path) -> tuple[subprocess.Popen[bytes], int]:
         """Start a process; returns it, and the pipe to which it writes when it is ready. Raises OSError."""
         ready, ready_writer = os.pipe2(os.O_CLOEXEC | os.O_NONBLOCK)
-        # In the main thread: the child ends with the thread that forks it. In its own process group: only the
-        # supervisor gets Ctrl-C from the terminal.
+        # Start the child in the main thread, because it ends with the thread that forks it. Give it its own process
+        # group, so that only the supervisor gets Ctrl-C from the terminal.
         try:
             with open(log_file, "ab") as log:
                 process = subprocess.Popen(  # noqa: S603 - our own modules

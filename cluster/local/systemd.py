@@ -55,7 +55,7 @@ def unit(program: str, folder: str, user: str) -> str:
     """The unit that runs `trilith up` on a folder. `program` and `folder` are absolute paths."""
     return _UNIT.format(
         program=_word(program),
-        argument=_word(folder).replace("$", "$$"),  # only there are variables replaced
+        argument=_word(folder).replace("$", "$$"),  # systemd expands variables only in arguments
         folder=_word(folder),
         user=user,
     )
@@ -68,8 +68,8 @@ def _word(path: str) -> str:
 
 
 def notify(message: str) -> None:
-    """Send a message to systemd, if it started this process. A lost one is not an error: the service manager may be
-    gone."""
+    """Send a message to systemd, if systemd started this process. A lost message is not an error, because the service
+    manager may be gone."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if path[:1] not in ("/", "@"):
         return

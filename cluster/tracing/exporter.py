@@ -1,7 +1,7 @@
 """Exports spans by OpenTelemetry's SDK; imported only if there is a collector (`cluster.tracing.spans`).
 
-Spans are made when they have ended, so no context is carried through the program. The trace's id is the request's id
-twice, and the root's is that id: all processes know both.
+A span is created only after its work has ended, so no context is passed through the program. The trace id is the
+request id repeated twice, and the root span's id is the request id. So every process can compute both ids.
 """
 
 import atexit
@@ -32,7 +32,7 @@ FLUSH_S = 1.0
 
 
 class _Ids(IdGenerator):
-    """`request`: the id of the request whose root is made, or 0."""
+    """Derives ids from `request`, which is the request id while a root span is created, and 0 otherwise."""
 
     request = 0
 
@@ -44,12 +44,13 @@ class _Ids(IdGenerator):
 
 
 def trace_of(request: int) -> int:
-    """The id of a request's trace: other systems expect 128 bits, and samplers use the last 64."""
+    """The id of a request's trace. The request id is repeated, because other systems expect 128 bits and samplers use
+    the last 64."""
     return request << 64 | request
 
 
 class SpanExporter:
-    """Sends spans in a thread of its own; when its queue is full, they are lost."""
+    """Sends spans in a background thread. Spans are dropped while the thread's queue is full."""
 
     def __init__(self, names: Mapping[str, str], ratio: float) -> None:
         """`names` describe this process; `ratio` is the share of requests that are traced."""
@@ -58,7 +59,7 @@ class SpanExporter:
             sampler=TraceIdRatioBased(ratio),
             resource=Resource.create(dict(names)),
             id_generator=self._ids,
-            shutdown_on_exit=False,  # it would wait for a collector that does not answer
+            shutdown_on_exit=False,  # the shutdown would wait for a collector that does not respond
         )
         self._processor = BatchSpanProcessor(OTLPSpanExporter())
         provider.add_span_processor(self._processor)

@@ -1,7 +1,7 @@
 """OpenTelemetry traces, if the environment names a collector (OTEL_EXPORTER_OTLP_ENDPOINT).
 
-Each process exports its own part of a request. A frame has the request's id, from which the ids of the trace follow,
-and every process selects the same requests. Without a collector no code runs for a request.
+Each process exports its own part of a request. An RPC frame carries the request's id, from which the ids of the trace
+are derived, so every process samples the same requests. Without a collector, no tracing code runs for a request.
 """
 
 import os
@@ -28,8 +28,11 @@ _log = get_logger("tracing")
 
 
 def open_exporter(role: str, node: str) -> "SpanExporter | None":
-    """The exporter of this process; None without a collector, or if there can be no traces, which is logged: the
-    variables may be meant for other programs."""
+    """Return the exporter of this process, or None if no collector is set.
+
+    If tracing cannot work, this logs a warning and returns None. It is not an error, because the variables may be meant
+    for other programs.
+    """
     if not any(os.environ.get(name) for name in VARIABLES):
         return None
     text = os.environ.get(RATIO_VARIABLE) or "1"
@@ -41,7 +44,7 @@ def open_exporter(role: str, node: str) -> "SpanExporter | None":
         _log.warning("not_traced", reason=f"{RATIO_VARIABLE}={text} is not a number from 0 to 1")
         return None
     try:
-        from cluster.tracing.exporter import SpanExporter  # some MiB
+        from cluster.tracing.exporter import SpanExporter  # imported late: the SDK takes some MiB of memory
     except ImportError as error:
         _log.warning("not_traced", reason=f"{error}: install trilith[tracing], or unset {VARIABLES[0]}")
         return None
@@ -49,7 +52,7 @@ def open_exporter(role: str, node: str) -> "SpanExporter | None":
 
 
 def traced(service: Service, spans: "SpanExporter | None") -> Service:
-    """The service, with a span for each request that belongs to a traced one."""
+    """Wrap a service so that it exports a span for each call that is part of a traced request."""
     if spans is None:
         return service
 

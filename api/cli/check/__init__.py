@@ -1,1 +1,1 @@
-"""Checks that the disks have all chunks that the metadata refers to; makes missing replicas; replaces disks."""
+"""`trilith check` and `trilith snapshot check`: compare the metadata with the disks, and repair missing replicas."""

@@ -20,10 +20,10 @@ from metaraft.protocol.client import MetaClient
 from metaraft.snapshot.references import WrongCounters
 
 _SHOWN_MAX = 1000
-"""Objects that are printed in lines; JSON has more."""
+"""The most objects that the text output lists. The JSON output lists more."""
 
 _CHUNKS_SHOWN_MAX = 3
-"""Chunks of an object that are printed."""
+"""The most chunks that the text output lists for one object."""
 
 
 @click.command()
@@ -133,7 +133,7 @@ def _summary(report: Report) -> str:
 
 
 def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
-    """A line for each of the first objects, with what is wrong with its chunks."""
+    """Yield a line for each of the first `_SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
     wrong = {fault.chunk_id: _fault(fault) for fault in report.faults}
     for one in report.counters.chunks:
         wrong.setdefault(one.chunk_id, _count(one.found, one.stored))

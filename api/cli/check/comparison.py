@@ -1,7 +1,7 @@
 """Compares references, replicas and disks of a running cluster, and traces differences to the affected objects.
 
-Reference counts and usage counters are compared by `metaraft.snapshot.references` in a snapshot of the metadata, where
-they are exact; their result is an argument here.
+Reference counts and usage counters are exact only in a snapshot of the metadata. `api.cli.check.counters` compares them
+there, and `Comparison` takes the result as an argument.
 """
 
 import contextlib
@@ -27,15 +27,19 @@ from metaraft.protocol.queries.chunks import Reference
 from metaraft.snapshot.references import WrongCounters
 
 NAMED_MAX = 100_000
-"""Chunks and objects in the report (chosen: some 30 MB of each); all are counted."""
+"""The most chunks, and the most objects, that the report lists (chosen: about 30 MB each). The counts include the
+rest."""
 
 CHUNKS_OF_OBJECT_MAX = 10
-"""Chunks that are named for each object."""
+"""The most chunk ids that the report lists for one object."""
 
 
 class Affected(msgspec.Struct, frozen=True):
-    """A version, or (`upload_id`) an upload in progress, that references chunks with differences: how many, how many of
-    them are `lost`, and the ids of the first."""
+    """A version or an unfinished upload that references chunks with differences.
+
+    `upload_id` is set only for an upload. `chunks` counts the chunks with differences, `lost` counts the lost ones
+    among them, and `chunk_ids` lists the first few.
+    """
 
     bucket: str
     key: str
@@ -50,11 +54,15 @@ class Affected(msgspec.Struct, frozen=True):
 class Report(msgspec.Struct):
     """The result of a comparison.
 
-    `chunks`: referenced chunks that were compared. `faulty`: those that lack replicas, and `lost` those without any, as
-    far as versions and uploads reference them; `faults` names the first. `beyond`: further ones that were not examined.
-    `silent`: daemons that did not respond, so what they have is unknown. `unchecked`: what else could not be compared,
-    and why. `orphans_compared`: false while the steward moves replicas. `made`, `added`: replicas that a repair made,
-    and added to the metadata. `deleted`: versions and uploads that were deleted because their chunks are lost.
+    * `chunks` counts the referenced chunks that were compared.
+    * `faulty` counts the chunks that lack replicas, and `lost` those that cannot be read. Both count only chunks that a
+      version or an upload references. `faults` lists the first faulty chunks.
+    * `beyond` counts further chunks that lack replicas but were not examined.
+    * `silent` names the daemons that did not respond, so their replicas are unknown.
+    * `unchecked` says what else could not be compared, and why.
+    * `orphans_compared` is false while the steward moves replicas.
+    * `made` counts the replicas that a repair made, and `added` the existing replicas that it added to the metadata.
+    * `deleted` lists the versions and uploads that were deleted because their chunks are lost.
     """
 
     chunks: int = 0
@@ -88,7 +96,7 @@ class Report(msgspec.Struct):
 
 
 class Comparison:
-    """One comparison; `counters` is None if these could not be compared."""
+    """One comparison of a cluster. `counters` is None if the counters could not be compared."""
 
     def __init__(
         self,
@@ -108,7 +116,7 @@ class Comparison:
         self.report = Report()
 
     async def run(self, *, repair: bool) -> Report:
-        """Compare everything; a repair comes first. Raises what the metadata raises."""
+        """Compare everything, after a repair if `repair` is set. Raises the errors of the metadata client."""
         report = self.report
         if self._counters is None:
             report.unchecked.append("reference counts and usage: no snapshot of the metadata")
@@ -132,7 +140,7 @@ class Comparison:
         return report
 
     async def _repair(self) -> None:
-        """Make missing replicas, and add unknown ones to the metadata."""
+        """Make missing replicas, and add unregistered replicas to the metadata."""
         check = ConsistencyCheck(
             self._meta, self._nodes.up(), silent(self._nodes), self._timings, repair=True, on_chunks=self._on_chunks
         )
@@ -140,19 +148,19 @@ class Comparison:
         self.report.made, self.report.added = check.report.made, check.report.told
 
     async def _drop_excess(self, check: ReplicaCheck) -> None:
-        """Remove disks from the rows of chunks that have enough replicas without them."""
+        """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks."""
         excess = {place for place, fault in self._faults.items() if fault.good >= fault.required}
         try:
             await check.drop_excess(excess)
         except Refused as error:
-            if error.code != "LevelTooLow":  # at level 1 these differences stay
+            if error.code != "LevelTooLow":  # level 1 cannot remove these disks, so the differences stay
                 raise
         others = {place: fault for place, fault in self._faults.items() if place not in excess}
         self._faults = others | await check.examine(excess)
 
     async def _report_count(self, space: SpaceInfo) -> None:
-        """Report the number of chunks without enough replicas to the metadata, for the status and the steward. Level 1
-        refuses it."""
+        """Store the number of under-replicated chunks in the metadata, where the status and the steward read it. A
+        cluster at level 1 refuses the command."""
         chunks = self.report.faulty + self.report.beyond
         if chunks or space.under_replicated is not None:
             count = CountUnderReplicated(space.revision, chunks, self.report.lost)
@@ -177,7 +185,7 @@ class Comparison:
     # ---- affected objects
 
     async def _trace(self) -> None:
-        """Trace the differences. What only deleted versions reference is no fault."""
+        """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
         await trace(self._meta, self._faults.keys() | counts, self._timings, self._note)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
@@ -194,7 +202,7 @@ class Comparison:
 
 
 def affected(reference: Reference, places: set[Place], faults: Mapping[Place, Fault]) -> Affected:
-    """An object with the chunks that have differences, lost ones first."""
+    """Describe an object and its chunks that have differences. Lost chunks are listed first."""
     lost = {place for place in places if place in faults and faults[place].lost}
     first = sorted(places, key=lambda place: (place not in lost, place[1]))[:CHUNKS_OF_OBJECT_MAX]
     is_upload = bool(reference.upload_id)

@@ -1,17 +1,18 @@
 """Checks that the disks have all chunks that the metadata references.
 
 Rules:
-* A replica counts if the metadata names the disk for it and the disk's daemon has it; its bytes are not read
-  (each read by a client verifies them).
-* A chunk without any replica is **missing**, one with fewer than a write needs is **thin**. Both are traced to the
-  versions and uploads that reference them; what only deleted versions reference is no loss.
-* Replicas that the metadata does not know, as after a restore of an older state, can be reported to it, and missing
-  ones be made (`api.steward.repair.repair`, `api.steward.repair.rebuild`).
-* The number of under-replicated chunks is reported to the metadata; the steward counts them from then on
+* A replica counts if the chunk's row lists the disk and the disk's daemon has the replica. The check does not read the
+  bytes, because every read by a client verifies them.
+* A chunk without any replica is **missing**. A chunk with fewer replicas than the write quorum is **thin**. The check
+  finds the versions and uploads that reference such chunks. A chunk that only deleted versions reference is not a loss.
+* A disk may have replicas that the metadata does not list, for example after an older backup was restored. A repair
+  adds these replicas to the metadata and makes missing replicas (`api.steward.repair.repair`,
+  `api.steward.repair.rebuild`).
+* The check stores the number of under-replicated chunks in the metadata. From then on the steward counts them
   (`api.steward.repair.re_replication`).
-* A check loses and deletes nothing, and is throttled in favour of clients. The cluster may serve meanwhile: no chunk is
-  deleted within `timings.horizon_s` of its last reference (`horizon_full_s` while a disk is nearly full), so a chunk
-  found missing was referenced recently.
+* A check loses and deletes nothing, and is throttled in favour of clients.
+* The cluster may serve clients during a check. No chunk is deleted within `timings.horizon_s` of its last reference
+  (`horizon_full_s` while a disk is nearly full), so a chunk that is found missing was referenced recently.
 """
 
 import contextlib
@@ -35,14 +36,15 @@ from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, Reference
 
 NAMED_MAX = 100_000
-"""Objects in the report (chosen: some 30 MB); all are counted."""
+"""The most objects that the report lists (chosen: about 30 MB). The counts include the rest."""
 
 LACKING_MAX = 1_000_000
-"""Chunks whose references are searched for (chosen: some 300 MB); all are counted."""
+"""The most missing and thin chunks that are traced to objects (chosen: about 300 MB). The counts include the rest."""
 
 
 class Affected(msgspec.Struct, frozen=True):
-    """A version, or (`upload_id`) an upload in progress, and how many of its chunks are missing and thin."""
+    """A version or an unfinished upload, with the numbers of its missing and thin chunks. `upload_id` is set only for
+    an upload."""
 
     bucket: str
     key: str
@@ -53,12 +55,17 @@ class Affected(msgspec.Struct, frozen=True):
 
 
 class Report(msgspec.Struct):
-    """The result.
+    """The result of a check.
 
-    `thin`: chunks with fewer replicas than a write needs; `under_replicated`: with as many, but fewer than the bucket
-    requires. `untold`: replicas of such chunks that the metadata does not know; `told`: those that were reported to it;
-    `made`: new ones. `silent`: daemons that did not respond, so what they have is unknown. `untraced`: missing and thin
-    chunks beyond `LACKING_MAX`; what references no others is not in `objects`, nor counted in `objects_*`."""
+    * `thin` counts the chunks with fewer replicas than the write quorum.
+    * `under_replicated` counts the chunks that reach the write quorum, but have fewer replicas than the bucket
+      requires.
+    * `untold` counts the replicas of such chunks that the metadata does not list.
+    * `told` counts the existing replicas that a repair added to the metadata, and `made` the replicas that it made.
+    * `silent` names the daemons that did not respond, so their replicas are unknown.
+    * `untraced` counts the missing and thin chunks beyond `LACKING_MAX`. An object that is affected only by these
+      chunks is neither listed in `objects` nor counted in `objects_*`.
+    """
 
     chunks: int = 0
     missing: int = 0
@@ -85,8 +92,10 @@ class Report(msgspec.Struct):
 
 
 class ConsistencyCheck:
-    """Checks all chunks, and reads all references if some chunk is missing or thin. `held_by`: only the chunks of which
-    that disk is a holder."""
+    """Checks all chunks. If a chunk is missing or thin, it also reads all references to find the affected objects.
+
+    `held_by` is a disk id. It limits the check to the chunks whose rows list that disk.
+    """
 
     def __init__(
         self,
@@ -110,13 +119,13 @@ class ConsistencyCheck:
         self.report = Report(silent=list(silent))
 
     async def run(self) -> Report:
-        """Run the check, once. Raises what the metadata raises."""
+        """Run the check. Call this method only once. Raises the errors of the metadata client."""
         await self.check_chunks()
         await trace(self._meta, self._missing | self._thin, self._timings, self._note)
         return self.report
 
     async def check_chunks(self) -> None:
-        """The check without the search for affected objects."""
+        """Check the chunks, but do not search for the affected objects."""
         found = await self._meta.read(GetSpace(), deadline=self._deadline())
         cursor: bytes | None = b""
         while cursor is not None:
@@ -132,7 +141,7 @@ class ConsistencyCheck:
             await self._report_count(found.space)
 
     async def _report_count(self, space: SpaceInfo) -> None:
-        """Report the number of under-replicated chunks to the metadata, which refuses it at level 1."""
+        """Store the number of under-replicated chunks in the metadata. A cluster at level 1 refuses the command."""
         if not self.report.lacking and space.under_replicated is None:
             return
         count = CountUnderReplicated(space.revision, self.report.lacking, self.report.missing)
@@ -148,7 +157,8 @@ class ConsistencyCheck:
         self._disks = [disk for disk in self._disks if disk.disk_id in found]
         there = {chunk_id: {disk_id for disk_id, has in found.items() if chunk_id in has} for chunk_id in ids}
         known = {chunk.place: there[chunk.chunk_id] & {*chunk.holders} for chunk in chunks}
-        unknown = {  # further replicas of a chunk that has enough are surplus, such as those on a drained disk
+        # If a chunk has enough replicas, its unlisted replicas are surplus, such as those on a drained disk.
+        unknown = {
             chunk.place: (chunk, there[chunk.chunk_id] - known[chunk.place])
             for chunk in chunks
             if len(known[chunk.place]) < chunk.scheme.disks
@@ -162,8 +172,10 @@ class ConsistencyCheck:
     async def _repair_chunks(
         self, repair: Repair, known: dict[Place, set[bytes]], unknown: dict[Place, tuple[ListedChunk, set[bytes]]]
     ) -> None:
-        """Report unknown replicas to the metadata, and make missing ones, the first from the valid blocks of corrupt
-        ones if no other is left. All are added to `known`."""
+        """Add unlisted replicas to the metadata, make missing replicas, and add both kinds to `known`.
+
+        If a chunk has only corrupt replicas, its first new replica is rebuilt from their valid blocks.
+        """
         for place, disks in (await repair.report(unknown, self._disks)).items():
             known[place] |= disks
             self.report.told += len(disks)
@@ -180,7 +192,7 @@ class ConsistencyCheck:
             self.report.made += len(disks)
 
     async def _rebuild(self, lost: dict[Place, ListedChunk], known: dict[Place, set[bytes]]) -> None:
-        """Make a replica of each chunk that has only corrupt ones, if these have all its blocks."""
+        """Rebuild a replica of each chunk that has only corrupt replicas, if each block is valid in one of them."""
         if not lost:
             return
         quarantined = await find_quarantined(self._disks, self._timings, lambda _disk_id: None)
@@ -204,7 +216,7 @@ class ConsistencyCheck:
         else:
             report.untraced += 1
 
-    # ---- what references the missing and thin ones
+    # ---- objects that reference missing and thin chunks
 
     def _note(self, reference: Reference, places: set[Place]) -> None:
         missing, thin = len(places & self._missing), len(places & self._thin)

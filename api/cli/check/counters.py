@@ -16,8 +16,8 @@ from metaraft.snapshot.snapshot_file import open_snapshot
 
 
 def compare_counters(config: Config) -> WrongCounters | None:
-    """Compare them in a temporary snapshot, which is saved among the cluster's logs. If that fails, print the error and
-    return None."""
+    """Compare the counters in a temporary snapshot, which is saved in the folder of the cluster's logs. If that fails,
+    print the error and return None."""
     file = config.path(config.run) / "check.snapshot"
     try:
         with meter() as progress:

@@ -1,9 +1,11 @@
 """Deletes the versions and uploads whose chunks are lost, after their owner has accepted the loss.
 
 Rules:
-* Only objects that were named before are deleted, each exactly as it was: a version that was overwritten since stays.
-* Just before, their chunks are looked for on all disks again, and are lost only if a block of them is valid on none.
-  While a daemon does not respond nothing is deleted, since it may have a replica.
+* Only the objects that the check listed are deleted, and only if they are unchanged. A version that was overwritten
+  since the check stays.
+* Just before the deletion, all disks are searched for the chunks again. A chunk is lost only if one of its blocks is
+  valid on no disk.
+* Nothing is deleted while a daemon does not respond, because that daemon may have a replica.
 * The references of the deleted objects are removed at once, so that the lost chunks no longer count.
 """
 
@@ -30,10 +32,10 @@ from metaraft.protocol.queries.chunks import Reference
 from metaraft.protocol.queries.objects import GetObject
 
 _AT_ONCE = 100
-"""Objects that are deleted after one look at the disks (chosen)."""
+"""The number of objects that are deleted after one search of the disks (chosen)."""
 
 _REFERENCES = 1000
-"""References that one command removes: the most that it may."""
+"""The number of references that one `Dereference` command removes. This is the command's limit."""
 
 _GONE = ("NoSuchBucket", "NoSuchKey", "NoSuchVersion", "NoSuchUpload", "PreconditionFailed")
 
@@ -53,8 +55,11 @@ async def delete_lost(
     accepted: Iterable[Affected],
     on_deleted: Callable[[Affected], object],
 ) -> None:
-    """Delete the accepted objects that reference a lost one of these chunks. Raises Unavailable (DaemonsDown), and what
-    the metadata raises; what was deleted by then has been passed to `on_deleted`."""
+    """Delete each accepted object that references one of `chunks`, if that chunk is still lost.
+
+    Raises Unavailable (DaemonsDown) and the errors of the metadata client. `on_deleted` has then been called for each
+    object that was deleted before the error.
+    """
     names = {(one.revision, one.upload_id) for one in accepted}
     found: list[tuple[Reference, set[Place]]] = []
 
@@ -79,7 +84,7 @@ async def delete_lost(
 
 
 async def _delete(meta: Metadata, reference: Reference, timings: Timings) -> bool:
-    """Delete one version or upload; False if it is gone, or was replaced."""
+    """Delete one version or upload. Returns False if it is gone or was replaced."""
     bucket, key = reference.bucket, reference.key
     try:
         if reference.upload_id:
@@ -90,7 +95,7 @@ async def _delete(meta: Metadata, reference: Reference, timings: Timings) -> boo
         version = found.version
         if version.revision != reference.revision:
             return False
-        # A null version has no id of its own. One that replaces it now differs at least in its time.
+        # A null version has no id of its own. A version that replaces it meanwhile has at least another creation time.
         same = Condition(if_match=(version.etag,), if_made_ms=version.created_ms, if_size=version.size)
         command = DeleteObject(bucket, key, same, which)
         done = await meta.commit(command, deadline=_deadline(timings), buckets={bucket: found.bucket.bucket_id})

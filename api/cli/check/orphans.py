@@ -1,9 +1,11 @@
 """Counts the orphans of a disk that garbage collection should have deleted: replicas of chunks without a row.
 
-Younger ones are normal: they belong to writes in progress, or are left by failed ones, and the steward deletes them
-within a few hours (`api.steward.orphans`). A replica that the row of its chunk does not name may have been dropped from
-it lately, because it is surplus. While replicas move, such a row may be gone before the replica is, so orphans cannot
-be told from others then.
+Young orphans are normal. They belong to writes that are in progress or have failed, and the steward deletes them within
+a few hours (`api.steward.orphans`).
+
+A replica is not counted if its chunk has a row that does not list the disk: the replica may be surplus, and recently
+dropped from the row. While the steward moves replicas, the chunk's row may be deleted before such a replica is. Orphans
+cannot be distinguished from surplus replicas during that time.
 """
 
 import msgspec
@@ -18,14 +20,14 @@ from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import FindOrphans, GetHolders
 
 INTERVALS = 2
-"""An orphan is old after so many intervals between the steward's sweeps of a disk (chosen)."""
+"""An orphan is old after this many intervals between the steward's sweeps of a disk (chosen)."""
 
 NAMED_MAX = 1000
-"""Orphans of a disk that are named; all are counted."""
+"""The most orphans that the report lists for one disk. The count includes the rest."""
 
 
 class Orphans(msgspec.Struct):
-    """The old orphans of a daemon's disk: their number, bytes, and the first ids."""
+    """The old orphans on one disk: their number, their total size, and the first of their ids."""
 
     node: str
     replicas: int = 0
@@ -34,12 +36,12 @@ class Orphans(msgspec.Struct):
 
 
 def replicas_move(space: SpaceInfo) -> bool:
-    """Whether the steward moves replicas, or did before its last check of all chunks."""
+    """Whether the steward is moving replicas, or has made replicas in its latest repair."""
     return space.repair is not None and (space.repair.step in ("restoring", "moving") or space.repair.made > 0)
 
 
 async def find_old_orphans(meta: Metadata, node: ChunkClient, timings: Timings) -> Orphans:
-    """Search one disk. Raises what the daemon and the metadata raise."""
+    """Search one disk for old orphans. Raises the errors of the daemon and of the metadata client."""
     old_s = INTERVALS * HORIZONS * timings.horizon_s
     found = Orphans(node.name)
     after, more = b"", True

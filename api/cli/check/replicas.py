@@ -1,12 +1,14 @@
 """Compares the chunk rows of a running cluster with the replicas on its disks.
 
 Rules:
-* A disk that the metadata names for a chunk must have a good replica, and there must be as many as the bucket requires.
-  Bytes are not read: a replica is corrupt if its daemon has put it in quarantine.
-* A chunk without a good replica is lost only if it cannot be read: its corrupt replicas may have all blocks together.
-* Clients write and delete meanwhile, and the last replicas of a new chunk arrive after its commit. So a difference
-  counts only if it is still there after `RECHECKS` pauses, with the chunk's row and its replicas read again.
-* A daemon that does not respond is named, and counts as having its replicas.
+* Each disk in a chunk's row must have a good replica, and the chunk must have as many replicas as its bucket requires.
+* The check does not read the bytes. A replica counts as corrupt if its daemon has put it in quarantine.
+* A chunk without a good replica is lost only if it cannot be read. Its corrupt replicas may together still have a valid
+  copy of every block.
+* Clients write and delete during the check, and the last replicas of a new chunk arrive after its commit. So a
+  difference counts only if it persists through `RECHECKS` pauses. The row and the replicas are read again after each
+  pause.
+* The report names each daemon that does not respond. The check assumes that such a daemon has its replicas.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -29,19 +31,23 @@ from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk
 
 RECHECKS = 2
-"""How often a difference is looked at again, after `SETTLE_S` each time (chosen)."""
+"""How many times a difference is checked again, each time after a pause of `SETTLE_S` (chosen)."""
 
 FAULTS_MAX = 1_000_000
-"""Chunks with differences that are examined (chosen: some 300 MB); all are counted."""
+"""The most chunks with differences that are examined (chosen: about 300 MB). The rest are only counted."""
 
 _QUERIED_MAX = 1000
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A chunk that lacks replicas. `good`: how many it has; `required`: how many its bucket requires. `missing` and
-    `corrupt`: the daemons without a good replica though the metadata names their disks; of each daemon the first 1,000
-    corrupt ones are known, others count as missing. `unregistered`: daemons with a replica that the metadata does not
-    know. `readable`: no replica is good, but each block is valid in one of them."""
+    """A chunk that lacks replicas.
+
+    * `good` is the number of its good replicas, and `required` the number that its bucket requires.
+    * `missing` and `corrupt` name the daemons that have no good replica although the chunk's row lists their disks.
+      Only the first 1,000 corrupt replicas of each daemon are known, and further ones count as missing.
+    * `unregistered` names the daemons with a replica that the row does not list.
+    * `readable` means that no replica is good, but each block is valid in one of the corrupt replicas.
+    """
 
     chunk_id: str
     good: int
@@ -53,13 +59,16 @@ class Fault(msgspec.Struct, frozen=True):
 
     @property
     def lost(self) -> bool:
-        """It cannot be read in full."""
+        """Whether a part of the chunk cannot be read from any disk."""
         return not self.good and not self.unregistered and not self.readable
 
 
 class ReplicaCheck:
-    """Compares all chunks, and then only those that differed. `silent` has the names of daemons that did not respond,
-    and of those whose disk is not in use; `chunks` counts the compared ones, `beyond` those above `FAULTS_MAX`."""
+    """Compares all chunks once, and then rechecks the chunks that differed.
+
+    `silent` names the daemons that did not respond or whose disk is not in use. `chunks` counts the compared chunks.
+    `beyond` counts the chunks with differences that exceed `FAULTS_MAX`.
+    """
 
     def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, on_chunks: Callable[[int], object]) -> None:
         self._meta = meta
@@ -72,7 +81,7 @@ class ReplicaCheck:
         self.beyond = 0
 
     async def space(self) -> SpaceInfo:
-        """The present revision and disks. A disk that no daemon serves makes its node silent."""
+        """Read the current revision and the disks. If no daemon serves a disk, add the disk's node to `silent`."""
         found = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
         self._names = {disk.disk_id: disk.node for disk in found.disks}
         self.silent |= {
@@ -81,7 +90,7 @@ class ReplicaCheck:
         return found
 
     async def run(self) -> dict[Place, Fault]:
-        """Compare all chunks. Raises what the metadata raises."""
+        """Compare all chunks. Raises the errors of the metadata client."""
         await self.space()
         suspects: list[Place] = []
         cursor: bytes | None = b""
@@ -105,10 +114,10 @@ class ReplicaCheck:
         return faults
 
     async def examine(self, places: Iterable[Place], *, thorough: bool = False) -> dict[Place, Fault]:
-        """Those of these chunks that are referenced and lack replicas now; looks for replicas on all disks.
+        """Search all disks, and return the chunks among `places` that are referenced and lack replicas.
 
-        A chunk without a good replica is read if one may be in quarantine; if `thorough` in any case, since replicas
-        may be moved there or replaced meanwhile.
+        A chunk without a good replica is read if one of its replicas may be in quarantine. With `thorough`, such a
+        chunk is always read, because replicas may be quarantined or replaced during the search.
         """
         quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
         faults: dict[Place, Fault] = {}
@@ -129,11 +138,12 @@ class ReplicaCheck:
         return await read_chunk(chunk, disks, self._timings, self._note_silent) is not None
 
     async def drop_excess(self, places: Iterable[Place]) -> None:
-        """Remove the disks without a good replica from the rows of those chunks that have enough replicas without them.
+        """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks.
 
-        The rows and replicas may have changed since these chunks were examined. So both are read again, and a row
-        changes only if it still names all disks that have just confirmed a replica. A corrupt replica is removed only
-        if one of these was verified: its valid blocks may be needed. Raises Refused (LevelTooLow).
+        The rows and replicas may have changed since the chunks were examined, so both are read again. A row changes
+        only if it still lists all disks that have just confirmed a replica. A corrupt replica is removed only after one
+        of the confirmed replicas was verified, because its valid blocks may otherwise be needed. Raises Refused
+        (LevelTooLow).
         """
         repair = Repair(self._meta, self._timings)
         quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
@@ -159,7 +169,11 @@ class ReplicaCheck:
     async def _compare(
         self, chunks: Sequence[ListedChunk], corrupt: Mapping[bytes, set[bytes]] | None = None
     ) -> dict[Place, Fault]:
-        """The chunks that lack replicas. With the `corrupt` ones of each disk, all disks are searched."""
+        """Return the chunks that lack replicas.
+
+        `corrupt` has the ids of the corrupt replicas on each disk. If it is given, all disks are searched, not only
+        those in a chunk's row.
+        """
         there = await self._find(chunks, everywhere=corrupt is not None)
         faults = {}
         for chunk in chunks:
@@ -180,7 +194,10 @@ class ReplicaCheck:
         return faults
 
     async def _find(self, chunks: Sequence[ListedChunk], *, everywhere: bool = False) -> dict[bytes, set[bytes]]:
-        """Which of the chunks each disk has that responds: a holder, or (`everywhere`) any."""
+        """Return, for each disk that responds, which of the chunks it has.
+
+        A disk is queried only for the chunks whose rows list it, unless `everywhere` is set.
+        """
         wanted = {
             node: [chunk.chunk_id for chunk in chunks if everywhere or disk_id in chunk.holders]
             for disk_id, node in self._disks.items()
@@ -204,7 +221,7 @@ class ReplicaCheck:
 
 
 def _batches(places: Iterable[Place]) -> Iterator[tuple[Scheme, tuple[bytes, ...]]]:
-    """The chunks of each scheme, as many at once as a query may have."""
+    """Group the chunks by scheme, in batches that fit into one query."""
     by_scheme: dict[Scheme, list[bytes]] = {}
     for scheme, chunk_id in places:
         by_scheme.setdefault(scheme, []).append(chunk_id)

@@ -14,7 +14,7 @@ from cluster.exit_codes import CommandExit
 from metaraft.protocol.client import MetaClient
 
 _SHOWN_MAX = 1000
-"""Objects that are printed in lines; JSON has more."""
+"""The most objects that the text output lists. The JSON output lists more."""
 
 
 @click.command("check", short_help="Check that the disks have all chunks that the metadata refers to.")

@@ -12,12 +12,12 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.chunks import ListReferences, Reference
 
 type OnObject = Callable[[Reference, set[Place]], object]
-"""Called for each affected version or upload, with those of the given chunks that it references. The reference names
-the object; its own chunks are only some of them."""
+"""Called for each affected version or upload, with the searched chunks that the object references. The `Reference` only
+identifies the object: its `chunk_ids` may be just a part of the object's chunks."""
 
 
 async def trace(meta: Metadata, places: AbstractSet[Place], timings: Timings, on_object: OnObject) -> None:
-    """Find all versions and uploads that reference one of these chunks. Raises what the metadata raises."""
+    """Find all versions and uploads that reference one of these chunks. Raises the errors of the metadata client."""
     if not places:
         return
     last: Reference | None = None
@@ -31,7 +31,7 @@ async def trace(meta: Metadata, places: AbstractSet[Place], timings: Timings, on
             hit = {(reference.scheme, chunk_id) for chunk_id in reference.chunk_ids} & places
             if not hit:
                 continue
-            if last is None or _object(last) != _object(reference):  # an object may have many references in a row
+            if last is None or _object(last) != _object(reference):  # an object may have many consecutive references
                 if last is not None:
                     on_object(last, found)
                 last, found = reference, set()

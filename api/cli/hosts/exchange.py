@@ -1,8 +1,8 @@
 """Carries requests of joining hosts to an invitation, over TLS.
 
-A connection has one request. The invitation sends a nonce, the host its sealed request, the invitation its response.
-The messages have their length before them. The number of connections, their time and the bytes are limited, and so are
-attempts with a wrong secret.
+Each connection carries one request. The invitation sends a nonce, the host sends its request with a MAC, and the
+invitation sends the response. Each message is prefixed with its length. The number of connections, their duration, the
+size of messages and the number of attempts with a wrong secret are all limited.
 """
 
 import hashlib
@@ -34,16 +34,17 @@ from api.cli.hosts.protocol import (
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable, from_wire
 
 REQUEST_S = 10.0
-"""How long a host may take until its request has arrived (chosen)."""
+"""How long the invitation waits for a host's request (chosen)."""
 
 RESPONSE_S = 60.0
-"""How long the invitation may take for a response, which needs the metadata (chosen)."""
+"""How long the invitation may take to respond (chosen). It has to read the metadata first."""
 
 CONNECTIONS_MAX = 16
-"""Connections of an invitation at a time; further ones are closed."""
+"""The most connections that an invitation serves at a time. Further connections are closed."""
 
 WRONG_SECRETS_MAX = 100
-"""After so many wrong secrets an invitation ends. None is ever guessed, but somebody tries."""
+"""An invitation ends after this many requests with a wrong secret. Guessing cannot succeed, but so many attempts show
+that somebody is trying."""
 
 _POLL_S = 0.05
 
@@ -66,7 +67,7 @@ def make_context(certificate: bytes, key: bytes) -> ssl.SSLContext:
 
 
 def fingerprint(certificate: bytes) -> bytes:
-    """SHA-256 of a certificate (PEM), as tokens have it."""
+    """The SHA-256 of a certificate (PEM), in the form that a token contains."""
     return hashlib.sha256(ssl.PEM_cert_to_DER_cert(certificate.decode())).digest()
 
 
@@ -141,8 +142,8 @@ class InvitationServer:
 
 
 class Connection:
-    """A connection of a joining host to the invitation. `address`: that of this host, as the invitation's host has
-    it."""
+    """A connection from a joining host to the invitation. `address` is the joining host's own address on this
+    connection."""
 
     def __init__(self, token: Token, stream: Stream, nonce: bytes) -> None:
         self._token = token
@@ -151,7 +152,8 @@ class Connection:
         self.address = str(stream.transport_stream.socket.getsockname()[0])
 
     async def request(self, request: Request) -> Response:
-        """Send the one request. Raises Refused and Unavailable as the invitation decides, Unavailable (NoResponse)."""
+        """Send the connection's only request. Raises the Refused or Unavailable that the invitation responds with, or
+        Unavailable (NoResponse)."""
         try:
             with trio.fail_after(REQUEST_S + RESPONSE_S):
                 await _send(self._stream, seal(self._token, self._nonce, request))
@@ -170,7 +172,7 @@ async def connected(token: Token) -> AsyncGenerator[Connection]:
     """Connect to the invitation of a token. Raises Unavailable (NoInvitation), Refused (OtherInvitation)."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
-    context.check_hostname = False  # the certificate itself is compared
+    context.check_hostname = False  # `_greeted` compares the certificate with the token
     context.verify_mode = ssl.CERT_NONE
     try:
         with trio.fail_after(REQUEST_S):
@@ -190,7 +192,7 @@ async def connected(token: Token) -> AsyncGenerator[Connection]:
 
 
 async def _greeted(stream: Stream, token: Token) -> bytes:
-    """The nonce of the invitation, once it has shown its certificate."""
+    """Check the invitation's certificate against the token, then receive and return the nonce."""
     try:
         await stream.do_handshake()
         found = hashlib.sha256(stream.getpeercert(binary_form=True)).digest()
@@ -210,7 +212,7 @@ async def _send(stream: Stream, message: bytes) -> None:
 
 
 async def _receive(stream: Stream, bytes_max: int) -> bytes:
-    """A message. Raises BrokenResourceError if it is too long, or the connection ends before it does."""
+    """Receive one message. Raises BrokenResourceError if the message is too long or the connection ends early."""
     (length,) = _LENGTH.unpack(await _receive_exactly(stream, _LENGTH.size))
     if length > bytes_max:
         raise trio.BrokenResourceError(f"a message of {length} bytes; at most {bytes_max} are allowed")

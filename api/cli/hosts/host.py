@@ -40,7 +40,7 @@ from cluster.text import decode_text
 from metaraft.protocol.client import MetaClient
 
 RETRY_S = 2.0
-"""Pause between two attempts: names of hosts that are starting do not resolve yet, and the first host may be late."""
+"""Pause between two attempts. The name of a starting host may not resolve yet, and the first host may start late."""
 
 RETRY_S_MAX = 30.0
 """Longest pause between two attempts to join."""
@@ -49,7 +49,7 @@ REACH_S = 2.0
 """Timeout of a connection to another host, before a cluster is created (chosen)."""
 
 EXPIRES_S = 3600
-"""Lifetime of an invitation. Another one follows while hosts are missing."""
+"""Lifetime of an invitation. A new invitation follows as long as hosts are missing."""
 
 
 @click.command()
@@ -120,7 +120,8 @@ def read_hosts(hosts: str) -> list[str]:
 
 
 async def _supervise(line: list[str], invites: Callable[[], Awaitable[None]] | None) -> int:
-    """Run the supervisor, and `invites` beside it. Returns its exit code. If cancelled, ends it and waits for it."""
+    """Run the supervisor, and `invites` beside it. Returns the supervisor's exit code. On cancellation, terminates the
+    supervisor and waits for it to exit."""
     async with trio.open_nursery() as nursery:
         if invites is not None:
             nursery.start_soon(invites)
@@ -146,8 +147,8 @@ def _own(hosts: str) -> str:
 
 
 def _become_part(folder: Path, hosts: str, own: str, secret_file: Path) -> None:
-    """Create the cluster or join it, unless this host is part of it already. Raises Refused (ClusterExists,
-    BadSecret), and as `trilith init`."""
+    """Create the cluster or join it, unless this host is already part of it. Raises Refused (ClusterExists, BadSecret)
+    and the errors of `trilith init`."""
     first, *others = read_hosts(hosts)
     if (folder / FILE_NAME).exists() and not (folder / STATE_FILE).exists():
         return
@@ -164,7 +165,8 @@ def _become_part(folder: Path, hosts: str, own: str, secret_file: Path) -> None:
 
 
 def _join(folder: Path, first: str, own: str, secret_file: Path) -> None:
-    """Join as soon as the first host invites. A refusal is retried too: that host may not know this name yet."""
+    """Join as soon as the first host opens an invitation. A refusal is retried too, because the first host may not know
+    this host's name yet."""
     pause_s, said = RETRY_S, ""
     while True:
         token = shared_token(read_secret(secret_file), first)[0]
@@ -191,7 +193,7 @@ def _printing_errors() -> Iterator[None]:
 
 
 async def _why_not_invited(token: Token) -> str:
-    """Why no invitation with our secret is open; empty: one is."""
+    """Return why no invitation with this secret is open, or an empty string if one is open."""
     try:
         async with connected(token):
             return ""
@@ -200,7 +202,7 @@ async def _why_not_invited(token: Token) -> str:
 
 
 async def refuse_second_cluster(folder: Path, others: Sequence[str]) -> None:
-    """Raises Refused (ClusterExists) if another host of the list runs nodes: this one has lost its folder."""
+    """Raises Refused (ClusterExists) if another host of the list runs nodes. This host has then lost its folder."""
     for name in others:
         for port in range(HOST_PORT, HOST_PORT + PORTS):
             with suppress(OSError), trio.move_on_after(REACH_S):
@@ -216,7 +218,7 @@ async def _invite_missing(folder: Path, hosts: str, secret_file: Path) -> None:
     """Keep an invitation open while hosts of the list have not joined."""
     joined: list[str] = []
     while True:
-        with suppress(TrilithError):  # the cluster is starting, or somebody writes the list
+        with suppress(TrilithError):  # the cluster is starting, or the file of hosts is being written
             names = read_hosts(hosts)
             if names != joined:
                 missing = await trio.to_thread.run_sync(_missing, folder, names, abandon_on_cancel=True)

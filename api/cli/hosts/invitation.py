@@ -1,10 +1,12 @@
 """Decides what each joining host gets: names, certificates, its configuration, and members that move to it.
 
 Rules:
-* Members move until no host has more than one. Their number is fixed, so further hosts get none.
-* A name is never used again: the certificates that were given away stay in the folder `tls`, without keys.
-* A host that asks again, with the same keys, gets the same names. Nobody else gets anything for its address: other
-  users of that host may have seen the token on the command line.
+* Members move to joining hosts until no host has more than one. The number of members is fixed, so further hosts get no
+  member.
+* A node's name is never used again. The issued certificates stay in the folder `tls`, without their keys, and mark the
+  names as taken.
+* A host that repeats its request with the same keys gets the same names. A request for that address with other keys is
+  refused, because other users of that host may have seen the token on the command line.
 """
 
 import re
@@ -32,7 +34,7 @@ _ZONE = re.compile(r"[!-~]{1,64}")
 
 
 class Place(msgspec.Struct, frozen=True):
-    """What was decided for the host with these public `keys`. `number` is in the names of its nodes."""
+    """What was assigned to the host with these public `keys`. `number` is the suffix of the names of its nodes."""
 
     keys: dict[str, str]
     number: int
@@ -45,8 +47,10 @@ def names_of(number: int) -> tuple[str, str, str]:
 
 
 class Invitation:
-    """An open invitation for a number of `hosts`, or for one that replaces a `lost` one. `report` gets a line at each
-    event; `complete` is set when all have joined."""
+    """An open invitation for a number of `hosts`, or for one host that replaces the `lost` host.
+
+    `report` is called with a line of text for each event. `complete` is set when all hosts have joined.
+    """
 
     def __init__(
         self,
@@ -70,7 +74,7 @@ class Invitation:
         self.complete = trio.Event()
 
     def describe(self) -> str:
-        """Which hosts have joined, and which have only begun to."""
+        """Say how many hosts have joined, and which hosts have begun but not finished."""
         begun = sorted(self._places.keys() - self._joined)
         unfinished = f"; {', '.join(begun)} can complete it by the same command" if begun else ""
         return f"{len(self._joined)} of {self._hosts} hosts have joined{unfinished}"
@@ -158,7 +162,7 @@ class Invitation:
 
 
 def _check(join: Join) -> None:
-    """Raises Refused (BadRequest, BadAddress) for what no host sends."""
+    """Raises Refused (BadRequest, BadAddress) for a request that `trilith join` never sends."""
     address(f"tcp:{join.address}:0")
     if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
         raise Refused("BadRequest", "the address and the name of a host have 1 to 64 letters, digits and signs")
@@ -169,7 +173,8 @@ def _check(join: Join) -> None:
 
 
 async def require_reachable(join: Join) -> None:
-    """Connect to the ports of a joining host. Raises Refused (NotReachable): its members would be missed."""
+    """Connect to each port of a joining host. Raises Refused (NotReachable) if that fails, because members that moved
+    to this host would be unreachable."""
     for port in join.ports:
         try:
             with trio.fail_after(_REACH_S):
@@ -185,14 +190,14 @@ async def require_reachable(join: Join) -> None:
 
 
 def config_for(config: Config, host: str, number: int, members: Iterable[MemberPlace]) -> Config:
-    """The configuration of a joining host: its own API and steward, and all members where they are now. The metadata
-    has the chunk daemons."""
+    """Build the configuration of a joining host: its own API and steward, and all members at their current addresses.
+    Chunk daemons are left out, because the metadata has their addresses."""
     here = local_nodes_only(config).api or config.api
     pattern = here[0] if here else ApiConfig(name="")
 
     def listen(text: str) -> str:
         where, port = parse_listen(text)
-        if is_loopback(where) or not pattern.insecure_listen:  # a certificate belongs to one host
+        if is_loopback(where) or not pattern.insecure_listen:  # a TLS certificate is valid for one host only
             return join_listen("127.0.0.1", port)
         return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104 - as on this host
 

@@ -1,6 +1,7 @@
 """`trilith node invite`: lets other hosts join the cluster, for a limited time.
 
-It runs on the host that has the CA's key, in the process of the command: no server process has that key.
+The command runs on the host that has the CA's key, and serves the invitation in its own process. So no server process
+ever holds that key.
 """
 
 import os
@@ -83,7 +84,7 @@ def prepared_invitation(
 
 @contextmanager
 def _only_one(run: Path) -> Iterator[None]:
-    """Two invitations could choose the same member to move."""
+    """Lock out other invitations, because two invitations could choose the same member to move."""
     run.mkdir(mode=0o700, exist_ok=True)
     try:
         held = lock_file(run / _LOCK_FILE)
@@ -114,7 +115,7 @@ def own_address(config: Config) -> str:
 
 
 def _make_token(config: Config, host: str, hosts: int, expires: int) -> tuple[Token, ssl.SSLContext]:
-    """Print the command with a new token."""
+    """Make a new token, and print the `trilith join` command that contains it."""
     [port] = host_ports(host, 1)
     certificate, key = self_signed("invitation")
     secret = secrets.token_bytes(SECRET_BYTES)
@@ -141,7 +142,8 @@ async def _invite(
     expires: int,
     replace: str | None,
 ) -> str:
-    """Serve the invitation; returns what is left to do. Raises Unavailable (InvitationExpired), Refused."""
+    """Serve the invitation. Returns a text that says whether the cluster survives the loss of a host. Raises
+    Unavailable (InvitationExpired), Refused."""
     members = await read_members(meta, config)
     follow_members(config, members)
     info = await nodes.space.read(since=trio.current_time())

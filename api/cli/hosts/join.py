@@ -2,11 +2,12 @@
 
 Steps, each of which can be repeated:
 
-1. Get everything from the inviting host, and store it in `joining.json`. From then on the invitation is not needed.
+1. Get the certificates, keys and configuration from the inviting host, and store them in `joining.json`. The later
+   steps do not need the invitation.
 2. Write the files of this host; cluster.toml comes last.
-3. Start its processes (`trilith up`), and add its disk (`trilith node add`).
-4. Take over members that another host has too many of, or a lost one had (`trilith member replace`).
-5. Remove the disks of a lost host (`trilith node remove`). The steward makes new replicas.
+3. Start this host's processes and add its disk, as `trilith up` and `trilith node add` do.
+4. Take over members from a host that has too many, or from a lost host, as `trilith member replace` does.
+5. Remove the disks of a lost host, as `trilith node remove` does. The steward makes new replicas.
 """
 
 import re
@@ -120,8 +121,8 @@ def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | Non
 
 
 def _read_state(folder: Path) -> State:
-    """What an interrupted command left, or a new state with new keys, which is stored. Raises Refused (ClusterExists,
-    FolderNotEmpty), Corrupt (BadState)."""
+    """Read the state of an interrupted join, or create and store a new state with new keys. Raises Refused
+    (ClusterExists, FolderNotEmpty), Corrupt (BadState)."""
     file = folder / STATE_FILE
     if file.exists():
         try:
@@ -140,7 +141,7 @@ def _read_state(folder: Path) -> State:
 
 
 def is_admitted(folder: Path) -> bool:
-    """Whether an interrupted `join` has its keys, so that it can go on without the invitation."""
+    """Whether an interrupted join has stored its grant, so that it can continue without the invitation."""
     return (folder / STATE_FILE).exists() and _read_state(folder).grant is not None
 
 
@@ -151,7 +152,8 @@ def _store(folder: Path, state: State) -> State:
 
 
 def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str | None) -> State:
-    """Ask the inviting host, and store what it gives. Raises as `exchange` and the invitation do."""
+    """Request a grant from the inviting host, and store it. Raises the errors of `connected` and
+    `Connection.request`."""
     public = {role: key for role, (_, key) in state.keys.items()}
 
     async def ask() -> State:
@@ -160,7 +162,7 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
             if listen is not None:
                 require_reachable_name(listen)
             ports = tuple(host_ports(address, PORTS))
-            with listening(address, ports):  # the inviting host checks that it reaches them
+            with listening(address, ports):  # the inviting host checks that it reaches these ports
                 grant = await connection.request(Join(address, zone or address, ports, public))
         if not isinstance(grant, Grant):
             raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
@@ -212,7 +214,7 @@ def _start(folder: Path, state: State, chunkd: str) -> None:
 
 
 def _start_supervisor(folder: Path) -> None:
-    """Start the supervisor unless it runs. If it exits, raises the error that it printed."""
+    """Start the supervisor unless it is running. If the supervisor exits, raise the error that it printed."""
     try:
         if read_pid(folder / RUN_NAME / PID_FILE) is None:
             start_detached(folder, {})
@@ -224,7 +226,7 @@ def _start_supervisor(folder: Path) -> None:
 
 
 def _remove(folder: Path, chunkd: str) -> None:
-    """Remove the disk of a lost host, unless it has the last replica of something."""
+    """Remove the disk of a lost host, unless the disk has the last replica of a chunk."""
     say(f"removing {chunkd} of the lost host")
     try:
         _retried(partial(_run, remove_daemon, folder, chunkd))
@@ -240,7 +242,7 @@ def _read_members(config: Config) -> list[MemberPlace]:
 
 
 def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
-    """Replace a member by one on this host, unless another host has taken it meanwhile."""
+    """Move a member to this host, unless the member has moved to another host meanwhile."""
     config = load(folder / FILE_NAME)
     node = config.role(name)
     assert isinstance(node, MemberConfig)
@@ -255,7 +257,7 @@ def _move_member(folder: Path, name: str, place: TcpAddress) -> None:
 
 
 def _retried(step: Callable[[], None]) -> None:
-    """Repeat a step while it fails for reasons that pass. Raises its last error."""
+    """Retry a step while it fails with a transient error, for at most `RETRIED_S`. Raises the step's last error."""
     deadline, reported = time.monotonic() + RETRIED_S, ""
     while True:
         try:

@@ -1,4 +1,4 @@
-"""Where the members and disks of a cluster are, by the host in the address at which other nodes reach them."""
+"""Finds the hosts of a cluster's members and disks. A node's host is the one in the address that other nodes dial."""
 
 from collections import Counter
 from collections.abc import Collection, Mapping
@@ -23,7 +23,7 @@ _MEMBERSHIP_S = 5.0
 
 
 _HOSTS_MIN = 3
-"""On fewer hosts, one has half of the members or more."""
+"""With fewer hosts than this, one host runs at least half of the members."""
 
 
 class MemberPlace(msgspec.Struct, frozen=True):
@@ -68,8 +68,11 @@ async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
 
 
 def member_to_move(members: Collection[MemberPlace], moving: Mapping[str, str], wanted: str) -> str | None:
-    """A member of the host that has most, if that is more than one: the `wanted` one, if it is there. `moving`: the new
-    hosts of members that are about to move."""
+    """Choose a member to move from the host that runs the most members. Returns None if no host runs more than one.
+
+    The member `wanted` is preferred if it is on that host. `moving` maps the members that are about to move to their
+    new hosts.
+    """
     hosts = {member.name: moving.get(member.name, member.host) for member in members}
     host, count = Counter(hosts.values()).most_common(1)[0]
     there = [name for name in hosts if hosts[name] == host and name not in moving]
@@ -108,7 +111,8 @@ def find_lost(host: str, members: Collection[MemberPlace], info: SpaceInfo, stat
 
 
 async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> None:
-    """Add the addresses of the configured chunk daemons to their disks: other hosts do not have their sections."""
+    """Store the address of each configured chunk daemon with its disk in the metadata. Other hosts need the addresses,
+    because their cluster.toml has no sections for these daemons."""
     for node in config.chunkd:
         for disk in disks_of_node(info, node.name, bytes.fromhex(node.disk_id)):
             if not disk.address:
@@ -117,8 +121,8 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
 
 
 def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
-    """Set the addresses of members that have moved in cluster.toml; returns their former sections. Raises Refused
-    (BadConfig)."""
+    """Write the new addresses of moved members to cluster.toml, and return the former sections of these members. Raises
+    Refused (BadConfig)."""
     moved = []
     for member, known in zip(members, config.member, strict=True):
         place = member.address

@@ -1,11 +1,11 @@
-"""What a host and the cluster that it joins say to each other. Pure.
+"""The messages between a joining host and the cluster. Pure.
 
 Rules:
-* The token has the address of the invitation, the hash of its certificate, and a secret. The host sends nothing before
-  it has compared the certificate, so nobody else gets a proof.
-* The secret is never sent. Each request has a MAC under it of the certificate, a nonce of the invitation and the whole
-  request, so it cannot be changed, or used again.
-* Private keys never travel: the host sends public ones, and gets certificates.
+* The token has the address of the invitation, the hash of its certificate, and a secret. The host sends nothing until
+  it has checked the certificate against the hash, so no other server receives a MAC made with the secret.
+* The secret is never sent. It is the key of a MAC over the certificate's hash, the invitation's nonce and the whole
+  request. So a request cannot be changed or replayed.
+* The private keys of nodes are never sent. The host sends public keys and receives certificates.
 """
 
 import base64
@@ -28,16 +28,16 @@ REQUEST_BYTES_MAX = 16 * 1024
 RESPONSE_BYTES_MAX = 1024 * 1024
 
 PORTS = 3
-"""How many ports a host offers: one for a chunk daemon, and two for members. With more members on one host its loss
-would cost the majority of five."""
+"""How many ports a host offers: one for a chunk daemon, and two for members. With three members on one host, the loss
+of that host would cost a cluster of five members its majority."""
 
 ROLES = ("metaraft", "chunkd", "api", "api.steward")
 """Roles of the nodes of a host; one key is certified for each."""
 
 
 class Token(msgspec.Struct, frozen=True, array_like=True):
-    """The content of a token. `certificate`: SHA-256 of the invitation's (DER). `expires_s`: Unix time, for
-    messages."""
+    """The content of a token. `certificate` is the SHA-256 of the invitation's certificate (DER). `expires_s` is a Unix
+    time, and is used only in messages."""
 
     host: str
     port: int
@@ -50,8 +50,11 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Join(msgspec.Struct, frozen=True, tag="join"):
-    """A host asks to join. `address`: where the other nodes reach it; `ports`: `PORTS` free ones, on which it listens
-    meanwhile; `keys`: a public key (PEM) for each of `ROLES`."""
+    """A host's request to join.
+
+    `address` is where the other nodes reach the host. `ports` has `PORTS` free ports, on which the host listens during
+    the request. `keys` has a public key (PEM) for each of `ROLES`.
+    """
 
     address: str
     zone: str
@@ -60,7 +63,7 @@ class Join(msgspec.Struct, frozen=True, tag="join"):
 
 
 class Joined(msgspec.Struct, frozen=True, tag="joined"):
-    """The host at this address runs its nodes."""
+    """Reports that the host at this address has joined and runs its nodes."""
 
     address: str
 
@@ -69,8 +72,12 @@ type Request = Join | Joined
 
 
 class Grant(msgspec.Struct, frozen=True, tag="grant"):
-    """All that a host needs. `config`: its cluster.toml, without its chunk daemon; `certificates`: PEM by name of the
-    node; `members`: those that move to it; `removed`: chunk daemons that it replaces."""
+    """Everything that a host needs to join.
+
+    `config` is the host's cluster.toml, without its chunk daemon. `certificates` maps the names of nodes to
+    certificates (PEM). `members` names the members that move to the host. `removed` names the chunk daemons that the
+    host replaces.
+    """
 
     config: str
     authority: str
@@ -105,7 +112,7 @@ def encode_token(token: Token) -> str:
 
 
 def decode_token(text: str) -> Token:
-    """Read a token. Raises Refused (BadToken), whose message has no part of it."""
+    """Decode a token. Raises Refused (BadToken), with a message that quotes no part of the token."""
     incomplete = Refused(
         "BadToken", "the token is incomplete or mistyped: copy the whole line of `trilith node invite`"
     )
@@ -130,13 +137,13 @@ def _checksum(content: bytes) -> bytes:
 
 
 def seal(token: Token, nonce: bytes, request: Request) -> bytes:
-    """A request with its MAC before it."""
+    """Encode a request, and prefix it with its MAC."""
     body = msgspec.json.encode(request)
     return _mac(token, nonce, body) + body
 
 
 def open_request(token: Token, nonce: bytes, message: bytes) -> Request:
-    """The request in a message. Raises Refused (BadToken, BadRequest)."""
+    """Verify the MAC of a message, and decode its request. Raises Refused (BadToken, BadRequest)."""
     mac, body = message[:MAC_BYTES], message[MAC_BYTES:]
     if not hmac.compare_digest(mac, _mac(token, nonce, body)):
         raise Refused("BadToken", "the token does not belong to this invitation")

@@ -1,8 +1,8 @@
-"""Invitations by a secret that all hosts were given before the cluster existed, so that nobody has to copy a token.
+"""Invitations based on a secret that all hosts are given in advance, so that nobody has to copy a token.
 
 The key of the invitation's certificate is derived from the secret, and the certificate has no random part. So both
-sides know the whole token. Anybody can fetch the certificate and test guesses of the secret with it; therefore the
-secret is long, and each guess takes a tenth of a second.
+sides can compute the whole token. Anybody can fetch the certificate and use it to test guesses of the secret. Therefore
+the secret must be long, and each guess takes a tenth of a second.
 """
 
 import hashlib
@@ -22,13 +22,13 @@ from cluster.ports import HOST_PORT, HOST_PORTS
 from cluster.text import decode_text
 
 PORT = HOST_PORT + HOST_PORTS - 1
-"""Where such an invitation listens: the new hosts know no other way to find it."""
+"""The port of such an invitation. It is fixed, because the new hosts have no other way to find it."""
 
 LENGTH_MIN = 32
-"""Characters of a secret."""
+"""The minimum length of a secret, in characters."""
 
 _BEGIN, _END = datetime(2020, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
-"""A host compares the certificate itself, not its time."""
+"""The certificate's period of validity. A host checks only the certificate's hash, and ignores these dates."""
 
 
 def read_secret(file: Path) -> bytes:

@@ -1,8 +1,10 @@
 """Compares the versions of a key at the source with those in this cluster. Pure.
 
-The result always has the source's versions in their order. What this cluster got from elsewhere is never replaced or
-deleted: only versions that an import has copied (`copied`) are its own. Without that record, after a kill or on another
-machine, a version with the same size and ETag at the same place counts as copied.
+After an import, a key has the source's versions in the source's order. An import never replaces or deletes a version
+that came from elsewhere. It owns only the versions that are recorded as its copies (`copied`).
+
+The record may be missing after a kill or on another host. A version then counts as a copy if it has the same size, ETag
+and position as the source's version.
 """
 
 from collections.abc import Mapping
@@ -11,26 +13,28 @@ from dataclasses import dataclass
 from api.cli.importing.listing import Version, Versions
 
 _MARGIN_S = 900
-"""An object without versions that was stored at the source so shortly before the copy may have changed since in what a
-listing does not show. It is copied again. Also covers clocks that differ."""
+"""An unversioned object is copied again if its copy has no record and is less than this much newer than the source. The
+source may have changed after the copy in a way that a listing does not show. The margin also covers clock skew."""
 
 
 def mark_of_source(version: Version) -> str:
-    """What identifies a version at the source; changes with each change except that of tags."""
+    """A string that identifies a version at the source. It changes with every change to the version, except for
+    tags."""
     return f"{version.version_id} {version.etag} {version.modified}"
 
 
 def mark_of_copy(version_id: str, etag: str) -> str:
-    """What identifies a version in this cluster."""
+    """A string that identifies a version in this cluster."""
     return f"{version_id} {etag}"
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """What to do for a key: store `missing`, then delete `stale`, former copies of what the source no longer has.
+    """What to do for a key: first store `missing`, then delete `stale`.
 
-    `foreign` versions came from elsewhere. With `conflict`, one of them is in the way of `missing`: then nothing may be
-    stored. `found` are copies without a record, with what they are a copy of.
+    `stale` has earlier copies of versions that the source no longer has. `foreign` has the versions that came from
+    elsewhere. `conflict` means that the missing versions would replace or hide a foreign version, so nothing may be
+    stored. `found` has the copies without a record, as pairs of the copy's mark and the source's mark.
     """
 
     missing: Versions = ()
@@ -41,8 +45,8 @@ class Difference:
 
 
 def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, versioned: bool) -> Difference:
-    """The difference of a key. `copied` maps marks of copies to marks of their sources; `versioned`: as the source's
-    bucket is or was."""
+    """Compare the versions of one key. `copied` maps the marks of copies to the marks of their sources. `versioned`
+    means that the source's bucket has or had versioning."""
     matched = 0
     stale: list[Version] = []
     foreign: list[Version] = []
@@ -68,7 +72,7 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
 
 
 def equal_pairs(source: Versions, target: Versions, difference: Difference) -> list[tuple[Version, Version]]:
-    """Each version of the source that has a copy, with that copy; no delete markers."""
+    """Pair each version of the source that has a copy with that copy. Delete markers are left out."""
     others = {*difference.stale, *difference.foreign}
     copies = [version for version in target if version not in others]
     return [pair for pair in zip(source[: len(copies)], copies, strict=True) if not pair[0].marker]

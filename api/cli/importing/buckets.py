@@ -1,6 +1,7 @@
 """Copies whole buckets: reads the listings of both stores side by side, and copies what differs.
 
-Memory does not grow with the number of keys. The versions of one key are copied in their order, keys at the same time.
+Memory use does not grow with the number of keys. The versions of one key are copied in order, and different keys are
+copied in parallel.
 """
 
 import time
@@ -20,7 +21,7 @@ from api.client.s3 import S3Client, path_of
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, Unavailable
 
 ATTEMPTS = 6
-"""Per key, each with the client's own attempts: a store may be away for some minutes."""
+"""Attempts per key. Each attempt includes the client's own retries, so a store may be unavailable for some minutes."""
 
 _PAUSE_S_MAX = 30.0
 _CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "MethodNotAllowed"})
@@ -58,8 +59,12 @@ def side_by_side(
 
 
 class Import:
-    """Imports buckets. `deletes`: former copies of what the source has deleted are deleted here too.
-    `tags`: the tags of former copies are compared too, which no listing shows. `opaque_etags`: as for `Transfer`."""
+    """Imports buckets.
+
+    With `deletes`, a copy is deleted when the source has deleted its original. With `tags`, the tags of earlier copies
+    are compared too, which takes extra requests because listings do not show tags. `opaque_etags` is passed to
+    `Transfer`.
+    """
 
     def __init__(
         self,
@@ -120,7 +125,8 @@ class Import:
                 for version, copy in equal_pairs(ours, theirs, difference) if self._tags else ():
                     self._workers.submit(partial(self._copy_tags, bucket, version, copy))
                 if self._differs(bucket, key, ours, difference):
-                    if is_suspended:  # only now: Ctrl-C in a pass without changes must leave it suspended
+                    # Enable versioning as late as possible: Ctrl-C in a pass without changes must leave it suspended.
+                    if is_suspended:
                         switch("Enabled")
                         is_suspended = False
                     self._workers.submit(partial(self._copy_key, bucket, key, ours, theirs))
@@ -130,7 +136,7 @@ class Import:
         self._report.settings += self._settings.copy(name, partial(self._foreign_key, name))
 
     def _create(self, bucket: str) -> bool:
-        """Create a bucket here; False if its name is refused."""
+        """Create a bucket in this cluster. Returns False if the cluster refuses the name."""
         self._record.forget(bucket)
         try:
             self._target.call("PUT", path_of(bucket)).body()
@@ -142,7 +148,7 @@ class Import:
         return True
 
     def _foreign_key(self, bucket: str) -> str | None:
-        """The first key here with a version that is neither a recorded copy nor at the source."""
+        """The first key in this cluster with a version that is neither a recorded copy nor present at the source."""
         copies = self._record.scan(bucket)
         for key, versions in keys(self._target, bucket):
             known = copies(key)
@@ -152,7 +158,7 @@ class Import:
         return None
 
     def _differs(self, bucket: Bucket, key: str, source: Versions, difference: Difference) -> bool:
-        """Count what is equal; whether there is something to store or to delete."""
+        """Count the equal versions in the report, and return whether the key has versions to store or to delete."""
         if difference.found:
             self._record.add(bucket.name, key, difference.found)
         equal = source[: len(source) - len(difference.missing)]
@@ -167,7 +173,8 @@ class Import:
         return compare(source, target, copies, versioned=bucket.versioned)
 
     def _copy_key(self, bucket: Bucket, key: str, source: Versions, target: Versions, stores: Stores) -> None:
-        """Make a key equal. Raises Unavailable, and Refused for what concerns all objects."""
+        """Make the versions of a key equal to the source's. Raises Unavailable, and Refused for the codes in
+        `_FATAL`."""
         name = f"{bucket.name}/{key}"
         is_fresh = False
         for attempt in range(1, ATTEMPTS + 1):
@@ -176,7 +183,8 @@ class Import:
                     target = versions_of(stores.target, bucket.name, key)
                 difference = self._difference(bucket, key, source, target)
                 if attempt > 1 or (difference.stale and self._deletes and not is_fresh):
-                    source, is_fresh = versions_of(stores.source, bucket.name, key), True  # never delete by an old page
+                    # Never delete because of a listing that may be out of date.
+                    source, is_fresh = versions_of(stores.source, bucket.name, key), True
                     difference = self._difference(bucket, key, source, target)
                 if difference.conflict:
                     self._report.add_conflict(
@@ -200,7 +208,7 @@ class Import:
                 self._back_off(attempt, error)
 
     def _copy_tags(self, bucket: Bucket, source: Version, copy: Version, stores: Stores) -> None:
-        """Make the tags of a copy equal. Raises as `_copy_key`."""
+        """Make the tags of a copy equal to the source's. Raises the same errors as `_copy_key`."""
         for attempt in range(1, ATTEMPTS + 1):
             try:
                 if copy_tags(stores, bucket.name, source, copy, versioned=bucket.versioned):
@@ -209,14 +217,15 @@ class Import:
             except (Refused, Corrupt) as error:
                 if error.code in _FATAL:
                     raise
-                if error.code not in ("NoSuchKey", "NoSuchVersion"):  # deleted since it was listed
+                # these two codes mean that the object was deleted after it was listed
+                if error.code not in ("NoSuchKey", "NoSuchVersion"):
                     self._report.add_failed(f"{bucket.name}/{source.key}", f"{error.code}: its tags: {error.message}")
                 return
             except (Unavailable, OutcomeUnknown) as error:
                 self._back_off(attempt, error)
 
     def _back_off(self, attempt: int, error: Unavailable | OutcomeUnknown) -> None:
-        """Pause before the next attempt. Raises the error after the last one, and if a store is full."""
+        """Pause before the next attempt. Raises `error` after the last attempt, or if a store is full."""
         if attempt == ATTEMPTS or (error.detail or {}).get("status") == "507":
             raise error
         self._pause(min(_PAUSE_S_MAX, 2.0**attempt))
@@ -243,7 +252,7 @@ class Import:
     def _delete_stale(self, bucket: Bucket, key: str, difference: Difference, stores: Stores) -> None:
         for version in difference.stale:
             mark = mark_of_copy(version.version_id, version.etag)
-            if bucket.versioned or not difference.missing:  # else it was replaced
+            if bucket.versioned or not difference.missing:  # otherwise the new copy has already replaced this one
                 path, query = path_of(bucket.name, key), {"versionId": version.version_id}
                 headers = _unchanged((version,)) if version.version_id == NULL and version.etag else {}
                 stores.target.call("DELETE", path, query=query, headers=headers).body()
@@ -252,5 +261,5 @@ class Import:
 
 
 def _unchanged(versions: Versions) -> dict[str, str]:
-    """The header that refuses a write if a client has stored another object meanwhile."""
+    """The conditional header that makes a write fail if a client has stored another object meanwhile."""
     return {"If-Match": f'"{versions[-1].etag}"'} if versions else {"If-None-Match": "*"}

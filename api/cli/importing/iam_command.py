@@ -1,8 +1,11 @@
 """`trilith import iam`: creates the users of a MinIO cluster here, with the same access keys and secrets.
 
-They become IAM users in the account of the root key, which also owns the buckets that it imports: in MinIO, too, all
-buckets belong to one account. A name that exists already is kept as it is, so the command can be repeated.
-Keys are created last, and not for a user who lacks a policy with a Deny: that user would have more rights than before.
+The users become IAM users in the account of the root key. That account also owns the buckets that the root key imports,
+just as all buckets in MinIO belong to one account. A name that already exists is left unchanged, so the command can be
+repeated.
+
+Keys are created last. A user gets no keys if one of the user's policies with a Deny could not be attached, because the
+user would have more rights than in MinIO.
 """
 
 from collections.abc import Callable, Mapping
@@ -75,7 +78,8 @@ def iam(file: str, as_json: bool, operator_endpoint: str | None, endpoint: str |
 
 
 class Creation:
-    """Creates the content of an export. `left_out` has what was not created, with the reason."""
+    """Creates the users, groups, policies and keys of an export. `left_out` maps each one that was not created to the
+    reason."""
 
     def __init__(self, client: S3Client, operator: Client, access: Access, export: Export) -> None:
         self._client = client
@@ -84,14 +88,14 @@ class Creation:
         self._export = export
         self._arns: dict[str, str] = {}
         self._empty_policies: set[str] = set()
-        self._missing_denies: dict[str, str] = {}  # by user, the name of a policy
+        self._missing_denies: dict[str, str] = {}  # user -> a policy with a Deny that the user lacks
         self.created = {"users": 0, "keys": 0, "groups": 0, "policies": 0}
         self.existing: list[str] = []
         self.left_out: dict[str, str] = {}
         self.is_incomplete = False
 
     def run(self) -> None:
-        """Create all. Raises Refused (AccessDenied) and Unavailable."""
+        """Create everything in the export. Raises Refused (AccessDenied) and Unavailable."""
         export = self._export
         mapped = [*export.user_policies.values(), *export.group_policies.values()]
         used = {name for names in mapped for name in names}
@@ -113,7 +117,7 @@ class Creation:
             self.left_out[name] = "a user or group of LDAP, OpenID Connect or an identity plugin"
 
     def _try(self, what: str, create: Callable[[], object]) -> bool:
-        """Create one thing, and return whether it exists now; a refusal is a reason to leave it out."""
+        """Call `create`, and return whether `what` exists afterwards. A refusal is recorded in `left_out`."""
         try:
             create()
         except Refused as error:
@@ -198,8 +202,8 @@ class Creation:
         self._add_key(name, {"access_key": name, "secret_key": user.secret}, active=user.status == "enabled")
 
     def _key(self, access_key: str, key: ExportedKey) -> None:
-        """A further key of a user. One of MinIO's root user becomes a user of its own with all rights on buckets,
-        because the root key has no further keys."""
+        """Import an additional key of a user. A key of MinIO's root user becomes a separate user with all rights on
+        buckets, because this cluster's root key cannot have additional keys."""
         if key.is_external:
             self.left_out[f"key {access_key}"] = f"its user {key.parent} is one of LDAP, OpenID Connect or a plugin"
             return
@@ -227,7 +231,7 @@ class Creation:
         self._add_key(owner, body, active=key.status == "on" and (parent is None or parent.status == "enabled"))
 
     def _add_key(self, user: str, body: dict[str, Any], *, active: bool) -> None:
-        """Add a key. One that exists must have the same secret, unless it is inactive."""
+        """Add a key. If the key already exists and is to be active, it must have the same secret."""
         if (policy := self._missing_denies.get(user)) is not None:
             raise Refused("MissingDeny", f"its user {user} would have more rights without the policy {policy}")
         access_key, existing = body["access_key"], len(self.existing)

@@ -26,7 +26,7 @@ from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import MIB
 
 _FILE_BYTES_MAX = 256 * MIB
-"""Of one JSON file; a compressed one can be far smaller than its content."""
+"""The size limit of one JSON file after decompression. The ZIP file can be far smaller than its content."""
 
 BUILT_IN = frozenset({"consoleAdmin", "diagnostics", "readonly", "readwrite", "writeonly"})
 """Policies that every MinIO cluster has."""
@@ -39,7 +39,7 @@ _ON_VERSIONS = {
     "s3:ListBucket": "s3:ListBucketVersions",
     "s3:PutObjectTagging": "s3:PutObjectVersionTagging",
 }
-"""Actions that also cover versions in MinIO, with the action that IAM has for that."""
+"""Maps each action that also covers versions in MinIO to the separate action that IAM has for versions."""
 
 _ALL_OBJECTS = re.compile(r"(arn:aws:s3:::[^/]+)/\*+")
 """MinIO matches a request for a bucket as `BUCKET/`, so this resource also covers the bucket."""
@@ -141,8 +141,11 @@ def read_export(path: Path) -> Export:
 
 
 def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
-    """A policy that means in IAM what it means in MinIO, and the actions that were left out, because only MinIO has
-    them (`admin:*`). The policy is empty if nothing remains."""
+    """Convert a MinIO policy to an IAM policy with the same meaning.
+
+    Returns the policy and the dropped actions, which only MinIO has (`admin:*`). The policy is an empty string if no
+    statement remains.
+    """
     statements: list[dict[str, Any]] = []
     dropped = []
     for statement in _listed(document.get("Statement")):
@@ -167,7 +170,7 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
 
 
 def has_deny(document: Mapping[str, Any]) -> bool:
-    """Whether a user may have more rights without this policy."""
+    """Whether the policy has a Deny statement. A user who loses such a policy may gain rights."""
     return any(statement.get("Effect") == "Deny" for statement in _listed(document.get("Statement")))
 
 

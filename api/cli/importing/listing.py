@@ -1,5 +1,7 @@
-"""The versions of all keys of a bucket, key by key (S3: ListObjectVersions; ListObjectsV2 where a store has no
-versions). One page is in memory at a time."""
+"""Lists the versions in a bucket, key by key, with one page in memory at a time.
+
+Uses S3's ListObjectVersions, or ListObjectsV2 if a store does not support versions.
+"""
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -39,8 +41,8 @@ type Versions = tuple[Version, ...]
 
 
 def keys(client: S3Client, bucket: str, prefix: str = "") -> Iterator[tuple[str, Versions]]:
-    """Each key with its versions, in the order of UTF-8 bytes. Raises Corrupt (BadListing) if the order is another one:
-    keys would then seem to be missing."""
+    """Yield each key with its versions, sorted by UTF-8 bytes. Raises Corrupt (BadListing) if the store lists keys in
+    another order, because keys would then seem to be missing."""
     last: str | None = None
     for key, found in groupby(_versions(client, bucket, prefix), lambda version: version.key):
         if last is not None and key <= last:
@@ -89,8 +91,8 @@ def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> 
 
 
 def _parse(raw: bytes) -> ElementTree.Element:
-    """A page. `api.s3.protocol.xml` would take five times as long, and a pass consists of that."""
-    if b"<!DOCTYPE" in raw or b"\0" in raw:  # so there are no entities, in any encoding
+    """Parse a page of a listing. `api.s3.protocol.xml` would take five times as long, and parsing is most of a pass."""
+    if b"<!DOCTYPE" in raw or b"\0" in raw:  # rules out XML entities, in any encoding
         raise Corrupt("BadListing", "a listing has a DOCTYPE or zero bytes")
     try:
         return ElementTree.fromstring(raw)  # noqa: S314 - see above

@@ -1,9 +1,9 @@
-"""What imports have copied into a cluster: which version here is a copy of which one at the source.
+"""The record of imports: which version in this cluster is a copy of which version at the source.
 
-A SQLite file per pair of endpoints, `$XDG_STATE_HOME/trilith/imports/ID.db`. Losing it, or its last rows, is safe: the
-listings of both stores then show what is missing. It allows two more things: to tell copies from the versions and
-settings that others have stored here, and to continue an unfinished upload. In WAL mode a commit does not wait for the
-disk.
+Each pair of endpoints has one SQLite file, `$XDG_STATE_HOME/trilith/imports/ID.db`. Losing the file or its last rows is
+safe, because the listings of both stores still show what is missing. With the record, an import can also distinguish
+its copies from versions and settings that others stored, and resume an unfinished upload. The file uses WAL mode, so a
+commit does not wait for the disk.
 """
 
 import contextlib
@@ -21,7 +21,7 @@ from cluster.disk import lock_file
 from cluster.errors import Refused
 
 SCAN_ROWS = 1000
-"""As many as keys on a page of a listing."""
+"""Rows that `Record.scan` reads at a time. A page of a listing has as many keys."""
 
 _TABLES = """
     CREATE TABLE IF NOT EXISTS copied (
@@ -75,16 +75,19 @@ class Record:
             os.close(self._lock_descriptor)
 
     def copies(self, bucket: str, key: str) -> dict[str, str]:
-        """Marks of copies of a key, with the marks of their sources."""
+        """Map the mark of each copy of a key to the mark of its source."""
         with self._using() as database:
             query = "SELECT copy, source FROM copied WHERE bucket = ? AND key = ?"
             return dict(database.execute(query, (bucket, key)))
 
     def scan(self, bucket: str) -> Callable[[str], dict[str, str]]:
-        """`copies` for keys that are asked in ascending order: it reads `SCAN_ROWS` at a time. What is added meanwhile
-        for later keys may be missing."""
+        """Return a function like `copies` that must be called with keys in ascending order.
+
+        The function reads `SCAN_ROWS` rows at a time, so it may miss rows that are added for later keys during the
+        scan.
+        """
         rows: dict[str, dict[str, str]] = {}
-        last: str | None = ""  # all rows up to this key were read; None: all
+        last: str | None = ""  # all rows up to this key were read; None after the last row
 
         def copies(key: str) -> dict[str, str]:
             nonlocal rows, last
@@ -121,14 +124,14 @@ class Record:
             database.execute("DELETE FROM settings WHERE bucket = ?", (bucket,))
 
     def setting(self, bucket: str, name: str) -> CopiedSetting | None:
-        """What an import has last set of a setting."""
+        """The value that an import last gave to a setting, if any."""
         with self._using() as database:
             query = "SELECT source, copy FROM settings WHERE bucket = ? AND name = ?"
             found = database.execute(query, (bucket, name)).fetchone()
             return None if found is None else CopiedSetting(*found)
 
     def set_setting(self, bucket: str, name: str, copied: CopiedSetting | None) -> None:
-        """Store what an import has set, or forget it."""
+        """Record the value that an import gave to a setting. None removes the record."""
         with self._using() as database:
             if copied is None:
                 database.execute("DELETE FROM settings WHERE bucket = ? AND name = ?", (bucket, name))

@@ -1,7 +1,7 @@
-"""What an import has done: counters of all buckets, the names of what was not copied, and progress on standard error.
+"""The report of an import (counters, and the names of objects that were not copied), and its progress line.
 
-Progress has the rate and the time left. For that, another thread reads the source's listings meanwhile and counts all
-objects; until it is done, no time is shown.
+The progress line goes to standard error, and shows the rate and the remaining time. To estimate that time, another
+thread lists the source and counts all objects. No time is shown until that thread has finished.
 """
 
 import contextlib
@@ -18,12 +18,12 @@ from api.client.s3 import S3Client
 from cluster.errors import TrilithError
 
 NAMES_MAX = 1000
-"""Names of objects in a report; all are counted."""
+"""The most object names that a report lists. The count includes the rest."""
 
 _TERMINAL_S = 1.0
 _LOG_S = 60.0
 _RATE_S = 30.0
-"""The rate is that of about the last half minute."""
+"""The rate is averaged over about this many seconds."""
 
 
 @dataclass(slots=True)
@@ -34,7 +34,7 @@ class Names:
     first: dict[str, str] = field(default_factory=dict)
 
     def add(self, name: str, reason: str) -> None:
-        """Add an object; a repeated name counts once while it is among the first."""
+        """Add an object. A repeated name counts once if it is among the first `NAMES_MAX` names."""
         if name not in self.first:
             self.count += 1
             if len(self.first) < NAMES_MAX:
@@ -42,7 +42,7 @@ class Names:
 
 
 class Report:
-    """Thread-safe. Versions and delete markers are counted as objects."""
+    """The counters of an import. Versions and delete markers are counted as objects. Thread-safe."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -56,7 +56,7 @@ class Report:
         self.lost: Counter[str] = Counter()
 
     def begin_pass(self) -> None:
-        """Forget what the next listing finds again."""
+        """Reset the findings that each pass collects anew."""
         self.equal = 0
         self.equal_bytes = 0
         self.outdated = 0
@@ -66,7 +66,7 @@ class Report:
 
     @contextlib.contextmanager
     def restoring(self) -> Iterator[None]:
-        """If the pass within does not finish, keep the findings of the pass before it, which are complete."""
+        """If the pass in this block does not finish, restore the complete findings of the previous pass."""
         before = self.equal, self.equal_bytes, self.outdated, self.failed, self.conflicts, self.settings
         try:
             yield
@@ -80,7 +80,7 @@ class Report:
             self.transferred_bytes += size
 
     def add_copied(self, size: int, lost: list[str], *, read_twice: bool) -> None:
-        """An object was copied. `read_twice`: a second reading was its only check."""
+        """An object was copied. `read_twice` means that the copy was verified only by reading the source again."""
         with self._lock:
             self.copied += 1
             self.copied_bytes += size
@@ -88,12 +88,12 @@ class Report:
             self.lost.update(lost)
 
     def add_retagged(self) -> None:
-        """A former copy got the present tags of its source."""
+        """An earlier copy got the current tags of its source."""
         with self._lock:
             self.retagged += 1
 
     def add_deleted(self) -> None:
-        """A former copy was deleted."""
+        """An earlier copy was deleted."""
         with self._lock:
             self.deleted += 1
 
@@ -103,7 +103,7 @@ class Report:
             self.failed.add(name, reason)
 
     def add_conflict(self, name: str, reason: str) -> None:
-        """An object was not copied, because this cluster has another one."""
+        """An object was not copied, because this cluster has another object with the same key."""
         with self._lock:
             self.conflicts.add(name, reason)
 
@@ -122,7 +122,8 @@ class Total:
         self.is_known = False
 
     def count(self, client: S3Client, buckets: Sequence[str]) -> None:
-        """Count them. An error ends the counting: the import itself reports it."""
+        """Count the objects and bytes in the buckets. An error silently ends the count, because the import reports
+        it."""
         with contextlib.suppress(TrilithError, OSError), client:
             for bucket in buckets:
                 for _, versions in keys(client, bucket):
@@ -138,7 +139,7 @@ class Rate:
         self._samples: list[tuple[float, int, int]] = []
 
     def add(self, now: float, objects: int, size: int) -> tuple[float, float]:
-        """Add a sample; the rates since the oldest one that is kept."""
+        """Add a sample, and return the rates since the oldest sample that is kept."""
         self._samples.append((now, objects, size))
         while len(self._samples) > 2 and now - self._samples[1][0] >= _RATE_S:
             del self._samples[0]
@@ -166,7 +167,7 @@ def line(report: Report, total: Total, rates: tuple[float, float]) -> str:
 
 @contextlib.contextmanager
 def progress(report: Report, client: Callable[[], S3Client], buckets: Sequence[str]) -> Iterator[None]:
-    """Print progress meanwhile: each second on a terminal, else a line per minute."""
+    """Print progress while the block runs: each second on a terminal, otherwise one line per minute."""
     total, rate, ended = Total(), Rate(), threading.Event()
     is_terminal = sys.stderr is not None and sys.stderr.isatty()
 

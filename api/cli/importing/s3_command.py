@@ -29,10 +29,10 @@ from cluster.exit_codes import CommandExit
 JOBS_DEFAULT = 8
 JOBS_MAX = 64
 _FOLLOW_S = 1.0
-"""Between two passes of `--follow`."""
+"""Pause between two passes of `--follow`."""
 _LINE_S = 5.0
 _AWAY_S = 10.0
-"""Before another pass of `--follow`, if a store is away."""
+"""Pause before the next pass of `--follow` if a store is unavailable."""
 _KEYS_BYTES_MAX = 4096
 
 
@@ -129,7 +129,7 @@ def _buckets(client: S3Client) -> Iterator[str]:
 
 
 def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report) -> None:
-    """Pass after pass, until Ctrl-C. Each that changed something is printed, and one in `_LINE_S` in any case."""
+    """Run passes until Ctrl-C. Print a line for each pass that changed something, and otherwise every `_LINE_S`."""
     printed_s = -_LINE_S
     seen: set[str] = set()
     while True:
@@ -159,7 +159,8 @@ def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report
 
 
 def _run_pass(passes: Import, buckets: Callable[[], Sequence[str]]) -> Sequence[str]:
-    """One pass through the present buckets, which it returns. It starts again if one is deleted meanwhile."""
+    """Run one pass through the current buckets, and return their names. The pass restarts if a bucket is deleted
+    meanwhile."""
     while True:
         names = buckets()
         try:

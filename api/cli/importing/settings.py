@@ -1,8 +1,9 @@
-"""The settings of buckets: each is read at the source and set in this cluster as it is.
+"""Copies the settings of buckets. Each setting is read at the source and stored unchanged in this cluster.
 
-* An import replaces only what a new bucket has, and what an import has set and nobody has changed since (`Record`).
-* It does not open a bucket to the public while that has objects from elsewhere.
-* What is kept for these reasons, or refused by this cluster, is reported with the reason.
+* An import replaces a setting only if it has the default of a new bucket, or still has the value that an import gave it
+  (`Record`).
+* An import does not make a bucket public while the bucket has objects that came from elsewhere.
+* The report gives the reason for each setting that is kept by these rules or refused by this cluster.
 
 Settings are compared by their values (`_value`), because stores write the same document in different ways.
 """
@@ -22,7 +23,7 @@ from api.s3.protocol.operations import OPERATIONS
 from cluster.errors import Refused
 
 type Versioning = Literal["", "Enabled", "Suspended"]
-"""As S3 shows it; empty until it is first enabled."""
+"""The state of versioning, in S3's words. It is empty until versioning is first enabled."""
 
 _SETTINGS = {
     "ownershipControls": "object ownership",
@@ -39,7 +40,7 @@ _SETTINGS = {
     "logging": "access logs",
     "policy": "the policy",
 }
-"""Settings by their query parameter. The policy is last: it may forbid the others."""
+"""The titles of the settings, by query parameter. The policy comes last, because it may forbid setting the others."""
 
 _GROUPS = "http://acs.amazonaws.com/groups/"
 _BLOCK = "publicAccessBlock"
@@ -50,10 +51,11 @@ _DEFAULTS = {
     _BLOCK: "BlockPublicAcls IgnorePublicAcls",
     "requestPayment": "Payer(BucketOwner)",
 }
-"""The values of a new bucket in this cluster. It has no other settings."""
+"""The settings of a new bucket in this cluster. All other settings are unset."""
 
 _WITHDRAWN = ("tagging", "cors", "policy")
-"""Copies of these are deleted when the source has none. To delete a block or the ownership would open the bucket."""
+"""The copies of these settings are deleted when the source no longer has them. The public access block and the object
+ownership are never deleted, because that would open the bucket."""
 
 _KEPT = "it was set or removed in this cluster, and stays so; the source has another value"
 
@@ -80,7 +82,7 @@ def set_versioning(client: S3Client, bucket: str, state: Versioning) -> None:
 
 
 class Settings:
-    """Copies settings. A document that this cluster refuses is sent once, until it changes."""
+    """Copies settings. A document that this cluster has refused is not sent again until it changes."""
 
     def __init__(self, source: S3Client, target: S3Client, record: Record) -> None:
         self._source = source
@@ -107,19 +109,24 @@ class Settings:
                 yield f"{bucket}: {_SETTINGS[name]}"
 
     def versioning_to_keep(self, bucket: str, source: Versioning, present: Versioning) -> Versioning:
-        """The state that the bucket must have after a pass: the source's, unless somebody has set another one here."""
+        """The versioning state that the bucket must have after a pass. That is the source's state, unless somebody has
+        set another state in this cluster."""
         if not source or (present not in ("", source) and not self._is_replaceable(bucket, "versioning", present)):
             return present
         return source
 
     def switch_versioning(self, bucket: str, state: Versioning, *, is_copy: bool) -> None:
-        """Set the state. `is_copy`: the bucket follows the source, so that a later pass may change it again."""
+        """Set the versioning state. With `is_copy`, record the state as the import's own, so that a later pass may
+        change it."""
         set_versioning(self._target, bucket, state)
         if is_copy:
             self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
 
     def copy(self, bucket: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
-        """Copy all; yields what was not copied. `foreign_key` finds an object here that came from elsewhere."""
+        """Copy all settings, and yield a line for each setting that was not copied.
+
+        `foreign_key` returns the key of an object in this cluster that came from elsewhere, if there is one.
+        """
         foreign_key = cache(foreign_key)
         configured = dict(self.configured(bucket))
         for name, title in _SETTINGS.items():
@@ -151,14 +158,15 @@ class Settings:
         return present == (_DEFAULTS.get(name, "") if copied is None else copied.copy)
 
     def _is_current(self, bucket: str, name: str, wanted: str, present: str) -> bool:
-        """Whether there is nothing to set. An equal value that no import has set does not become an import's."""
+        """Whether the setting needs no change. A value that no import has set is not recorded as the import's own, even
+        if it equals the source's."""
         copied, current = self._record.setting(bucket, name), CopiedSetting(wanted, present)
         if wanted == present and copied not in (None, current):
             self._record.set_setting(bucket, name, current)
         return wanted == present or copied == current
 
     def _set(self, bucket: str, name: str, document: bytes, foreign_key: Callable[[], str | None]) -> str:
-        """Why it was not set, empty if it was."""
+        """Store the setting in this cluster. Returns why it was not stored, or an empty string."""
         if not document:
             return "the keys of the source may not read it"
         if (refused := self._refused.get((bucket, name))) is not None and refused[0] == document:
@@ -180,7 +188,8 @@ class Settings:
         return ""
 
     def _withdraw(self, bucket: str, name: str) -> str:
-        """Delete the copy of a setting that the source does not have. Returns what to report about one that stays."""
+        """Delete the copy of a setting that the source does not have. Returns a line to report if a public policy
+        stays, else an empty string."""
         copied = self._record.setting(bucket, name)
         if copied is None and name != "policy":
             return ""
@@ -197,7 +206,8 @@ class Settings:
     # ---- the access control list
 
     def _copy_acl(self, bucket: str, source_block: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
-        """Grants to everybody and to all users are copied; those to single users name ids of the other store."""
+        """Copy the grants to groups, such as everybody or all users. Grants to single users are only reported, because
+        their ids belong to the other store."""
         try:
             grants = _grants(self._source.document(path_of(bucket), {"acl": ""}))
         except Refused:
@@ -216,7 +226,7 @@ class Settings:
     def _set_acl(
         self, bucket: str, grants: list[tuple[str, str]], source_block: str, foreign_key: Callable[[], str | None]
     ) -> str:
-        """Why it was not set, empty if it was."""
+        """Store the setting in this cluster. Returns why it was not stored, or an empty string."""
         acl = self._target.document(path_of(bucket), {"acl": ""})
         owner = acl.find("Owner")
         owner_id = "" if owner is None else owner.value("ID") or ""
@@ -224,7 +234,8 @@ class Settings:
         present = _acl_value([grant for grant in _grants(acl) if grant != (owner_id, "FULL_CONTROL")])
         copied = self._record.setting(bucket, "acl")
         if not grants:
-            if copied is not None and present in ("", copied.copy):  # a block hides public grants, which must end too
+            # A public access block hides public grants, and these hidden grants must be removed too.
+            if copied is not None and present in ("", copied.copy):
                 self._target.call("PUT", path_of(bucket), query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
                 self._record.set_setting(bucket, "acl", None)
                 return ""
@@ -246,7 +257,8 @@ class Settings:
         return ""
 
     def _allow_acls(self, bucket: str, source_block: str) -> str:
-        """Change the block and the ownership of a new bucket, which allow no public list. Returns why it did not."""
+        """Allow a public ACL, which a new bucket's public access block and object ownership both prevent. Returns why
+        these settings could not be changed, or an empty string."""
         block, ownership = self._present(bucket, _BLOCK), self._present(bucket, _OWNERSHIP)
         is_blocked, is_enforced = block not in ("", source_block), ownership == _DEFAULTS[_OWNERSHIP]
         if is_blocked and (source_block or not self._is_replaceable(bucket, _BLOCK, block)):
@@ -273,7 +285,8 @@ def _would_expose(key: str) -> str:
 
 
 def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
-    """Whether a setting can make objects public. The block and the ownership keep lists of objects from counting."""
+    """Whether a setting can make objects public. The public access block and the object ownership can do so, because
+    they decide whether the ACLs of objects take effect."""
     if name == _BLOCK:
         return not set(present.split()) <= set(_value(name, document).split())
     if name == _OWNERSHIP:
@@ -284,7 +297,7 @@ def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
 def _is_public(bucket: str, policy: bytes) -> bool:
     try:
         return is_public(parse_policy(policy, "bucket", bucket))
-    except Refused:  # none, or one that this cluster refuses too
+    except Refused:  # no policy, or one that this cluster refuses too
         return False
 
 
@@ -303,7 +316,8 @@ def _acl_value(grants: list[tuple[str, str]]) -> str:
 
 
 def _value(name: str, document: bytes) -> str:
-    """A document without its layout, empty for none. That of a block is the flags that are set."""
+    """The value of a document, independent of its formatting, or an empty string for no document. The value of a public
+    access block is the names of the flags that are set."""
     try:
         if name == "policy":
             return json.dumps(json.loads(document), sort_keys=True)
@@ -312,7 +326,7 @@ def _value(name: str, document: bytes) -> str:
         return document.decode(errors="replace")
     if name == _BLOCK:
         return " ".join(sorted(flag.name for flag in root.children if flag.text.strip().lower() == "true"))
-    return " ".join(map(_element_value, root.children))  # the order of CORS rules counts
+    return " ".join(map(_element_value, root.children))  # not sorted: the order of CORS rules matters
 
 
 def _element_value(node: xml.Node) -> str:

@@ -1,9 +1,12 @@
 """Copies one version of an object, in the parts that it has at the source.
 
-An object stored in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly these
-bytes or nothing. The ETag of an object in parts is the MD5 of the parts' MD5s, and is compared before the upload is
-completed. Some ETags cannot be computed (encrypted objects, parts that cannot be read one by one): then the bytes are
-read a second time, and both readings must be equal. That finds damage in transit, but not on the source's disks.
+An object that was stored in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly
+these bytes or nothing. The ETag of a multipart object is the MD5 of the parts' MD5s, and is compared before the upload
+is completed.
+
+Some ETags cannot be computed: those of encrypted objects, and of objects whose parts cannot be read one by one. Such an
+object is read a second time, and both reads must give the same bytes. That detects damage in transit, but not damage on
+the source's disks.
 """
 
 import hashlib
@@ -27,19 +30,19 @@ from cluster.limits import GIB, MIB
 _MD5 = re.compile(r"[0-9a-f]{32}")
 _IN_PARTS = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
 _PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB)
-"""Sizes of parts that clients use, to try where the source does not tell them."""
+"""Part sizes that clients commonly use. They are tried when the source does not report an object's parts."""
 
 _NO_SUCH_PART = frozenset({"InvalidPartNumber", "InvalidRange"})
 """MinIO's errors for a part that is empty, and for parts whose numbers have gaps."""
 
 _SINGLE_BYTES_MAX = 5 * GIB
-"""Of one request (S3). A larger object is stored in parts of `_LARGE_PART_BYTES`."""
+"""S3's size limit for one request. A larger object is stored in parts of `_LARGE_PART_BYTES`."""
 _LARGE_PART_BYTES = 512 * MIB
 
 
 @dataclass(frozen=True, slots=True)
 class Stores:
-    """The clients of one thread. `extra` also reads from the source, while `source` is in a body."""
+    """The clients of one thread. `extra` is a second client of the source, used while `source` is reading a body."""
 
     source: S3Client
     extra: S3Client
@@ -48,8 +51,11 @@ class Stores:
 
 @dataclass(slots=True)
 class Copied:
-    """The result: the mark of the copy, None if unknown, and what could not be copied with it. `read_twice`: a second
-    reading was its only check."""
+    """The result of a transfer.
+
+    `mark` identifies the copy, and is None if the copy's version id is unknown. `lost` lists the object's features that
+    could not be copied. `read_twice` means that the copy was verified only by reading the source again.
+    """
 
     mark: str | None
     lost: list[str] = field(default_factory=list)
@@ -65,9 +71,12 @@ class _Part:
 
 
 class Transfer:
-    """The copy of one version. `versioned`: the bucket at the source has or had versions. `condition` has the headers
-    of the write that makes it visible. `on_bytes` gets the size of each piece. `opaque_etags`: the source's ETags may
-    be no MD5s, whatever their form."""
+    """Copies one version.
+
+    `versioned` means that the source's bucket has or had versioning. `condition` has the conditional headers for the
+    write that makes the copy visible. `on_bytes` is called with the size of each piece. `opaque_etags` means that the
+    source's ETags may not be MD5s, even if they look like MD5s.
+    """
 
     def __init__(
         self,
@@ -92,8 +101,8 @@ class Transfer:
         self._on_bytes = on_bytes
 
     def run(self) -> Copied:
-        """Copy it. Raises Corrupt (ChecksumMismatch), and what the stores raise: with `PreconditionFailed` or
-        `NoSuchKey` it has changed at the source."""
+        """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
+        `NoSuchKey` means that the version has changed since it was listed."""
         if self._version.marker:
             response = self._stores.target.call("DELETE", self._path)
             response.body()
@@ -135,7 +144,7 @@ class Transfer:
 
         def body() -> _Reading:
             if readings:
-                self._stores.source.close()  # the former response may be unread
+                self._stores.source.close()  # the previous response may be unread
             readings.append(_Reading(first if not readings else again(), self._on_bytes))
             return readings[-1]
 
@@ -152,14 +161,14 @@ class Transfer:
             raise
         response.body()
         if not size:
-            readings[-1].read(1)  # http.client requires it before the next request
+            readings[-1].read(1)  # http.client must read the empty body before the next request
         if _etag(response) != readings[-1].md5:
             raise self._mismatch(f"this cluster has stored {_etag(response)} for the MD5 {readings[-1].md5}")
         return response
 
     def _mark(self, response: Response, etag: str) -> str | None:
         version_id = response.headers.get("x-amz-version-id")
-        if version_id is None and self._which:  # missing after a long completion
+        if version_id is None and self._which:  # the header is missing after a slow CompleteMultipartUpload
             return None
         return mark_of_copy(version_id or NULL, etag)
 
@@ -179,13 +188,15 @@ class Transfer:
                 raise
             if (upload := self._record.upload(self._bucket, self._version.key, source)) is not None:
                 self._abort(upload, source)
-            source += " in ranges"  # so that a later run never continues it with numbered parts
+            # a different mark, so that a later run never resumes this upload with numbered parts
+            source += " in ranges"
         self._stores.source.close()
         parts = self._ranges()
         return self._upload(parts, self._get(parts[0]), source)
 
     def _upload(self, parts: list[_Part], first: Response, source: str) -> Copied:
-        """Store the parts, of which `first` is open. The upload is recorded under the mark `source`."""
+        """Store the parts. `first` is the open response for the first part. The upload is recorded under the mark
+        `source`."""
         headers, lost = self._description(first)
         upload, stored = self._open_upload(headers, source)
         if 1 in stored:
@@ -209,7 +220,8 @@ class Transfer:
         return Copied(self._mark(response, etag), lost, read_twice=etag != self._version.etag)
 
     def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
-        """Whether the source's ETag was computed from exactly these parts. MinIO computes it before it compresses."""
+        """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO
+        computes the ETag before it compresses."""
         found = _IN_PARTS.fullmatch(self._version.etag)
         if found is None or self._opaque_etags or _ENCRYPTION in first.headers:
             return False
@@ -228,7 +240,8 @@ class Transfer:
         ]
 
     def _open_upload(self, headers: dict[str, str], source: str) -> tuple[str, dict[int, str]]:
-        """The id of the upload of this version, a new one or that of an interrupted import, with its parts."""
+        """Resume this version's interrupted upload, or begin a new one. Returns the upload id and the ETags of the
+        parts that are already stored."""
         target, key = self._stores.target, self._version.key
         upload = self._record.upload(self._bucket, key, source)
         if upload is not None:
@@ -243,7 +256,8 @@ class Transfer:
         return found, {}
 
     def _read_again(self, parts: list[_Part], etags: list[str], upload: str, source: str) -> None:
-        """Compare each part with a second reading. Raises Corrupt (ChecksumMismatch) after the upload is aborted."""
+        """Read each part again and compare it. On a difference, abort the upload and raise Corrupt
+        (ChecksumMismatch)."""
         for number, (part, etag) in enumerate(zip(parts, etags, strict=True), 1):
             if _read(self._get(part)) != etag:
                 self._abort(upload, source)
@@ -261,7 +275,7 @@ class Transfer:
         body = xml.document("CompleteMultipartUpload", inner)
         response = self._stores.target.send("POST", self._path, body, {"uploadId": upload}, self._condition)
         answer = response.body()
-        if b"<Error>" in answer:  # after a long completion the status is 200 in any case
+        if b"<Error>" in answer:  # after a slow completion the status is 200 even for an error
             raise Unavailable(
                 "NotCompleted", f"{self._path} was not completed: {answer[:500].decode(errors='replace')}"
             )
@@ -273,7 +287,7 @@ class Transfer:
     # ---- metadata
 
     def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
-        """The headers of the copy, and what the object has besides."""
+        """Return the headers for the copy, and the object's features that this cluster does not support."""
         given = {name.lower(): value for name, value in response.headers.items()}
         names = ("content-type", *CONTENT_HEADERS, REDIRECT)
         headers = dict(
@@ -286,7 +300,7 @@ class Transfer:
 
 
 def copy_tags(stores: Stores, bucket: str, source: Version, copy: Version, *, versioned: bool) -> bool:
-    """Give a copy the tags of its source; whether they differed. Raises what the stores raise."""
+    """Give a copy the tags of its source, and return whether the tags differed. Raises the errors of both stores."""
     path, here = path_of(bucket, source.key), {"versionId": copy.version_id}
     wanted = _tags(stores.source, path, {"versionId": source.version_id} if versioned else {})
     if wanted == _tags(stores.target, path, here):
@@ -302,7 +316,7 @@ def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
     try:
         tags = client.document(path, which | {"tagging": ""}).find("TagSet")
     except Refused as error:
-        if error.code != "NoSuchTagSet":  # S3 has an empty set instead
+        if error.code != "NoSuchTagSet":  # AWS returns an empty set instead of this error
             raise
         return {}
     return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}
@@ -332,7 +346,7 @@ class _Reading:
 
     @property
     def md5(self) -> str:
-        """Of all that was read."""
+        """The MD5 of all bytes read so far."""
         return self._hash.hexdigest()
 
     def read(self, size: int, /) -> bytes:

@@ -1,4 +1,4 @@
-"""Threads that copy keys. They are daemon threads: Ctrl-C ends the command at once, also within a large object."""
+"""Threads that copy keys. They are daemon threads, so Ctrl-C ends the command at once, even within a large object."""
 
 import queue
 import threading
@@ -13,8 +13,8 @@ type Job = Callable[[Stores], None]
 
 
 class Workers:
-    """A bounded queue of jobs, and threads with clients of their own. After an error that a job raises, no further job
-    is run until `reset`."""
+    """A bounded queue of jobs, and threads that each have their own clients. After a job raises an error, no further
+    job runs until `reset` is called."""
 
     def __init__(self, count: int, source: Callable[[], S3Client], target: Callable[[], S3Client]) -> None:
         self._jobs: queue.Queue[Job] = queue.Queue(count * _WAITING_PER_THREAD)
@@ -24,12 +24,12 @@ class Workers:
             threading.Thread(target=self._run, args=(stores,), daemon=True).start()
 
     def submit(self, job: Job) -> None:
-        """Add a job; waits while the queue is full. Raises the error of a former job."""
+        """Add a job, and wait while the queue is full. Raises the error of an earlier job."""
         self._check()
         self._jobs.put(job)
 
     def wait(self) -> None:
-        """Wait until all jobs are done. Raises the error of one."""
+        """Wait until all jobs are done. If a job has failed, raises its error."""
         self._jobs.join()
         self._check()
 

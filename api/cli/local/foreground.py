@@ -1,8 +1,13 @@
 """Runs a cluster in the foreground until a signal, and prints when it is ready.
 
-Ready means: every member and chunk daemon of this host that was not given up is up, there is a leader, and each API
-process has responded (`GET /status`). Stewards and other hosts are not waited for. A signal that was ignored when this
-process started (nohup, `&`) stays ignored.
+The cluster is ready when all of these hold:
+
+* Every member and chunk daemon of this host is up, except those that the supervisor has given up on.
+* There is a leader.
+* Each API process has responded to `GET /status`.
+
+The command does not wait for stewards or other hosts. A signal that was ignored when this process started (nohup, `&`)
+stays ignored.
 """
 
 import contextlib
@@ -27,7 +32,7 @@ from cluster.local.hints import program
 from cluster.local.supervisor import Supervisor
 from cluster.local.systemd import notify
 
-READY_S = 120.0  # a longer start is reported, and continues
+READY_S = 120.0  # a start that takes longer prints a message, and continues
 _STATUS_S = 5.0  # timeout of one status request
 _POLL_S = 0.1
 
@@ -36,8 +41,8 @@ Facts = dict[str, Any]
 
 @contextlib.contextmanager
 def socket_folders(config: Config) -> Iterator[None]:
-    """Create private folders for the nodes' Unix sockets; those outside of the cluster's folder are removed at the
-    end."""
+    """Create private folders for the nodes' Unix sockets. On exit, remove the folders that are outside the cluster's
+    folder."""
     listens = [member.listen for member in config.member] + [chunkd.listen for chunkd in config.chunkd]
     places = {address(listen, config.base) for listen in listens}
     folders = {Path(place.path).parent for place in places if isinstance(place, UnixAddress)}
@@ -92,10 +97,10 @@ async def _drain(signals: Any) -> None:
 
 
 async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> None:
-    """Wait until all processes are ready; then write the endpoints file, print the first commands and tell systemd."""
+    """Wait until all processes are ready. Then write the endpoints file, print example commands and notify systemd."""
     endpoints = supervisor.endpoints
     if not config.api:
-        while supervisor.starting:  # noqa: ASYNC110 - several children, each each with its own event
+        while supervisor.starting:  # noqa: ASYNC110 - several children, each with its own event
             await trio.sleep(_POLL_S)
         write_endpoints(folder, endpoints)
         say(f"This host's nodes run: {', '.join(node.name for node in config.nodes)}")
@@ -137,8 +142,11 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> Non
 
 
 def missing(facts: Facts, given_up: frozenset[str], apis_unseen: set[str], own: set[str]) -> str | None:
-    """What is not ready according to `/status`, or None. Nodes that were given up are not waited for, nor those of
-    other hosts (not in `own`), without which there may be no leader either."""
+    """Return what is not ready according to `/status`, or None.
+
+    The result ignores the nodes in `given_up` and the nodes of other hosts, which are not in `own`. If there are other
+    hosts, a leader is not required either, because an election may need their members.
+    """
     nodes = {node["name"]: node["up"] for kind in ("members", "chunkds") for node in facts[kind]}
     down = {name for name, up in nodes.items() if not up and name in own}
     waited = sorted((down | apis_unseen) - given_up)

@@ -1,8 +1,9 @@
 """Adds a chunk daemon to this host: plans its section of the configuration, and makes its certificate and its disk.
 
-The section is written last. Until then the cluster does not know the daemon; a disk that an interrupted attempt made is
-found in its folder, and used. Only the metadata knows whether such a disk was removed from the cluster instead: without
-it a new node gets a folder that does not exist.
+The section is written last, and until then the cluster does not know the daemon. If an interrupted attempt left a disk
+in the daemon's folder, that disk is used. But a disk in that folder may also have been removed from the cluster, and
+only the metadata knows which case applies. So when the metadata is not available, a new node gets a folder that does
+not exist yet.
 """
 
 import os
@@ -36,8 +37,10 @@ def plan_node(
     listen: str | None = None,
     taken: Collection[str] | None = None,
 ) -> ChunkdConfig:
-    """The section of a new chunk daemon on this host. By default it is set up like the others here. `taken`: names that
-    the metadata knows besides those in the configuration; None: it was not asked.
+    """Plan the section of a new chunk daemon on this host. By default it is set up like this host's other nodes.
+
+    `taken` has the names that the metadata knows in addition to the configured ones. It is None if the metadata was not
+    read.
 
     Raises Refused (NameTaken, BadConfig, NoFreePorts).
     """
@@ -78,14 +81,15 @@ def plan_node(
 
 
 def _zone(config: Config, local: Config, name: str) -> str:
-    """On a single host each daemon is a failure zone; else those of a host are in the same one."""
+    """The default zone. In a cluster on one host, each daemon is its own failure zone. Otherwise all daemons of a host
+    share one zone."""
     if local.chunkd and local.chunkd != config.chunkd:
         return local.chunkd[0].zone
     return re.sub(f"^{_NAME}", "zone-", name)
 
 
 def _addresses(config: Config, neighbour: MemberConfig | ChunkdConfig, name: str) -> tuple[str, str]:
-    """`listen` and `dial` of a new node beside another one."""
+    """The `listen` and `dial` addresses of a new node on the same host as `neighbour`."""
     listen = address(neighbour.listen, config.base)
     if isinstance(listen, UnixAddress):
         return f"unix:{socket_folder(Path(config.base), config.cluster_id)}/{name}.sock", ""
@@ -104,8 +108,10 @@ def has_disk(config: Config, node: ChunkdConfig) -> bool:
 def add_node(
     config: Config, node: ChunkdConfig, in_use: Mapping[str, str] | None = None
 ) -> tuple[Config, ChunkdConfig]:
-    """Make the certificate and the disk of a planned node, and write its section. `in_use`: ids of the disks of other
-    nodes, with their names. Returns the new configuration, and the node with the id of its disk.
+    """Make the certificate and the disk of a planned node, and write its section.
+
+    `in_use` maps the disk ids of other nodes to the names of these nodes. Returns the new configuration, and the node
+    with the id of its disk.
 
     Raises Refused (NoAuthority, PrepareFailed, DiskInUse, BadConfig), Unavailable (ConfigInUse).
     """

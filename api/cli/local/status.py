@@ -65,14 +65,15 @@ def _show(folder: str | None, endpoint: str | None, *, as_json: bool) -> dict[st
     if endpoint is None:
         facts["processes"] = list(processes(directory_of(folder)))
     if as_json:
-        print_json(facts)  # also the fields of newer servers
+        print_json(facts)  # undecoded, so that fields of newer servers are printed too
     else:
         _print_status(msgspec.convert(facts, StatusFacts), facts.get("processes", []))
     return facts
 
 
 def processes(folder: Path) -> Iterator[dict[str, Any]]:
-    """The processes of this host by their pid files, and the last error of those that do not run."""
+    """Yield the state of each process of this host, according to its pid file. A process that is not running is listed
+    with its last error."""
     config = local_nodes_only(load(folder / FILE_NAME))
     run = config.path(config.run)
     yield _process("supervisor", folder / RUN_NAME / PID_FILE, run, None)
@@ -82,7 +83,7 @@ def processes(folder: Path) -> Iterator[dict[str, Any]]:
 
 
 def _process(name: str, pid_file: Path, run: Path, place: Address | None) -> dict[str, Any]:
-    """`place`: an address that only this node listens on."""
+    """The state of one process. `place` is an address on which only this node listens, if it has one."""
     pid = read_pid(pid_file)
     if pid is not None:
         state, why = "running", ""
@@ -151,7 +152,7 @@ def _scrub(member: MemberFacts) -> str:
 
 
 def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
-    """Latency, faults and scrub of a daemon, as far as it has any."""
+    """Yield the latency, fault counts and scrub state of a daemon. Values that are zero are left out."""
     if chunkd.latency_ms:
         yield f"{chunkd.latency_ms:g} ms"
     if chunkd.errors:
@@ -165,7 +166,7 @@ def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
 
 
 def _draining(chunkd: ChunkdFacts) -> str:
-    """How far a draining disk is."""
+    """The progress of a draining disk, as text."""
     if not chunkd.is_draining:
         return ""
     left = chunkd.draining

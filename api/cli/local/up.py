@@ -1,4 +1,4 @@
-"""`trilith init up down service`: create, run and stop the cluster of this machine."""
+"""`trilith init`, `up`, `down` and `service`: create, run and stop the cluster of this host."""
 
 import contextlib
 import select
@@ -127,7 +127,7 @@ def service(directory: str | None, user: str) -> None:
 
 
 def _without_steward(config: Config) -> str:
-    """Advice for a configuration that is older than the steward."""
+    """Advice for a configuration that has no steward, because an older release wrote it."""
     keys = f", and run `trilith node cert {STEWARD_NAME}`" if config.member[0].listen.startswith("tcp:") else ""
     return (
         f"there is no steward in {FILE_NAME}, so nothing frees disk space; "
@@ -144,8 +144,10 @@ def _supervisor_log(folder: Path) -> Iterator[None]:
 
 
 def _config(folder: Path, shape: dict[str, Any]) -> Config:
-    """The configuration, created at the first start. Ports and the listen address may differ at each start; the rest of
-    the shape is fixed."""
+    """Load the configuration, or create it at the first start.
+
+    Ports and listen addresses may differ at each start, and chunk daemons may be added. The rest of the shape is fixed.
+    """
     if not (folder / FILE_NAME).exists():
         return create(folder, shape_of(shape))
     config = _with_chunkds(load(folder / FILE_NAME), shape["chunkds"])
@@ -169,7 +171,7 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
 
 
 def _with_chunkds(config: Config, count: int | None) -> Config:
-    """The configuration with so many chunk daemons; missing ones are added."""
+    """Add chunk daemons until there are `count`, and return the resulting configuration."""
     present = len(config.chunkd)
     if count is None or count == present:
         return config
@@ -192,7 +194,8 @@ def _with_chunkds(config: Config, count: int | None) -> Config:
 
 
 def _refuse_if_running(folder: Path) -> None:
-    """Raises Refused (AlreadyRunning), with the command that adds chunk daemons then."""
+    """Raises Refused (AlreadyRunning) if the cluster runs. The message names the command that adds a chunk daemon to a
+    running cluster."""
     try:
         with locked(folder / RUN_NAME):
             pass
@@ -211,11 +214,12 @@ def supervisor_command(folder: Path, shape: dict[str, Any]) -> list[str]:
 
 
 def start_detached(folder: Path, shape: dict[str, Any]) -> None:
-    """Start the supervisor in a new session, and wait until it is ready. Ctrl-C ends it meanwhile.
+    """Start the supervisor in a new session, and wait until it is ready. Ctrl-C during the wait terminates it.
 
-    Raises CalledProcessError with its output if it exits; Refused (AlreadyRunning), Unavailable (NotReady).
+    Raises CalledProcessError with the supervisor's output if the supervisor exits. Also raises Refused (AlreadyRunning)
+    and Unavailable (NotReady).
     """
-    with locked(folder / RUN_NAME):  # refused here, before the output of a running one is overwritten
+    with locked(folder / RUN_NAME):  # refuse now, before the output file of a running supervisor is overwritten
         pass
     output = folder / RUN_NAME / "supervisor.out"
     with output.open("wb") as sink:
@@ -297,7 +301,8 @@ def stop_cluster(folder: Path) -> None:
 
 
 def _shutdown_s(folder: Path) -> float:
-    """`shutdown_s`, or its default: a cluster with an invalid configuration can be stopped, too."""
+    """The configured `shutdown_s`. If the configuration is invalid, return the default, so that the cluster can still
+    be stopped."""
     try:
         return load(folder / FILE_NAME).timings.shutdown_s
     except Refused:

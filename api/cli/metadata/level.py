@@ -12,7 +12,7 @@ from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
 
 _NEXT = 0
-"""As a wanted level: the one after the present one. The first level is 1."""
+"""The value of `--raise` without a level, which means the next level. No real level is 0, because the first is 1."""
 
 
 @click.command()
@@ -37,7 +37,7 @@ def level(wanted: int | None, directory: str | None) -> None:
     async def act(operator: Operator) -> tuple[int, list[Member]]:
         members = await operator.members()
         now = max(member.level for member in members)
-        if now == 0:  # the first one is 1
+        if now == 0:  # levels start at 1, so no member has responded
             raise Unavailable("NoQuorum", "no member responds")
         if wanted is None:
             return now, members

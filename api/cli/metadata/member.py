@@ -137,7 +137,7 @@ def _options(plan: Plan) -> str:
 
 
 def _require_quorum_without(membership: Membership, leader: MembersResponse, node: MemberConfig) -> None:
-    """The leader's own check, made before the user is asked to confirm."""
+    """Refuse if the other voters are no majority. The leader checks this too, but only after the user has confirmed."""
     there = (membership.voters - {node.slot}) & {leader.slot, *leader.lacking}
     if len(there) < membership.majority and membership.assignments[node.slot].voter:
         raise Refused(
@@ -159,7 +159,8 @@ def _print_plan(config: Config, node: MemberConfig, plan: Plan | None, address: 
 
 
 def folder_to_be(folder: Path, *, begun: bool) -> str:
-    """What happens to a member's folder on this host; `begun`: the replacement was started before."""
+    """Describe what will happen to a member's folder on this host. `begun` means that the replacement is being
+    resumed."""
     if folder.exists():
         return f"its folder {folder} is renamed, not deleted"
     if begun:
@@ -203,7 +204,11 @@ def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> 
 
 
 def _require_expected(node: MemberConfig, incarnation: str, assigned: SlotAssignment) -> None:
-    """A successor is created only for the current assignment, and once: a new folder would lack its votes."""
+    """Refuse unless the slot is assigned to this incarnation and the incarnation does not vote yet.
+
+    A voter's folder must not be created a second time, because the new folder would lack the votes that the voter has
+    cast.
+    """
     if assigned.incarnation != incarnation:
         raise Refused("NotSeated", f"slot {node.slot} is of incarnation {assigned.incarnation}, not {incarnation}")
     if assigned.voter:

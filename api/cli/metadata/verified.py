@@ -13,11 +13,12 @@ from metaraft.protocol.iam.model import AccessKey
 from metaraft.snapshot.backup_file import Manifest, read_manifest, verify
 
 KEYS_SHOWN_MAX = 20
-"""Access keys that the text output names; JSON has all."""
+"""The most access keys that the text output lists. The JSON output lists all."""
 
 
 class Key(msgspec.Struct):
-    """A user's access key. `opens` says whether the given cluster key decrypts it; None without one."""
+    """A user's access key. `opens` says whether the given cluster key decrypts its secret, and is None if no cluster
+    key was given."""
 
     access_key: str
     user: str

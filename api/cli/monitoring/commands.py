@@ -77,27 +77,28 @@ def scrape_config(directory: str | None) -> None:
 
 
 def _provide_token(config: Config, file: Path) -> bool:
-    """Create the file of the token, or renew one of a former cluster key. Returns whether all hosts accept it. Raises
-    Refused (BadToken, NoClusterKey)."""
+    """Create the token file, or renew a token that was derived from a former cluster key. Returns whether all hosts
+    accept the token. Raises Refused (BadToken, NoClusterKey)."""
     try:
         found = read_token(file)
     except FileNotFoundError:
         if speaks_tcp(config):
             write_file(file, f"{derived_tokens(config)[0]}\n".encode(), 0o600)
-        else:  # there will be no other host, and a random token outlasts the cluster key
+        else:  # a cluster without TCP has only one host, and a random token survives a key rotation
             make_token(file)
         say(f"created {file}; Prometheus needs this file")
         return speaks_tcp(config)
     if not found.startswith(PREFIX):
         return False
     if found != (current := derived_tokens(config)[0]):
-        file.write_text(f"{current}\n", "ascii")  # in place: its group and mode may be those for Prometheus
+        # Overwrite the file in place, because its group and mode may have been set for Prometheus.
+        file.write_text(f"{current}\n", "ascii")
         say(f"renewed {file} for the new cluster key; Prometheus needs it before `trilith cluster-key remove`")
     return True
 
 
 def _targets(folder: Path, config: Config, running: str) -> list[str]:
-    """The operator port of each host once. Reports what keeps Prometheus from them."""
+    """Return the addresses of all operator ports. Print a warning if Prometheus may be unable to reach one of them."""
     host, port = parse_listen(running)
     is_open = listens_on_all_addresses(port)
     targets = find_targets(config, _read_nodes(folder), running, is_open=is_open)

@@ -1,7 +1,7 @@
 """The Grafana dashboard, as a table of its panels: their titles, units and expressions.
 
-`max by` removes the copies of a cluster's metrics, which each API host reports; the requests are of one process each,
-and added. Format:
+Each API host reports the same cluster-wide metrics, so `max by` removes the duplicates. Each request is counted by only
+one process, so the request metrics are summed. The format is described at
 https://grafana.com/docs/grafana/latest/visualizations/dashboards/build-dashboards/view-dashboard-json-model/
 """
 
@@ -16,8 +16,11 @@ _SOURCE = {"type": "prometheus", "uid": "${datasource}"}
 
 
 class Panel(NamedTuple):
-    """One panel. `queries` are pairs of an expression and the legend of its series. `kind`: a Grafana panel type.
-    `colours` begin at a value, the first one below all."""
+    """One panel.
+
+    `queries` has pairs of an expression and the legend of its series. `kind` is a Grafana panel type. `colours` has
+    pairs of a colour and the value from which it applies. The first colour applies below all of these values.
+    """
 
     title: str
     unit: str
@@ -246,5 +249,5 @@ def _coloured(series: str, colour: str) -> dict[str, Any]:
 
 
 def of_job(expression: str) -> str:
-    """The expression for the chosen cluster only."""
+    """Restrict an expression to the cluster (job) that is selected in the dashboard."""
     return _METRIC.sub(lambda found: f'{found[1]}{{job="$job"{"," if found[2] else "}"}', expression)

@@ -1,7 +1,7 @@
 """The operator ports of all hosts, as Prometheus reaches them.
 
-`trilith join` gives each host an API with the ports of the inviting one, and a cluster.toml without the other APIs. So
-the hosts are those of the members and disks in `GET /status`, and their port is that of this host.
+`trilith join` gives each host an API with the same ports as the inviting host, and a cluster.toml that omits the other
+APIs. So the hosts are taken from the members and disks in `GET /status`, and the port is taken from this host.
 """
 
 import socket
@@ -30,8 +30,11 @@ def hosts_of(nodes: Collection[Node]) -> list[str]:
 
 
 def find_targets(config: Config, nodes: Collection[Node], running: str, *, is_open: bool) -> list[str]:
-    """`HOST:PORT` of each operator port once, that of this host first. `running`: where this host reaches its own;
-    `is_open`: that port listens on all addresses."""
+    """Return `HOST:PORT` of each operator port, without duplicates and with this host first.
+
+    `running` is the address at which this host reaches its own operator port. `is_open` means that this port listens on
+    all addresses.
+    """
     host, port = parse_listen(running)
     own = [name for name in hosts_of(nodes) if is_this_host(name)]
     others = _other_ports(config, nodes, own, port)
@@ -45,17 +48,18 @@ def _other_ports(config: Config, nodes: Collection[Node], own: Collection[str], 
     found, is_complete = [], True
     for api in config.api:
         if api in local.api and api.operator_listen == local.api[0].operator_listen:
-            continue  # the running one, whose port may be chosen at the start
+            continue  # this is the running API, whose port may have been chosen at its start
         host, its_port = parse_listen(api.operator_listen)
         if host in _ANY or (is_loopback(host) and api not in local.api):
             host = next(iter(own), api.host) if api in local.api else api.host
         if is_loopback(host) and api not in local.api:
-            is_complete = False  # it runs where its key is
+            is_complete = False  # the file does not name this API's host: the API runs on the host that has its key
         else:
             found.append(join_listen(host, its_port))
     hosts = set(hosts_of(nodes))
     if is_complete and (local.api, local.chunkd) != (config.api, config.chunkd):
-        # Set up by hand: the file names all APIs, and other hosts have none, except for those that joined later.
+        # The cluster was set up by hand, so the file lists all APIs. Another host has an API only if that host joined
+        # later.
         chunkds = [node for node in nodes if isinstance(node, ChunkdFacts)]
         configured = {node.name for node in config.chunkd}
         hosts &= {node.host for node in chunkds if node.name not in configured}
@@ -74,8 +78,10 @@ def _host_name() -> str:
 
 
 def listens_on_all_addresses(port: int) -> bool:
-    """Whether a socket listens on this port of 0.0.0.0 or ::. `trilith up --admin-listen` is in no file, and
-    endpoints.json has a loopback address instead. Source: proc_net(5)."""
+    """Whether a socket listens on this port of 0.0.0.0 or ::, according to proc_net(5).
+
+    No file has this fact: `trilith up --admin-listen` is not stored, and endpoints.json has a loopback address instead.
+    """
     for table in ("tcp", "tcp6"):
         with suppress(FileNotFoundError):  # no IPv6
             for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:

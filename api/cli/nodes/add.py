@@ -1,9 +1,11 @@
 """`trilith node add`: a new chunk daemon on this host joins the running cluster.
 
-The steps are those of `api.cli.local.new_node`; then the supervisor starts the process, and the disk is registered with
-the address of its daemon, by which APIs and stewards find it. Interrupted anywhere, the command completes the node when
-it is repeated. On a host without the keys of a member, API or steward it only sets the daemon up; `--remote` registers
-that from another host.
+The command first runs the steps of `api.cli.local.new_node`. Then the supervisor starts the process, and the command
+registers the disk with its daemon's address, by which APIs and stewards find the disk. If the command is interrupted at
+any point, repeating it completes the node.
+
+On a host without the keys of a member, API or steward, the command only sets up the daemon. `--remote` then registers
+the daemon from another host.
 """
 
 from contextlib import suppress
@@ -123,14 +125,15 @@ def add_daemon(
 
 
 def _may_register(config: Config) -> bool:
-    """Whether this host has keys with which the metadata may be used."""
+    """Whether this host has a key that gives access to the metadata."""
     folder = config.path(config.identity.tls)
     others = [node.name for node in config.nodes if not isinstance(node, ChunkdConfig)]
     return not speaks_tcp(config) or any((folder / f"{name}.key").exists() for name in others)
 
 
 def _read_space(config: Config) -> SpaceInfo | None:
-    """The disks of the cluster; None if it does not run. Raises Refused (LevelTooLow), Unavailable."""
+    """Read the cluster's disks, or return None if the cluster is not running. Raises Refused (LevelTooLow),
+    Unavailable."""
 
     async def act(meta: MetaClient, nodes: Nodes) -> SpaceInfo:
         info = await nodes.space.read(since=trio.current_time())
@@ -144,9 +147,10 @@ def _read_space(config: Config) -> SpaceInfo | None:
     all_here = local_nodes_only(config).member == config.member
     listening = any(is_taken(address(member.listen, config.base)) for member in config.member)
     if all_here and not is_supervised and not listening:
-        return None  # known without waiting for responses
+        return None  # the cluster is certainly down, so do not wait for timeouts
     try:
-        return operate(msgspec.structs.replace(config, chunkd=()), act)  # unfinished ones must not be registered yet
+        # Connect without the configured chunk daemons, because unfinished daemons must not be registered yet.
+        return operate(msgspec.structs.replace(config, chunkd=()), act)
     except Unavailable:
         if is_supervised:
             raise
@@ -154,14 +158,15 @@ def _read_space(config: Config) -> SpaceInfo | None:
 
 
 def _taken(info: SpaceInfo, name: str | None) -> list[str]:
-    """Names that a new node may not have. One that was removed may return under its name, if that is given."""
+    """The names that a new node may not have. The name of a removed node is allowed only if it is given explicitly."""
     return [disk.node for disk in info.disks if disk.state != "removed" or name is None]
 
 
 def find_unfinished(
     config: Config, info: SpaceInfo, name: str | None, directory: str | None = None
 ) -> ChunkdConfig | None:
-    """A node of this host that an interrupted command left unregistered, or the one with this name or folder."""
+    """Find this host's node with the given name or folder. If neither is given, find a node that an interrupted command
+    left unregistered."""
     if name is None and directory is not None:
         here = local_nodes_only(config).chunkd
         return next((node for node in here if config.path(node.directory) == config.path(directory)), None)
@@ -222,13 +227,13 @@ def _register(config: Config, node: ChunkdConfig) -> None:
 
 
 async def register(meta: Metadata, config: Config, info: SpaceInfo, disk: Disk) -> None:
-    """Take a disk into use that is new, or was removed. Interrupted anywhere, it can be repeated."""
+    """Register a new disk, or restore a removed one. The call can be repeated after an interruption at any point."""
     known = next((other for other in info.disks if other.disk_id == disk.disk_id), None)
     returns = known is not None and known.state == "removed"
-    if known is not None and not returns:  # what an operator has set stays
+    if known is not None and not returns:  # keep the zone and weight that an operator has set
         disk = msgspec.structs.replace(disk, zone=known.zone, weight=known.weight)
     await meta.commit(RegisterDisk(disk), deadline=deadline(config))
-    if returns:  # last: this ends the state by which a repeated command knows what is left to do
+    if returns:  # last, because a repeated command recognizes unfinished work by the state "removed"
         await meta.commit(RemoveDisk(disk.disk_id, restore=True, active=True), deadline=deadline(config))
 
 

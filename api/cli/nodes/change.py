@@ -32,8 +32,8 @@ def first_disk(config: Config, name: str) -> bytes:
 
 
 def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
-    """The disk of a node. An adopted one may be registered under another name, and is known by its configured id.
-    Raises Refused (UnknownNode, WhichDisk)."""
+    """Find the disk of a node. An adopted disk may be registered under another name, and is then found by its
+    configured id. Raises Refused (UnknownNode, WhichDisk)."""
     found = disks_of_node(info, name, first_disk(config, name))
     if not found:
         known = ", ".join(sorted(disk.node for disk in disks_in_use(info)))
@@ -158,7 +158,8 @@ def _cannot_drain(reason: str) -> Refused:
 async def _check_drain(
     meta: MetaClient, nodes: Nodes, config: Config, disk: Disk, progress: Meter
 ) -> tuple[str, str | None]:
-    """What is moved, and why the other disks cannot take it, or None."""
+    """Return a description of what a drain would move, and the reason why the other disks cannot take it (None if they
+    can)."""
     progress.start("chunks", None)
     found = await leaving(meta, config, disk.disk_id, progress.add)
     return found.describe(config), await why_needed(meta, nodes, config, disk, found.bytes)

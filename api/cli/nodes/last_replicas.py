@@ -1,8 +1,8 @@
 """Restores a removed disk if chunks have no replica without it.
 
-A check before the removal cannot exclude that: an upload that had begun earlier may end with a replica on that disk
-alone, and the steward may drop one that the check has found elsewhere. So the rows are read once more afterwards, also
-when an interrupted command is repeated.
+A check before the removal cannot rule this out. An upload that began earlier may finish with a replica on that disk
+alone, and the steward may drop a replica that the check found on another disk. So the chunk rows are read again after
+the removal, and also when an interrupted command is repeated.
 """
 
 from collections.abc import Iterable
@@ -20,7 +20,7 @@ _QUERIED_MAX = 1000
 
 
 def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
-    """The removed and replaced disks of a node. `first`: the configured one."""
+    """The removed and replaced disks of a node. `first` is the id of the disk in the node's configuration."""
     removed = [disk for disk in info.disks if disk.state == "removed"]
     return [disk.disk_id for disk in removed if disk.disk_id == first or disk.node == node]
 
@@ -28,9 +28,9 @@ def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
 async def restore_if_needed(
     meta: Metadata, config: Config, disks: Iterable[bytes], others: tuple[bytes, ...] = ()
 ) -> bytes | None:
-    """Restore the first of these removed disks that has the only replica of a chunk; returns its id, else None.
+    """Restore the first of these removed disks that has the only replica of a chunk. Returns that disk's id, or None.
 
-    It is draining then. `others` as in RemoveDisk.
+    The restored disk is in the state "draining". `others` is passed to `RemoveDisk`.
     """
     disks = tuple(disks)
     lost_before: set[bytes] = set()

@@ -17,8 +17,11 @@ from metaraft.protocol.model import Disk, SpaceInfo
 
 
 class Listed(msgspec.Struct, frozen=True):
-    """A disk and its daemon. `state`: active or draining; `disk_state`: ok, full, failed or read_only. `chunks_left`:
-    those that a draining disk still has; None: not counted yet. What a daemon that does not respond would tell is None.
+    """A disk and its daemon.
+
+    `state` is active or draining. `disk_state` is ok, full, failed or read_only. `chunks_left` counts the chunks that a
+    draining disk still has, and is None until they are counted. The fields that the daemon reports are None if it does
+    not respond.
     """
 
     name: str
@@ -57,7 +60,7 @@ def show(directory: str | None, as_json: bool) -> None:
 
 
 def listed(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[Listed]:
-    """Every disk in use, by name, at a state time."""
+    """Yield every disk in use, sorted by name. `now_ms` is the current state time."""
     by_disk = {state.disk_id: state for state in states if state.connected and not state.unused}
     draining = {} if info.repair is None else info.repair.draining
     for disk in sorted(disks_in_use(info), key=lambda disk: (disk.node, disk.disk_id)):

@@ -1,4 +1,4 @@
-"""What a change of disks moves: reads all chunk rows, and compares where replicas belong before and after."""
+"""Estimates how much data a change of disks moves, by comparing each chunk's placement before and after the change."""
 
 from collections.abc import Callable, Iterable
 from typing import Any
@@ -35,14 +35,14 @@ class Movement(msgspec.Struct):
 
 
 async def leaving(meta: Metadata, config: Config, disk_id: bytes, on_chunks: Callable[[int], Any]) -> Movement:
-    """What must be copied before a disk can go: all its replicas."""
+    """The replicas that must be copied before a disk can be removed, which are all replicas on that disk."""
     return await _sum(meta, config, lambda chunk: disk_id in chunk.holders, on_chunks)
 
 
 async def rebalancing(
     meta: Metadata, config: Config, before: Iterable[Disk], after: Iterable[Disk], on_chunks: Callable[[int], Any]
 ) -> Movement:
-    """What belongs elsewhere after the disks have changed."""
+    """The replicas that must be made when the disks change from `before` to `after`."""
     old, new = ([disk for disk in disks if disk.state == "active"] for disks in (before, after))
 
     def moves(chunk: ListedChunk) -> int:

@@ -26,7 +26,7 @@ from cluster.process import read_pid
 
 _START_S = 120.0  # as for `trilith up`
 _STATUS_S = 5.0  # timeout of the status request
-_SETTLE_S = 10.0  # chunk daemons are asked every second
+_SETTLE_S = 10.0  # how long to wait for other nodes; the API polls the chunk daemons every second
 _POLL_S = 0.05
 
 
@@ -99,7 +99,7 @@ def restart(name: str, force: bool, directory: str | None) -> None:
 
 
 def _config_with(name: str, directory: str | None) -> Config:
-    """The configuration. Raises Refused (NoSuchNode) unless the node is one of this host."""
+    """Load the configuration. Raises Refused (NoSuchNode) unless the node belongs to this host."""
     config = config_of(directory)
     here = [node.name for node in local_nodes_only(config).nodes]
     if name not in here:
@@ -157,8 +157,11 @@ def _wait(condition: Callable[[], bool], patience_s: float) -> bool:
 
 
 def _refuse_outage(config: Config, name: str) -> None:
-    """Raises Refused (WouldStopWrites) if too few members or chunk daemons remained, or no API says how many. Others
-    have some time to come up: the API sees a restarted one a moment later."""
+    """Raises Refused (WouldStopWrites) if too few members or chunk daemons would remain, or if no API reports their
+    state.
+
+    The other nodes get `_SETTLE_S` to come up, because the API notices a restarted node only after a moment.
+    """
     why: str | None = None
 
     def is_harmless() -> bool:

@@ -1,10 +1,10 @@
 """`trilith node remove`: takes a drained or lost chunk daemon out of the cluster.
 
 Rules:
-* It is refused while a chunk would lose its last good replica, as `trilith node replace` is, and if a
-  drain of the node would be.
+* The removal is refused if a chunk would lose its last good replica, as in `trilith node replace`. It is also refused
+  if a drain of the node would be refused.
 * The disk is restored if a chunk has no other replica after the removal (`api.cli.nodes.last_replicas`).
-* The folder of the disk is left as it is: with it the node can return (`trilith node add`).
+* The disk's folder is left unchanged, so `trilith node add` can bring the node back.
 """
 
 from collections.abc import Callable
@@ -111,7 +111,7 @@ class DiskRemoval:
 
     @property
     def _serves(self) -> bool:
-        """The disk can be drained."""
+        """Whether the daemon responds and its disk has not failed, so that the disk can be drained."""
         return any(
             state.disk_id == self._disk.disk_id
             and state.connected
@@ -121,7 +121,7 @@ class DiskRemoval:
         )
 
     async def check(self) -> None:
-        """Look for the disk's chunks on the others."""
+        """Look for the disk's chunks on the other disks."""
         quiet = [name for name in silent(self._nodes) if name != self._disk.node]
         check = ConsistencyCheck(
             self._meta,
@@ -133,7 +133,8 @@ class DiskRemoval:
             held_by=self._disk.disk_id,
         )
         self._report = await check.run()
-        if self._serves and self._disk.state == "active" and self._disk.weight:  # else a drain has checked this
+        # For a draining disk or one with weight 0, the command that drained it has already checked the other disks.
+        if self._serves and self._disk.state == "active" and self._disk.weight:
             self._needed = await why_needed(self._meta, self._nodes, self._config, self._disk, 0)
 
     @property

@@ -1,12 +1,13 @@
 """`trilith node replace`: replaces the disk of a chunk daemon.
 
 Rules:
-* The new disk is empty, or one that was replaced before and comes back. An empty folder of this host is made a disk; on
-  another host `python -P -m chunkd --prepare` does that.
-* It is refused while a chunk would lose its last good replica. A replica on another disk counts if the daemon there has
-  it now, and the decision is void if one of those disks is replaced meanwhile.
+* The new disk is either empty, or a disk that was replaced earlier and has returned. The command formats an empty
+  folder of this host as a disk. On another host, `python -P -m chunkd --prepare` does that.
+* The replacement is refused if a chunk would lose its last good replica. A replica on another disk counts if that
+  disk's daemon confirms it during the check. The replacement is also refused if one of those disks is replaced after
+  the check.
 * The old disk is restored if a chunk has no other replica after the replacement (`api.cli.nodes.last_replicas`). The
-  new one stays in use, because it may have chunks already; when the command is repeated, the old one is removed.
+  new disk stays in use, because it may already have chunks. Repeating the command then removes the old disk.
 """
 
 from collections.abc import Awaitable, Callable
@@ -48,8 +49,11 @@ POLL_S = 0.05
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The `old` disk is to be replaced. `found`: the disk that the daemon is on (None: it does not run). `report`: a
-    check of the old disk's chunks on the `others`."""
+    """The plan to replace the `old` disk.
+
+    `found` is the id of the disk that the daemon runs on, or None if the daemon is not running. `report` is the result
+    of looking for the old disk's chunks on the `others`.
+    """
 
     old: Disk
     found: bytes | None
@@ -83,7 +87,8 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
                 await wait_started(partial(nodes.wait_answered, node.name), pid_file(config, node))
             plan = await make_plan(meta, nodes, config, node, disk_id, progress.add)
             if plan.found == plan.old.disk_id and not (plan_only or started or lose_chunks):
-                info = await nodes.space.read()  # it was replaced, perhaps by a command that was interrupted
+                # The disk may already have been replaced, by a command that was interrupted.
+                info = await nodes.space.read()
                 await refuse_last_replicas(meta, config, node, removed_disks(info, name, bytes.fromhex(node.disk_id)))
             return plan
 
@@ -121,14 +126,15 @@ def pid_file(config: Config, node: ChunkdConfig) -> Path:
 
 
 def _start(config: Config, node: ChunkdConfig) -> bool:
-    """Have the supervisor start the daemon if it has stopped trying: the old disk may be mounted again."""
+    """Request a start of the daemon if it is not running, because the old disk may be mounted again. Returns whether a
+    supervisor got the request."""
     if read_pid(pid_file(config, node)) is not None:
         return False
     return ask_to_start(Path(config.base, RUN_NAME), node.name)
 
 
 async def wait_started(answer: Callable[[], Awaitable[object]], pid: Path) -> None:
-    """Wait until a daemon responds, or has ended again, because its disk is missing, for example."""
+    """Wait until a starting daemon responds or exits. It exits if its disk is missing, for example."""
     async with trio.open_nursery() as nursery:
 
         async def watch() -> None:
@@ -153,8 +159,8 @@ async def make_plan(
     disk_id: str | None,
     on_chunks: Callable[[int], object],
 ) -> Plan:
-    """Compare the disk that a daemon is on with the registered one. Raises Refused (NoSuchDisk, WhichDisk), and what
-    the metadata raises."""
+    """Compare the disk that a daemon runs on with its registered disk. Raises Refused (NoSuchDisk, WhichDisk) and the
+    errors of the metadata client."""
     info = await nodes.space.read(since=trio.current_time())
     state = _state(nodes, node.name)
     known = disks_of_node(info, node.name, bytes.fromhex(node.disk_id))
@@ -196,7 +202,7 @@ def _describe(plan: Plan, config: Config, on_chunks: Callable[[int], object]) ->
 
 
 def _refuse_loss(plan: Plan, node: ChunkdConfig, folder: str, *, lose_chunks: bool) -> None:
-    """Raises Refused (LastCopies) unless all chunks of the old disk are on others, too, or may be lost."""
+    """Raises Refused (LastCopies) unless other disks have all chunks of the old disk, or `lose_chunks` is set."""
     report = plan.report
     if not report.objects_missing and not report.untraced:
         return
@@ -230,7 +236,7 @@ def _prepare(config: Config, node: ChunkdConfig) -> None:
 
 
 async def _wait_for_disk(nodes: Nodes, node: ChunkdConfig) -> bytes:
-    """Wait for the daemon on its new disk; returns the id of that. Raises Unavailable (NotStarted)."""
+    """Wait until the daemon runs on its new disk, and return that disk's id. Raises Unavailable (NotStarted)."""
     with trio.move_on_after(START_S):
         await nodes.wait_answered(node.name)
     state = _state(nodes, node.name)
@@ -246,7 +252,8 @@ async def take_into_use(
     old = plan.old.disk_id
     info = (await meta.read(GetSpace(), deadline=deadline(config))).space
     if any(disk.disk_id == disk_id and disk.node == node.name for disk in disks_in_use(info)):
-        await meta.commit(RemoveDisk(old, plan.others), deadline=deadline(config))  # the old one had been restored
+        # The new disk is already registered, and the old disk was restored after an earlier attempt.
+        await meta.commit(RemoveDisk(old, plan.others), deadline=deadline(config))
     else:
         new = msgspec.structs.replace(plan.old, disk_id=disk_id, node=node.name, state="active")
         await meta.commit(ReplaceDisk(old, new, plan.others), deadline=deadline(config))

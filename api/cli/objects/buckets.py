@@ -1,4 +1,4 @@
-"""`trilith mb rb ls versioning bucket`: buckets and listings."""
+"""`trilith mb`, `rb`, `ls`, `versioning` and `bucket`: buckets and listings."""
 
 import io
 from typing import Any
@@ -160,7 +160,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
         try:
             found |= decode(client.call("GET", f"{bucket_path(name)}/access"), dict[str, Any])
         except Refused as error:
-            if error.code != "AccessDenied":  # who may list a bucket need not know who else may
+            if error.code != "AccessDenied":  # a user who may list a bucket may lack the right to read its access mode
                 raise
     if as_json:
         print_json(found)

@@ -1,8 +1,9 @@
-"""Which files of a folder are known to have the bytes of their objects, so that an upload need not read them again.
+"""Remembers which files are equal to their objects, so that `trilith sync` need not read these files again.
 
-A fingerprint covers a file's inode, size and times, and the key and ETag of its object: a change on either side gives
-another one. No program can set the change time (ctime). The fingerprints of a folder and a target are one file under
-`$XDG_STATE_HOME/trilith/synced/`. It is a cache: if it is lost or damaged, the files are read.
+A fingerprint covers a file's inode, size and times, and the key and ETag of its object. So a change on either side
+changes the fingerprint, and no program can hide a change by setting the change time (ctime). The fingerprints for one
+folder and target are stored in one file under `$XDG_STATE_HOME/trilith/synced/`. That file is only a cache: if it is
+lost or damaged, `sync` reads the files again.
 """
 
 import contextlib
@@ -17,8 +18,8 @@ from api.client import resume_state
 from api.client.names import Name, as_folder
 
 SETTLED_S = 300
-"""A file that changed less than this ago is not remembered: another change within one tick of its file system's clock
-would keep its times, and a file server has a clock of its own (chosen, not measured)."""
+"""A file that changed within this time is not remembered (chosen, not measured). A second change within one tick of the
+file system's clock would leave the file's times unchanged, and a file server's clock may differ from this host's."""
 
 _FINGERPRINT_BYTES = 16
 
@@ -32,7 +33,7 @@ class EqualFiles:
         self._settled_s = time.time() - SETTLED_S  # before any file is read
 
     def has(self, facts: os.stat_result, key: str, etag: str) -> bool:
-        """Whether the file, as it is, was equal to this object."""
+        """Whether an earlier run found the file equal to this object, and neither has changed since."""
         return _fingerprint(facts, key, etag) in self.known
 
     def add(self, facts: os.stat_result, key: str, etag: str) -> None:
@@ -43,8 +44,8 @@ class EqualFiles:
 
 @contextlib.contextmanager
 def equal_files(endpoint: str, folder: Path, target: Name, *, read_only: bool) -> Iterator[EqualFiles]:
-    """The cache of a folder and a target. A run that ends drops what it has not confirmed; an interrupted one only
-    adds."""
+    """Open the cache for a folder and a target. A complete run drops the fingerprints that it did not confirm. An
+    interrupted run only adds fingerprints."""
     pair = repr((endpoint, os.path.realpath(folder), target.bucket, as_folder(target.key)))
     path = resume_state.folder().with_name("synced") / hashlib.sha256(pair.encode()).hexdigest()[:32]
     files = EqualFiles(_read(path))

@@ -1,4 +1,4 @@
-"""`trilith put get cp rm stat`: objects."""
+"""`trilith put`, `get`, `cat`, `cp`, `rm` and `stat`: objects."""
 
 import contextlib
 import errno
@@ -105,7 +105,9 @@ def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
 
 
 def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[list[tuple[Path, names.Name]], set[Path]]:
-    """All regular files (or links to them) below a folder, with their names; and what is left out, which is printed.
+    """Return the regular files below a folder, each with its object name, and the paths that are left out.
+
+    A link to a regular file counts as a file. Each path that is left out is printed.
 
     A file whose name cannot be a key is added to `skipped`.
     """
@@ -195,7 +197,7 @@ def get(
 def fetch_each(
     keys: Sequence[str], prefix: str, folder: Path, skipped: Skipped, fetch: Callable[[str, Path], None]
 ) -> None:
-    """Call `fetch` with each key and its file below the folder. What fails for one key only is added to `skipped`.
+    """Call `fetch` with each key and its file below the folder. An error that affects only one key goes to `skipped`.
 
     Raises Refused (NotAFolder).
     """
@@ -216,9 +218,9 @@ def fetch_each(
 
 
 def _require_folder(folder: Path, *, exists: bool = False) -> None:
-    """Raises Refused (NotAFolder) unless it is a folder or, without `exists`, can be created.
+    """Raises Refused (NotAFolder) unless `folder` is a folder or can be created. With `exists`, it must already exist.
 
-    No folder is created behind a broken link: its disk may not be mounted.
+    No folder is created behind a broken link, because the link may point to a disk that is not mounted.
     """
     for path in (folder, *folder.parents):
         if path.is_dir():
@@ -228,7 +230,8 @@ def _require_folder(folder: Path, *, exists: bool = False) -> None:
 
 
 def keys_of_files(client: Client, name: names.Name) -> Iterator[ObjectEntry]:
-    """All objects that can be files. Some programs store an empty object for a folder, with a slash at its end."""
+    """Yield the objects that can be files. This skips the empty objects whose keys end with a slash, which some
+    programs store for folders."""
     return (entry for entry in listings.keys(client, name) if entry.size or not entry.key.endswith("/"))
 
 
@@ -246,13 +249,13 @@ def require_objects_below(client: Client, prefix: names.Name) -> None:
 
 @contextlib.contextmanager
 def _suggesting_recursive(client: Client, name: names.Name) -> Iterator[None]:
-    """If the name turns out to be a folder of keys and no object, the error says so."""
+    """If the name is a folder of keys and not an object, replace the error by one that suggests `get -r`."""
     try:
         yield
     except Refused as error:
         folder, below = names.Name(name.bucket, names.as_folder(name.key)), None
         if error.code == "NoSuchKey" or (error.code == "UnsafeKey" and folder == name):
-            with contextlib.suppress(Refused):  # who may read need not be allowed to list
+            with contextlib.suppress(Refused):  # a user who may read may lack the right to list
                 below = listings.first_key(client, folder)
         if below is None:
             raise

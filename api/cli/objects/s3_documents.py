@@ -1,4 +1,4 @@
-"""Settings that only the S3 API has, as XML documents: requests for them, and their values."""
+"""Sends and parses the XML documents of settings that only the S3 API offers."""
 
 import io
 import time
@@ -11,7 +11,7 @@ from api.client.names import Name
 from api.client.presigned import presigned_link
 from cluster.errors import Corrupt
 
-_EXPIRES_S = 900  # also for a client whose clock is some minutes behind
+_EXPIRES_S = 900  # long enough for a client whose clock is some minutes behind
 
 
 def request(access: Access, method: str, name: Name, setting: str, document: bytes | None = None) -> bytes:

@@ -92,7 +92,7 @@ def du(where: str, directory: str | None, endpoint: str | None, as_json: bool) -
 
 
 def _buckets(client: Client) -> tuple[Counter[str], Counter[str]]:
-    """The metadata has the usage of each bucket."""
+    """The number and total size of the objects in each bucket, from the usage counters in the metadata."""
     counts, sizes = Counter[str](), Counter[str]()
     for bucket in listings.buckets(client):
         facts = objects.stat(client, names.Name(bucket.name, ""))

@@ -40,7 +40,7 @@ def show_tags(name: str, version: str | None, directory: str | None, endpoint: s
         for element in s3_documents.parse(document).iter("Tag"):
             tags[element.findtext("Key", "")] = element.findtext("Value", "")
     except Refused as error:
-        if error.code != "NoSuchTagSet":  # of a bucket without tags
+        if error.code != "NoSuchTagSet":  # the error for a bucket without tags
             raise
     if as_json:
         print_json({"name": name, "tags": tags})

@@ -1,15 +1,16 @@
-"""`trilith sync`: makes a prefix of a bucket like a folder, or a folder like a prefix.
+"""`trilith sync`: makes a prefix of a bucket equal to a folder, or a folder equal to a prefix.
 
-A file and an object of the same size count as equal without reading them
+A file and an object of the same size count as equal, without being read, in two cases:
 
-* if the file has the object's time: `sync` gives it to the files that it downloads;
-* for an upload, if a former run has stored or compared it, and neither it nor the object has changed (`equal_files`).
+* The file has the object's time. `sync` sets that time on the files that it downloads.
+* In an upload, an earlier run has stored or compared the file, and neither the file nor the object has changed since
+  (`equal_files`).
 
-Otherwise, and for all files with --checksum, their checksums are compared. That a file is older than its object proves
-nothing: so is each file of a backup. Nothing is deleted before all else has succeeded.
+Otherwise, and always with --checksum, the checksums are compared. A file that is older than its object may still differ
+from the object: a file restored from a backup is an example. Nothing is deleted until all transfers have succeeded.
 
-What is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content: --delete keeps
-it, and all objects at and below its name.
+A path that is neither a file nor a folder, such as a link to a folder or a broken link, has unknown content. So
+--delete keeps that path, and all objects at and below its name.
 """
 
 import os
@@ -36,7 +37,8 @@ from api.native.schema import ObjectEntry
 from cluster.errors import Refused
 
 LONG_UPLOAD_S = 150
-"""A file that changed during a longer upload is stored again at once, else by the next run (chosen, not measured)."""
+"""If a file changes during an upload that takes longer than this, it is stored again at once. After a shorter upload,
+the next run stores it (chosen, not measured)."""
 
 _STORES_MAX = 3
 
@@ -132,7 +134,7 @@ def _is_upload(source: str, target: str) -> bool:
 
 
 def _kind(text: str) -> Literal["folder", "bucket"] | None:
-    """What a name must be by its form, or None."""
+    """Whether the form of a name makes it a folder or a bucket. None if it could be either."""
     if text in (".", "..") or text.startswith(("/", "./", "../")):
         return "folder"
     return "bucket" if text.startswith(("s3://", "trilith://")) else None
@@ -244,7 +246,7 @@ def _delete_files(folder: Path, kept: list[Path], options: Options, result: Resu
         say(f"left out: {shown(str(error.filename))} ({error.strerror})")
 
     needed = {file.resolve() for file in kept}  # a link may lead to another place in the folder
-    plan = [  # before any deletion, which would break links
+    plan = [  # plan first, because a deletion could break links
         (root, [file for file in map(root.joinpath, files) if file.is_file() and file.resolve() not in needed])
         for root, _, files in folder.walk(top_down=False, on_error=leave_out)
     ]

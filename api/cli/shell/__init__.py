@@ -1,1 +1,1 @@
-"""What the command gives to a shell and its user: completion and the manual page."""
+"""Shell completion and the manual page."""

@@ -16,7 +16,7 @@ WHICH_CLUSTER = (
     "for buckets and objects: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or the endpoint_url of the profile AWS_PROFILE, "
     "with the keys as for --endpoint",
 )
-"""What decides which cluster a command uses, the first one that is given (`api.client.endpoint`)."""
+"""The ways to select a cluster, in order of precedence (`api.client.endpoint`)."""
 
 _WIDTH = 72
 
@@ -86,7 +86,7 @@ def _command(context: click.Context) -> Iterator[str]:
 
 
 def _text(text: str) -> Iterator[str]:
-    """Paragraphs of a help text. One that begins with \\b has its lines kept, as in click."""
+    """Convert a help text to roff paragraphs. As in click, a paragraph that begins with \\b keeps its line breaks."""
     for number, paragraph in enumerate(re.split(r"\n\s*\n", text.strip())):
         lines = [line.strip() for line in paragraph.splitlines()]
         if number:

@@ -8,7 +8,7 @@ import click
 from click.shell_completion import CompletionItem
 
 PATIENCE_S = 1.5
-"""Somebody waits for the completion of a word."""
+"""The time limit of a completion. It is short, because the user is waiting at the prompt."""
 
 type Items = list[CompletionItem[str]]
 
@@ -56,7 +56,7 @@ def _find(ctx: click.Context, incomplete: str, *, only_buckets: bool = False) ->
 
 
 def _within(seconds: float, act: Callable[[], None]) -> None:
-    """Run a function in a thread, which ends with the process if it takes longer."""
+    """Run a function in a daemon thread, and wait at most `seconds` for it. A slower thread ends with the process."""
     thread = threading.Thread(target=act, daemon=True)
     thread.start()
     thread.join(seconds)

@@ -1,8 +1,8 @@
 """`trilith cluster-key`: replaces the cluster key.
 
-A new key is first read by all API processes, then it encrypts, and then the stored secrets are encrypted with it. The
-former one still decrypts temporary credentials. So no process meets a secret that it cannot decrypt, also while hosts
-are changed one after the other.
+A rotation has three steps. First all API processes load the new key. Then they start to encrypt with it. Finally the
+stored secrets are encrypted again with it. The former key is kept, and still decrypts temporary credentials. So every
+process can decrypt every secret, even while the hosts are changed one after another.
 """
 
 import secrets
@@ -35,10 +35,10 @@ from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.users import GetAccessKey, ListUsers
 
 FORMER_MAX = 8
-"""Former keys in the file (chosen)."""
+"""The most former keys that the file may have (chosen)."""
 
 _BATCH = 1000
-"""Secrets in one command, the most that the metadata accepts."""
+"""The number of secrets in one command. This is the most that the metadata accepts."""
 
 
 @click.group(cls=Aliases)
@@ -135,8 +135,8 @@ def remove(directory: str | None, end_sessions: bool) -> None:
 
 
 async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> int:
-    """Encrypt all secret keys of users with the current key; returns how many were not. Raises Refused, Unavailable,
-    OutcomeUnknown."""
+    """Encrypt all secret keys of users with the current cluster key, and return how many had to be encrypted again.
+    Raises Refused, Unavailable, OutcomeUnknown."""
     sealer, after, more, count = Sealer(*keys.all), "", True, 0
 
     def deadline() -> float:
@@ -165,14 +165,14 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
 
 async def _require_level(meta: AccessMetadata, config: Config) -> None:
     await meta.read(ListUsers(limit=1), deadline=trio.current_time() + config.timings.metadata_deadline_s)
-    if not meta.access_revision:  # level 1 has none
+    if not meta.access_revision:  # level 1 has no access revision
         message = "the cluster key can be replaced from feature level 2 on; `trilith level --raise` raises it"
         raise Refused("LevelTooLow", message)
 
 
 async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
-    """The configured APIs of other hosts, or else the other hosts with disks: one that has joined has an API that is in
-    its own configuration alone."""
+    """Return the configured APIs of other hosts. If there are none, return the other hosts that have disks, because a
+    host that joined has an API that only its own configuration lists."""
     here = local_nodes_only(config).api
     if apis := [node.name for node in config.api if node not in here]:
         return apis
@@ -194,7 +194,7 @@ def _add(config: Config, keys: ClusterKeys) -> ClusterKeys:
 
 
 def _with_metadata[T](config: Config, act: Callable[[MetaClient], Awaitable[T]]) -> T:
-    """Run `act` with connections to the metadata. Raises what it raises; Refused (BadKeys)."""
+    """Run `act` with connections to the metadata. Raises the errors of `act`, and Refused (BadKeys)."""
     return operate(msgspec.structs.replace(config, chunkd=()), lambda meta, _nodes: act(meta))
 
 
@@ -203,7 +203,7 @@ def _file(config: Config) -> Path:
 
 
 def _needed_until(keys: ClusterKeys) -> datetime:
-    """When the last temporary credentials that a former key encrypted have ended."""
+    """The time when all temporary credentials that were encrypted with a former key have expired."""
     return max(former.since for former in keys.former) + timedelta(seconds=USER_SESSION_S_MAX)
 
 

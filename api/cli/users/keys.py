@@ -1,8 +1,8 @@
 """`trilith key`: access keys of users. Needs the root key.
 
-Secrets are read from files or standard input, never from the command line, where other processes can see them. Omitted
-values are generated here and sent, so that a retry sends the same request. A generated secret is printed once, a given
-one never.
+Secrets are read from files or standard input, never from the command line, where other processes can see them. The
+command itself generates the values that the user omits, so that a retry sends the same request. A generated secret is
+printed once. A secret that the user gave is never printed.
 """
 
 import io
@@ -185,19 +185,19 @@ def key_body(
 
 
 def send(client: Client, method: str, path: str, body: dict[str, Any]) -> Any:
-    """Send a JSON object; the response."""
+    """Send a JSON object, and return the response."""
     data = msgspec.json.encode(body)
     headers = {"Content-Type": "application/json"}
     return client.call(method, path, headers=headers, body=lambda: io.BytesIO(data), size=len(data))
 
 
 def post(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
-    """Create something. Returns what the server says of it."""
+    """POST a JSON object, and return the decoded response."""
     return decode(send(client, "POST", path, body), dict[str, Any])
 
 
 def print_created(made: dict[str, Any], body: dict[str, Any], secret_key_file: str | None, *, as_json: bool) -> None:
-    """Print the new user or key; its secret only if it was generated."""
+    """Print the new user or key. The secret is printed only if it was generated."""
     if secret_key_file is None:
         made = made | {"secret_key": body["secret_key"]}
     if "warning" in made:
@@ -219,7 +219,8 @@ def _time_in(seconds: int) -> str:
 
 
 def _read_secret(source: str) -> str:
-    """The first line of a file, or of standard input (-). Raises Refused (BadSecret), without quoting it."""
+    """Read the secret from the first line of a file, or of standard input (-). Raises Refused (BadSecret), with a
+    message that does not quote the secret."""
     if source == "-":
         text = sys.stdin.readline(_SECRET_CHARS_MAX + 2)
     else:

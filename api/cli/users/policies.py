@@ -1,4 +1,4 @@
-"""`trilith policy`: policies of buckets, and what decides about a request."""
+"""`trilith policy`: manages the policies of buckets, and explains why a request is allowed or denied."""
 
 import io
 

@@ -54,7 +54,7 @@ def share(
     access, shown_endpoint = _find(directory, endpoint)
     if not put:
         with Client(access) as client:
-            objects.stat(client, target)  # a link to nothing would be noticed by others
+            objects.stat(client, target)  # fail now if the object is missing, not when somebody opens the link
     method, now = "PUT" if put else "GET", time.time()
     link = presigned_link(replace(access, endpoint=shown_endpoint), method, target, expires, now)
     if as_json:
@@ -67,7 +67,7 @@ def share(
 
 
 def _find(directory: str | None, endpoint: str | None) -> tuple[Access, str]:
-    """The access to the cluster from here, and the endpoint for others."""
+    """Return the access that this command uses, and the endpoint to put into the link."""
     if endpoint is None:
         access = find(directory, None)
         public_url = "" if access.directory is None else load(access.directory / FILE_NAME).s3.public_url
