@@ -1,9 +1,12 @@
-"""Notices: what a member shows the processes of its host in shared memory, in place of the messages of ReadIndex.
+"""Notices: the state that a member publishes in shared memory, so that reads on its host need no ReadIndex messages.
 
-A member renews its notice in each step, before it sends a message. So while its process lives, the notice has the
-highest term in which it has sent one. If the leader of a term and a majority show that term after a read has arrived,
-no later leader had been elected by then: all committed writes are of earlier terms, or were proposed by this leader. It
-shows the keys of those that its database lacks, as a set of hashes. No clock is needed for any of that.
+A member updates its notice in each step, before it sends any message. So while the member's process runs, the notice
+has the highest term in which the member has sent a message.
+
+Suppose that, after a read has arrived, the leader of a term and a majority of the members show that term. Then no later
+leader had been elected when the read arrived. So every committed write is from an earlier term, or was proposed by this
+leader. The leader's notice has the keys of the writes that its database still lacks, as a set of hashes. None of this
+depends on a clock.
 """
 
 import struct
@@ -14,7 +17,7 @@ from typing import NamedTuple
 import msgspec
 
 NO_VOTE = -1
-"""In place of a membership: the member is no voter, or its membership is not committed."""
+"""The value of `Notice.membership` if the member is not a voter, or if its membership is not committed."""
 
 _KEY_BYTES = 128  # a transaction has some dozen writes
 
@@ -28,8 +31,12 @@ NOTICE_BYTES = _NOTICE.size + _CHECKSUM.size
 
 
 class Notice(NamedTuple):
-    """`membership`: the index of the one in force, or `NO_VOTE`. `readable`: the member leads, and its database has all
-    entries of earlier terms. `at`: by `time.monotonic`. `lacking`: the keys that it may lack, by `encode_keys`."""
+    """The state of one member.
+
+    `membership` is the log index of the membership in force, or `NO_VOTE`. `readable` is True if the member leads and
+    its database has all entries of earlier terms. `at` is the time of the notice by `time.monotonic`. `lacking` has the
+    keys whose writes the database may lack, encoded by `encode_keys`.
+    """
 
     term: int
     membership: int
@@ -49,7 +56,7 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
 
 
 def key_bit(key: str) -> int:
-    """An object's key as a set of hashes; sets are joined by `|`."""
+    """The set of hashes that contains only this object key. Join sets with `|`."""
     return 1 << _position(key)
 
 
@@ -73,13 +80,16 @@ def encode_notice(notice: Notice) -> bytes:
 
 
 def decode_notice(data: Buffer) -> Notice | None:
-    """None if it was copied while it was written."""
+    """The notice, or None if the member was writing the notice while it was copied."""
     return Notice(*_NOTICE.unpack_from(data)) if zlib.crc32(data) == _RESIDUE else None
 
 
 def confirmed_leader(notices: Sequence[Notice | None], key: str, majority: int, not_before: float) -> int | None:
-    """The position of the member whose database has all committed writes to a key, if the notices of different slots
-    show one. Those from before `not_before` do not count: a member that hangs should fail reads, like writes."""
+    """The position in `notices` of the member whose database has all committed writes to `key`, or None.
+
+    Each notice must come from a different slot. Notices older than `not_before` do not count, so that a member that
+    hangs fails reads just as it fails writes.
+    """
     voters = {
         position: notice
         for position, notice in enumerate(notices)

@@ -2,9 +2,11 @@
 
 Rules:
 * Each member passes its notice (`metaraft.direct.notices`) over a Unix socket that then stays open. A notice counts
-  only if that connection still stands after it was read: else a successor of the process may have voted since.
-* Whatever is in doubt is left to a call: no confirmed leader, a write to the key that is not in its database yet,
-  another program version, any error. So it is always the member that deals with a corrupt row.
+  only if that connection is still open after the notice was read. Otherwise a successor of the member's process may
+  have voted since.
+* In any doubt the reader falls back to an RPC: if no leader is confirmed, if a write to the key is not in the leader's
+  database yet, if the member runs another program version, and after any error. So a corrupt row is always handled by
+  the member.
 """
 
 import mmap
@@ -36,14 +38,15 @@ from metaraft.rows.lookups import access_revision
 from metaraft.rows.schema import LEVEL, SCHEMA
 
 HEARTBEATS_MAX = 3
-"""Age of a notice that still counts (chosen)."""
+"""Greatest age of a notice that still counts, in heartbeats (chosen)."""
 
 RETRY_S = 10.0
-"""After a member has refused, or its database could not be opened."""
+"""Backoff after a member has refused direct reads, or after its database could not be opened."""
 
 SLOW_S = 0.05
 SLOW_PAUSE_S = 1.0
-"""A read that took so long has waited for the disk, with all other requests: for a while the leader does (chosen)."""
+"""A direct read that takes longer than `SLOW_S` has waited for the disk, and has blocked all other requests of the
+process. Reads then go to the leader for `SLOW_PAUSE_S` (chosen)."""
 
 _log = get_logger("direct")
 _decode_offer = msgspec.msgpack.Decoder(Offer).decode
@@ -68,7 +71,7 @@ class DirectReader:
         self._connections = select.poll()
 
     def get_object(self, query: GetObject, space: int) -> tuple[bytes, int] | None:
-        """The encoded result and the access revision, linearizable; None: ask the leader."""
+        """The encoded result and the access revision, read linearizably; or None if the leader must be asked."""
         members, now = self._members, self._clock()
         if len(members) < self._majority or now < self._paused_until:
             return None
@@ -87,7 +90,7 @@ class DirectReader:
         return found
 
     async def follow(self, channel: Channel) -> None:
-        """Use the member of a channel whenever it is on this host, until cancelled."""
+        """Use the member behind a channel for direct reads whenever that member is on this host, until cancelled."""
         while self._config.limits.direct_read_bytes_max:
             await channel.wait_connected()
             pause_s = RETRY_S
@@ -100,7 +103,7 @@ class DirectReader:
             await trio.sleep(pause_s)
 
     async def _use(self, dial: Address, name: str) -> None:
-        """Returns when the member has ended."""
+        """Use one member for direct reads, and return when its process has ended."""
         config = self._config
         with closing(TransferPool(dial, name, SERVICE, self._me, config.limits, config.timings)) as pool:
             async with pool.open() as stream:
@@ -131,7 +134,8 @@ def _open(offer: Offer, bytes_max: int) -> lmdb.Environment:
         raise Refused("NotDirect", "the member runs another version of the program")
     if offer.pid == os.getpid():
         raise Refused("NotDirect", "LMDB allows a process to open a database only once")
-    # The spare transaction keeps its reader slot: taking one needs a lock that a paused process would hold on to.
+    # The spare transaction keeps its reader slot. Taking a slot needs a lock, which a paused process could hold
+    # forever.
     database = lmdb.open(
         offer.directory, map_size=bytes_max, readonly=True, create=False, max_spare_txns=1, lib_version=LMDB_MAJOR
     )

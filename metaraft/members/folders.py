@@ -1,4 +1,4 @@
-"""A member's folder, as the operator's commands lock it, rename it, and create it for a successor. All blocking.
+"""Locks and renames a member's folder for the operator's commands, and creates the folder of a successor. Blocking.
 
 Nothing is deleted. A successor's folder is created completely or not at all, and only once per incarnation.
 """
@@ -23,7 +23,7 @@ _SUCCESSOR = "successor"
 
 
 def lock_journal(folder: Path) -> contextlib.ExitStack | None:
-    """Lock a member's journal, if there is one, in place of its process. None: a process has it."""
+    """Take the lock on a member's journal, if a journal exists. Returns None if a process holds the lock."""
     lock = contextlib.ExitStack()
     try:
         descriptor = os.open(folder / "journal" / "lock", os.O_RDWR | os.O_CLOEXEC)
@@ -39,7 +39,7 @@ def lock_journal(folder: Path) -> contextlib.ExitStack | None:
 
 
 def incarnation_of(folder: Path) -> str:
-    """Empty if none can be read."""
+    """The incarnation in a member's folder, or an empty string if the folder has none."""
     try:
         return read_incarnation(Disk(), folder / "journal")
     except (FileNotFoundError, NotADirectoryError):
@@ -47,8 +47,11 @@ def incarnation_of(folder: Path) -> str:
 
 
 def set_aside(folder: Path) -> Path | None:
-    """Rename a folder after its incarnation; returns the new path. None: there is no folder, or it is empty. A mount
-    point cannot be renamed: there the contents move into a new folder on the same disk."""
+    """Rename a member's folder to a name with its incarnation, and return the new path. Returns None if the folder does
+    not exist or is an empty mount point.
+
+    A mount point cannot be renamed, so its contents move into a new folder on the same disk.
+    """
     if not folder.exists():
         return None
     mounted = os.path.ismount(folder)
@@ -70,7 +73,7 @@ def set_aside(folder: Path) -> Path | None:
 
 
 def _contents(disk: Path) -> list[Path]:
-    """The member's files on a disk of its own. The journal, which has the incarnation, comes last."""
+    """The member's files in a mount point. The journal, which has the incarnation, comes last."""
     others = {"lost+found", _SUCCESSOR}
     found = [path for path in disk.iterdir() if path.name not in others and not path.name.startswith(_RETIRED)]
     return sorted(found, key=lambda path: path.name == "journal")

@@ -1,7 +1,7 @@
 """An operator's connection to the members: reads the slot assignments, and changes members or the leader.
 
-Only the leader's slot assignments count. Changes are sent to the current leader, until a deadline. After a change with
-an unknown outcome, read the assignments before anything else.
+Only the leader's slot assignments are authoritative. A change is sent to the current leader, until a deadline. After a
+change with an unknown outcome, the caller must read the assignments before it does anything else.
 """
 
 from collections.abc import AsyncIterator
@@ -56,7 +56,7 @@ class Operator:
         return next(member for member in self.config.member if member.slot == slot)
 
     async def view_of(self, slot: int) -> MembersResponse | None:
-        """The response of one member; None if it does not respond, or not intelligibly."""
+        """The membership as one member knows it. None if the member does not respond, or its response is invalid."""
         try:
             deadline = trio.current_time() + ANSWER_S
             return decode_members(await self.client.channel(slot).call(Method.MEMBERS, b"", deadline=deadline))
@@ -95,7 +95,7 @@ class Operator:
             await trio.sleep(PAUSE_S)
 
     async def change(self, change: Change) -> None:
-        """Request a change. Raises Refused, Unavailable, OutcomeUnknown: read the assignments again."""
+        """Request a change. Raises Refused, Unavailable, OutcomeUnknown; read the assignments again after that."""
         leader = await self.leader()
         await self._ask_leader(leader.slot, Method.CHANGE, encode(change))
 

@@ -1,12 +1,13 @@
 """Replaces a member: its slot is given to a successor with an empty disk, which becomes a voter once it has caught up.
 
-* The successor's incarnation is chosen, and stored beside the member's folder, before any request. So a replacement
-  that was interrupted, anywhere, is completed by the same command.
-* The order makes it safe: first the voter is replaced (committed), so that the old disk no longer counts; then its
-  process ends by itself and its folder is renamed; only then is the successor created in its place, atomically.
-* A successor is created once. If its folder is lost after that, it is replaced like any other member, and another one
-  is chosen, because the votes and log entries that it acknowledged are lost.
-* Nothing is deleted. The caller holds `replacement_state.sole_command`, and has read the plan under it.
+* The successor's incarnation is chosen and stored beside the member's folder before any request is sent. So repeating
+  the command completes a replacement that was interrupted at any point.
+* The order of the steps makes the replacement safe. First the change of the voter is committed, so that the old disk
+  stops counting. Then the old process exits by itself, and its folder is renamed. Only then is the successor's folder
+  created in its place, atomically.
+* A successor is created only once. If its folder is lost afterwards, so are its votes and the log entries that it
+  acknowledged. It is then replaced by a new successor, like any other member.
+* Nothing is deleted. The caller holds the lock `replacement_state.sole_command`, and has read the plan under that lock.
 """
 
 from collections.abc import Callable
@@ -28,10 +29,10 @@ RETIRE_S = 5.0
 """How long the replacement of the voter is retried: a new leader needs responses from the others first."""
 
 END_S = 30.0
-"""Timeout for the old process to end: it checks its slot once a second."""
+"""Timeout for the old process to exit. That process checks its slot once a second."""
 
 START_S = 30.0
-"""How long the successor may be silent: until it first responds, and again until it votes."""
+"""How long the successor may be silent, both before its first response and while it catches up to become a voter."""
 
 
 class Replacement:

@@ -1,10 +1,12 @@
-"""Files beside a member's folder, which outlive it, with the state of its replacements.
+"""The state of a member's replacements, in files beside the member's folder. These files outlive the folder.
 
 * `FOLDER.replacing` exists during a replacement, and has the slot and the incarnation of the successor.
-* `FOLDER.made` lists each incarnation for which a folder was created here, written before the folder has its name. It
-  stays: an incarnation is one life of a disk, and one that was created and is lost may have voted.
+* `FOLDER.made` lists each incarnation for which a folder was created on this host. The entry is written before the
+  folder gets its final name. The file is never removed: an incarnation stands for one life of a disk, and an
+  incarnation whose folder is lost may have voted.
 * A file is durable when the call returns, and is written completely or not at all.
-* One command at a time uses them: it locks `FOLDER.replacing.lock`, which stays, as long as it runs.
+* Only one command at a time uses these files. The command locks `FOLDER.replacing.lock` for as long as it runs. The
+  lock file is never removed.
 """
 
 import contextlib
@@ -74,14 +76,14 @@ def make_note(config: Config, node: MemberConfig, *, address: str, other_host: b
 
 
 def forget_note(config: Config, node: MemberConfig, plan: Plan) -> None:
-    """The replacement is complete: remove its file, unless it is another one's by now. Raises Corrupt (BadNote)."""
+    """Remove the file of a finished replacement, unless it holds another plan by now. Raises Corrupt (BadNote)."""
     if noted(config, node) == plan:
         note_file(config, node).unlink()
 
 
 def was_made(config: Config, node: MemberConfig, incarnation: str) -> bool:
     """Whether a folder was, or was about to be, created here for this incarnation."""
-    if incarnation == node.incarnation:  # with the cluster
+    if incarnation == node.incarnation:  # this folder was created together with the cluster
         return True
     try:
         return incarnation.encode() in _beside(config, node, MADE_SUFFIX).read_bytes().split()
@@ -93,7 +95,7 @@ def note_made(config: Config, node: MemberConfig, incarnation: str) -> None:
     """Record that a folder is created here for this incarnation."""
     file = _beside(config, node, MADE_SUFFIX)
     with file.open("ab") as written:
-        written.write(f"\n{incarnation}\n".encode())  # a torn earlier line stays apart
+        written.write(f"\n{incarnation}\n".encode())  # the first newline ends a torn earlier line
         written.flush()
         os.fsync(written.fileno())
     sync_directory(file.parent)

@@ -1,4 +1,4 @@
-"""Addresses that members listen at and are reached at, from the configuration and from later slot assignments."""
+"""The addresses of members. They come from the configuration, unless a later slot assignment has changed them."""
 
 from pathlib import Path
 
@@ -19,7 +19,7 @@ def dial_address(config: Config, member: MemberConfig, membership: Membership) -
 
 
 def listen_address(config: Config, member: MemberConfig) -> Address:
-    """The address a member listens at: the one in its folder, if it was created for another address than the configured
+    """The address that a member listens at. An address in the member's folder takes precedence over the configured
     one."""
     return address(moved_to(config, member) or member.listen, config.base)
 

@@ -1,14 +1,15 @@
 """Which peers may call which methods of a member, by the name and the role of the peer.
 
 Rules:
-* On TCP both come from the peer's certificate. On a Unix socket the peer states them itself, and only processes of the
-  cluster's own user can connect: there the check prevents mistakes, not attacks.
+* On TCP the name and the role come from the peer's certificate. On a Unix socket the peer states them itself, and only
+  processes of the cluster's own user can connect. So on a Unix socket the check prevents mistakes, not attacks.
 * Raft messages, and snapshots for followers, are for members only.
-* Changing members, moving the leader, raising the level and copying the whole database are for members too, since an
-  operator connects as the member of the host; and on a Unix socket for `OPERATOR_NAME`, which no certificate has. Chunk
-  daemons, APIs and stewards have certificates of the same CA, but are refused.
-* Commands and queries are for APIs, stewards and operators. Chunk daemons are refused: someone who steals the keys of
-  one gets its chunks, and not all metadata.
+* Operator methods change members, move the leader, raise the level or copy the whole database. Members may call them,
+  because an operator connects with the identity of the host's member. On a Unix socket `OPERATOR_NAME` may call them
+  too; no certificate has that name. Chunk daemons, APIs and stewards are refused, although their certificates come from
+  the same CA.
+* Commands and queries are for APIs, stewards and operators. Chunk daemons are refused, so the stolen keys of a chunk
+  daemon expose its chunks but not the metadata.
 """
 
 from cluster.config import Config, UnixAddress
@@ -19,7 +20,7 @@ from cluster.rpc.server import Peer, Request
 
 
 class PeerAuthorizer:
-    """Knows the configured names of one cluster."""
+    """Checks the rights of peers against the node names in the configuration of one cluster."""
 
     def __init__(self, config: Config) -> None:
         self._slots = {member.name: member.slot for member in config.member}

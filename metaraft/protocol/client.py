@@ -32,11 +32,11 @@ STATUS_TIMEOUT_S = 1.0
 """Timeout of a status call."""
 
 LEADER_SILENT_S = 0.25
-"""A leader that owes responses and has sent nothing for this long may be down: the other members are asked which leader
-they follow (chosen: below the shortest election)."""
+"""A leader with pending calls may be down if it has sent nothing for this long. The client then asks the other members
+which leader they follow (chosen: shorter than the shortest election)."""
 
 LEADER_CHECK_S = 0.1
-"""How often a leader that owes responses is checked, and the timeout for the other members' status."""
+"""How often the client checks a leader with pending calls. Also the timeout for the status of the other members."""
 
 
 class Metadata(Protocol):
@@ -74,13 +74,13 @@ class AccessMetadata(Metadata, Protocol):
 
 
 class Direct(Protocol):
-    """Reads without a message: `metaraft.direct.reader`."""
+    """Reads that use the leader's database directly, without an RPC (`metaraft.direct.reader`)."""
 
     def get_object(self, query: GetObject, space: int) -> tuple[bytes, int] | None:
-        """The encoded result and the access revision, linearizable; None: ask the leader."""
+        """The encoded result and the access revision, read linearizably; or None if the leader must be asked."""
 
     async def follow(self, channel: Channel) -> None:
-        """Use the member of a channel whenever that is possible, until cancelled."""
+        """Use the member behind a channel for direct reads whenever that is possible, until cancelled."""
 
 
 class MetaClient:
@@ -94,7 +94,7 @@ class MetaClient:
         self._members: dict[int, MemberConfig] = {member.slot: member for member in config.member}
         spread = random or Random(os.urandom(8))  # noqa: S311 - spreads retries, no secret
         self._known = Members(tuple(self._members), spread)
-        self._called = trio.Event()  # since the leader last owed no response
+        self._called = trio.Event()  # set at each call, to wake `_follow_leader`
         self._channels = {
             slot: Channel(
                 address(member.dial or member.listen, config.base),
@@ -120,14 +120,15 @@ class MetaClient:
 
     @property
     def access_revision(self) -> int:
-        """The highest access revision that a read returned; 0: unknown, so rules about access must not be cached.
+        """The highest access revision that a read returned. 0 means unknown: access rules must not be cached then.
 
-        Rules read at this revision may decide a request if a read has ended that began after the request arrived.
+        Rules that were read at this revision may authorize a request under one condition: some read began after the
+        request arrived, and that read has ended.
         """
         return self._known.access_revision
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Maintain the connections until cancelled; started at once."""
+        """Maintain the connections until cancelled. The task reports itself started before any connection is open."""
         async with trio.open_nursery() as nursery:
             for channel in self._channels.values():
                 nursery.start_soon(channel.run)
@@ -138,7 +139,7 @@ class MetaClient:
             task_status.started()
 
     async def _follow_membership(self) -> None:
-        """While a member is unreachable, ask the others in turn whether it has another address now."""
+        """While a member is unreachable, ask the other members in turn whether its address has changed."""
         known = 0
         for number in itertools.count():
             await trio.sleep(MEMBERSHIP_POLL_S)
@@ -157,9 +158,11 @@ class MetaClient:
                     self._channels[slot].redial(dial_address(self._config, member, membership))
 
     async def _follow_leader(self) -> None:
-        """Move calls away from a silent leader once a majority follows another one. A paused leader keeps its
-        connections open, so each call would wait for its whole attempt. A leader that is only slow loses no calls: the
-        majority must have elected another one."""
+        """Move calls away from a silent leader once a majority follows another leader.
+
+        A paused leader keeps its connections open, so each call would otherwise wait for the timeout of its attempt. A
+        leader that is only slow keeps its calls, because the majority has not elected another leader.
+        """
         while True:
             await self._called.wait()
             self._called = trio.Event()
@@ -185,11 +188,15 @@ class MetaClient:
         access_revision: int = 0,
         objects: Objects = (),
     ) -> R:
-        """Apply a command exactly once per `key` (16 bytes; a new one by default), if these `buckets` still have their
-        ids. Raises Refused and Unavailable as the state machine decides (its `Failed`); Unavailable (NoQuorum,
-        Overloaded, LogFull, NoSpace, ...) if it was not applied, also (AccessChanged) because the cluster has another
-        `access_revision` than the one given, unless that is 0, or one of the `objects` is different; OutcomeUnknown if
-        it may have been. After a cancel it may have been, too."""
+        """Apply a command exactly once per idempotency `key` (16 bytes; a new key by default).
+
+        `buckets`, `access_revision` and `objects` are preconditions, which `Envelope` describes.
+
+        Raises Refused or Unavailable if the state machine returns `Failed`; AccessChanged means that the access
+        revision or one of the `objects` has changed. Raises Unavailable (NoQuorum, Overloaded, LogFull, NoSpace, ...)
+        if the command was not applied, and OutcomeUnknown if it may have been applied. The command may also have been
+        applied after a cancel.
+        """
         key = key or os.urandom(16)
         call = Commit(
             self._known,
@@ -210,8 +217,7 @@ class MetaClient:
         return await self._run(Read(self._known, query, deadline=deadline, space=space), trace_id, space)
 
     async def index(self, *, deadline: float) -> int:
-        """The log index that a member must have applied to have all that was acknowledged before the call. Raises
-        Refused, Unavailable."""
+        """The log index that covers every command acknowledged before this call. Raises Refused, Unavailable."""
         return await self._run(Index(self._known, deadline=deadline), "", DEFAULT_SPACE)
 
     async def _run[T](self, call: Call[T], trace_id: str, space: int) -> T:
@@ -236,7 +242,7 @@ class MetaClient:
                     return result
 
     async def status(self) -> list[MemberStatus]:
-        """The status of each member, by slot; also of unreachable ones. Not linearizable."""
+        """The status of every member, including unreachable members, sorted by slot. Not linearizable."""
         statuses = await self._statuses(self._members)
         for status in statuses:
             if status.role == "leader":
@@ -244,7 +250,7 @@ class MetaClient:
         return sorted(statuses, key=lambda status: status.slot)
 
     async def _statuses(self, slots: Iterable[int], timeout_s: float = math.inf) -> list[MemberStatus]:
-        """The status of these members in the order of their responses, without those that are late."""
+        """The status of these members, in the order of their responses. Members that miss the timeout are left out."""
         found: dict[int, MemberStatus] = {}
         with trio.move_on_after(timeout_s):
             async with trio.open_nursery() as nursery:

@@ -1,9 +1,11 @@
 """Preconditions on a version, as the state machine decides them. Pure.
 
-Those of RFC 9110 (section 13): `If-Match` takes precedence over `If-Unmodified-Since`, and `If-None-Match` over
-`If-Modified-Since`: only the first of each pair is evaluated if both are given. A date condition is ignored if there is
-no version. Those of S3's DeleteObject (`x-amz-if-match-last-modified-time`, `x-amz-if-match-size`) are evaluated as
-well, and fail if there is no version. Dates are compared in whole seconds, the precision of HTTP dates.
+RFC 9110 (section 13) defines two pairs of conditions. `If-Match` takes precedence over `If-Unmodified-Since`, and
+`If-None-Match` over `If-Modified-Since`: if both of a pair are given, only the first is evaluated. A date condition is
+ignored if there is no version.
+
+S3's DeleteObject adds `x-amz-if-match-last-modified-time` and `x-amz-if-match-size`. These two fail if there is no
+version. Dates are compared in whole seconds, the precision of HTTP dates.
 """
 
 from typing import NamedTuple
@@ -21,7 +23,7 @@ class Present(NamedTuple):
 
 
 def unmet(condition: Condition, present: Present | None, key: str) -> Failed | None:
-    """The refusal if a condition is not met by a version (None: there is none, or a delete marker)."""
+    """The refusal if a version does not meet a condition. `present` is None for no version or a delete marker."""
     reason = _unmet(condition, present)
     return None if reason is None else refused("PreconditionFailed", f"{reason}: {key!r}")
 

@@ -16,22 +16,26 @@ class ObjectName(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 type ObjectAccess = tuple[str, Acl | None, dict[str, str]] | None
-"""What access to a version can depend on: its owner, ACL and tags. None: there is no such version."""
+"""The properties of a version that authorization can depend on: owner, ACL and tags. None: there is no such version."""
 
 type Objects = tuple[tuple[ObjectName, ObjectAccess], ...]
 
 
 def access_of(version: Version | None) -> ObjectAccess:
-    """What access to a version can depend on."""
+    """The properties of a version that authorization can depend on."""
     return None if version is None else (version.owner, version.acl, version.tags)
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True):
-    """One command in the log. `key` is 16 bytes, unique per command. `buckets`: names and ids of buckets that a
-    decision outside the log was based on; if such a name has another bucket or none now, the command is refused
-    (NoSuchBucket). `access_revision`: the one of the rules by which the command was authorized; if another one is in
-    force now, the command does not take effect (AccessChanged). 0: it was not authorized by such rules.
-    `objects`: those that the authorization depended on, as they were; the same if one is different now."""
+    """One command in the log, with its idempotency `key` (16 bytes) and its preconditions.
+
+    `buckets` has the names and ids of the buckets that a decision outside the log was based on. The command is refused
+    (NoSuchBucket) if one of these names has another bucket, or no bucket, when the command is applied.
+
+    `access_revision` is the revision of the rules that authorized the command, or 0 if no such rules did. `objects` has
+    the versions that the authorization depended on, as they were at that time. If the access revision or one of these
+    versions has changed, the command has no effect (AccessChanged).
+    """
 
     version: int
     space: int

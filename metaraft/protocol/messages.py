@@ -36,7 +36,7 @@ class Dispute(msgspec.Struct, frozen=True, array_like=True):
     hashes: dict[int, bytes]
 
     def correct_hash(self, leader: int, majority: int) -> bytes | None:
-        """The hash that counts as correct: a majority's, else the leader's. None: there is neither."""
+        """The hash of a majority, or else the hash of the leader. None if neither is known."""
         if not self.hashes:
             return None
         most, count = Counter(self.hashes.values()).most_common(1)[0]
@@ -44,10 +44,15 @@ class Dispute(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Method(enum.IntEnum):
-    """Methods of the service. RAFT, NOTE and REPORT are one way, between members; SNAPSHOT_OFFER, SNAPSHOT_READ and
-    SNAPSHOT_DONE are between members too. CHANGE, MOVE_LEADER and BACKUP are for operators; COMMIT, READ, INDEX and
-    DIRECT are not for chunk daemons (`metaraft.protocol.authorization`). The body of CHANGE is a
-    `metaraft.raft.membership.Change`; the response is empty and is sent when the change is done."""
+    """Methods of the service. `metaraft.protocol.authorization` checks who may call them.
+
+    Only members call RAFT, NOTE and REPORT, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
+    SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER and BACKUP. Chunk daemons may not call COMMIT, READ, INDEX
+    and DIRECT.
+
+    The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
+    done.
+    """
 
     RAFT = 1
     COMMIT = 2
@@ -77,9 +82,12 @@ class CommitResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ReadResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Response to READ, whose body is an encoded `QueryRequest`: the leader's present state time, and the
-    `QueryResult`. `access_revision` rises with each change of who may do what. Rules that were read at an earlier one
-    may be out of date, and all are if it is 0: unknown."""
+    """Response to READ, whose body is an encoded `QueryRequest`: the leader's current state time, and the
+    `QueryResult`.
+
+    `access_revision` rises with each change of access rules. Rules that were read at an earlier access revision may be
+    out of date. 0 means unknown: any rule that was read earlier may be out of date then.
+    """
 
     state_time_ms: int
     answer: msgspec.Raw
@@ -87,8 +95,8 @@ class ReadResponse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class IndexResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Response to INDEX, whose body is empty. Only the leader can give it: a member that has applied `index` has all
-    that was acknowledged before the call."""
+    """Response to INDEX, whose body is empty. Only the leader responds. A member that has applied `index` has every
+    command that was acknowledged before the call."""
 
     index: int
 
@@ -101,10 +109,13 @@ class BackupRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LeaderNote(msgspec.Struct, frozen=True, array_like=True):
-    """Sent by a leader to its followers each second. `safe_cut`: the lowest log index that all members have
-    acknowledged; it never becomes invalid, so a late message is harmless. `state_time_ms`: the leader's state time when
-    it sent the message. `dispute`: members whose rows differ. `need_snapshot`: slots whose next entry is no longer in
-    the leader's log; they fetch a snapshot of its database."""
+    """The message that a leader sends to its followers each second.
+
+    `safe_cut` is the log index up to which all members have acknowledged the entries. That stays true, so a late
+    message is harmless. `state_time_ms` is the leader's state time when it sent the message. `dispute` names members
+    whose rows differ. `need_snapshot` lists the slots whose next entry has been cut from the leader's log; their
+    members fetch a snapshot of the leader's database.
+    """
 
     term: int
     safe_cut: int
@@ -129,9 +140,11 @@ class MemberReport(msgspec.Struct, frozen=True, array_like=True):
 
 class SnapshotRequest(msgspec.Struct, frozen=True, array_like=True):
     """Body of SNAPSHOT_OFFER: requests a snapshot that goes beyond `last_index`, the last entry of the requester's log.
-    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the snapshot is created. `refused`: BLAKE3 of
-    the last snapshot fetched, if it was not what had been offered; repeated until the leader has received it, which
-    then creates a new snapshot."""
+
+    The response is a `SnapshotInfo`, or Unavailable (CopyUnderWay) while the leader creates the snapshot. `refused` is
+    the BLAKE3 of the last fetched snapshot, if that snapshot failed verification. The requester repeats `refused` until
+    the leader has received it, and the leader then creates a new snapshot.
+    """
 
     last_index: int
     refused: str = ""
@@ -147,9 +160,12 @@ class SnapshotPiece(msgspec.Struct, frozen=True, array_like=True):
 
 
 class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
-    """Response to MEMBERS, whose body is empty: the membership as this member knows it. `applied`: the membership as of
-    the applied index; `in_force`: as of the end of the log. `lacking` (leader only): replication lag in entries of each
-    other slot that responded recently."""
+    """Response to MEMBERS, whose body is empty: the membership as this member knows it.
+
+    `applied` is the membership at the applied index, and `in_force` the membership at the end of the log. Only the
+    leader fills `lacking`: for each other slot that responded recently, the number of entries that the slot lags
+    behind.
+    """
 
     slot: int
     incarnation: str

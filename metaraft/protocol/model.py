@@ -30,7 +30,7 @@ ADDED_ALGORITHMS = {"SHA512": 2, "XXHASH64": 2, "XXHASH3": 2, "XXHASH128": 2}
 
 
 COPIES_MAX = 15
-"""Replicas of a chunk: nobody needs more (chosen)."""
+"""The most replicas that a chunk may have (chosen: nobody needs more)."""
 
 
 class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies"):
@@ -49,7 +49,7 @@ class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies"):
 
 
 class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded"):
-    """Scheme with k data and m parity shards; k + 1 of them acknowledge a write."""
+    """Scheme with k data fragments and m parity fragments; k + 1 of them acknowledge a write."""
 
     k: int
     m: int
@@ -60,7 +60,7 @@ class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded"):
 
     @property
     def write_quorum(self) -> int:
-        """Disks that must have fsynced their shard before the chunk may be referenced."""
+        """Disks that must have fsynced their fragment before the chunk may be referenced."""
         return self.k + 1
 
 
@@ -110,8 +110,8 @@ class DeleteMarker(msgspec.Struct, frozen=True, array_like=True, tag="delete_mar
 
 
 class Assembled(msgspec.Struct, frozen=True, array_like=True, tag="assembled"):
-    """An object completed from an upload. Its parts stay in rows of their own, under the upload's id. `parts` has the
-    number and size of each, in order: enough to find the part for an offset."""
+    """An object that was completed from an upload. Its parts stay in rows of their own, under the upload's id. `parts`
+    has the number and size of each part in order, which is enough to find the part for an offset."""
 
     upload_id: bytes
     parts: tuple[tuple[int, int], ...]
@@ -121,10 +121,15 @@ type Body = Inline | Parts | DeleteMarker | Assembled
 
 
 class Version(msgspec.Struct, frozen=True, array_like=True):
-    """One version of an object. The state machine sets `revision` and `created_ms` at the commit. `etag` is S3's,
-    without quotes; `headers` are the standard ones stored with an object (Content-Encoding, Cache-Control, ...) in
-    lower case; `user_metadata` has no `x-amz-meta-` prefix. `null`: created while its bucket's versioning was not
-    enabled; its version id is `null`, else the encoded revision. `acl` None: only the owner has access."""
+    """One version of an object. The state machine sets `revision` and `created_ms` at the commit.
+
+    `etag` is the S3 ETag without quotes. `headers` are the standard headers that are stored with an object
+    (Content-Encoding, Cache-Control, ...), with lower-case names. The names in `user_metadata` have no `x-amz-meta-`
+    prefix. With `acl` None only the owner has access.
+
+    `null` marks a version that was created while the bucket's versioning was not enabled. Its version id is `null`; the
+    id of any other version is the encoded revision.
+    """
 
     revision: int
     created_ms: int
@@ -144,7 +149,7 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Which(msgspec.Struct, frozen=True, array_like=True):
-    """One version of a key: by its revision, or (None) its null version."""
+    """Names one version of a key by its revision. The revision None names the key's null version."""
 
     revision: int | None = None
 
@@ -193,7 +198,7 @@ type Versioning = Literal["off", "enabled", "suspended"]
 
 
 class Bucket(msgspec.Struct, frozen=True, array_like=True):
-    """A bucket. Its id is never reused, even if the name is. `region` is the one its owner chose; empty: none."""
+    """A bucket. Its id is never reused, even if the name is. `region` is the region that the owner chose, or empty."""
 
     name: str
     bucket_id: int
@@ -217,10 +222,12 @@ class Usage(msgspec.Struct, frozen=True, array_like=True):
 class Disk(msgspec.Struct, frozen=True, array_like=True):
     """A registered disk. `disk_id` is 16 random bytes, generated when the disk was prepared.
 
-    `state`: a `draining` disk gets no new chunks, and the steward moves its replicas to others. `address`: where its
-    daemon is reached if the configuration does not name the node. `down_since_ms`: the state time since when the daemon
-    does not respond, if the steward has found it down. `seat`: what placement knows the disk by, if not by its id: the
-    first disk in its place. So a replaced disk gets the same chunks as the one before.
+    A disk whose `state` is `draining` gets no new chunks, and the steward moves its replicas to other disks. `address`
+    is the address of the daemon, for a node that the configuration does not name. `down_since_ms` is the state time
+    since which the daemon has not responded, if the steward has found the daemon down.
+
+    If `seat` is not empty, placement hashes the seat instead of the id. The seat is the id of the first disk in a chain
+    of replacements, so a replacement gets the same chunks as the disk that it replaces.
     """
 
     disk_id: bytes
@@ -236,10 +243,13 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
-    """Referenced chunks with fewer replicas than their scheme requires. Stored from the replacement of a disk, or a
-    first count, at the revision `since`, until a count finds none. `chunks` None: not counted yet. `lost`: those
-    without any replica. `grown`: the newest revision at which chunks got a scheme with more replicas than they had; an
-    earlier count does not cover them."""
+    """The number of referenced chunks that have fewer replicas than their scheme requires.
+
+    The row is created at the revision `since`, by the replacement of a disk or by a first count, and stays until a
+    count finds no such chunk. `chunks` is None until the chunks are counted. `lost` counts the chunks without any
+    replica. `grown` is the newest revision at which chunks got a scheme with more replicas than they had; a count that
+    began earlier does not cover these chunks.
+    """
 
     since: int
     chunks: int | None = None
@@ -248,13 +258,16 @@ class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
-    """How far the steward is with bringing all replicas to where they belong.
+    """The steward's progress in restoring replicas and moving them to their disks.
 
-    `disks` identifies the disks, with their weights and states, that the work is done for. `step`: what is being done;
-    `done` if nothing is left for these disks. `cursor`: where the step continues after a change of steward. `checked`
-    chunks of `chunks` were looked at in this step; `made` and `made_bytes` count replicas since `started_ms`, `left`
-    and `left_bytes` those to be made. `draining`: how many chunks each draining disk still has. `garbage_bytes`: size
-    of the chunks without references, each counted once.
+    * `disks` identifies the set of disks, with their weights and states, that this progress applies to.
+    * `step` is the current step, or `done` if no work is left for these disks.
+    * `cursor` is the position at which the next steward continues the step.
+    * `checked` counts the chunks that this step has examined, out of `chunks`.
+    * `made` and `made_bytes` count the replicas created since `started_ms`.
+    * `left` and `left_bytes` count the replicas that are still to be created.
+    * `draining` has the number of chunks that each draining disk still holds.
+    * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
     """
 
     disks: bytes
@@ -273,9 +286,12 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk row: the disks that hold it and its number of references (key: space, scheme, chunk id). `zero_since` is
-    the revision at which the count fell to 0, else None. `garbage`: marked as garbage; it is below the horizon and
-    may be deleted from the disks already, so only new acknowledgements make it usable again."""
+    """A chunk row: the disks that hold the chunk, and its number of references (key: space, scheme, chunk id).
+
+    `zero_since` is the revision at which the count fell to 0, or None while the chunk is referenced. `garbage` is set
+    when `MarkGarbage` finds `zero_since` below the horizon. The disks may already have deleted such a chunk, so only
+    new acknowledgements make it usable again.
+    """
 
     size: int
     count: int
@@ -285,9 +301,11 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
 
 
 class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
-    """A space's present revision, horizon and disks: what a writer needs before it stores chunks. `under_replicated` is
-    None if no chunk is known to be, `repair` if the steward has not reported yet. `converting`: versions or uploads may
-    have another scheme than their bucket."""
+    """The current revision, horizon and disks of a space, which a writer needs before it stores chunks.
+
+    `under_replicated` is None if no chunk is known to lack replicas. `repair` is None if the steward has not reported
+    yet. `converting` is True if some versions or uploads may have another scheme than their bucket.
+    """
 
     space: int
     revision: int

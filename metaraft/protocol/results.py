@@ -17,9 +17,12 @@ class BucketDone(msgspec.Struct, frozen=True, tag="bucket_done"):
 
 
 class ObjectDone(msgspec.Struct, frozen=True, tag="object_done"):
-    """The version that a put, copy or delete created: its revision, time and ETag. `existed`: a version was current
-    before. `null`: the version's id is `null`. `delete_marker`: the created version, or the one deleted by its id, is
-    one. `size` and `checksums` are the version's."""
+    """The revision, time and ETag of the version that a put, copy or delete created.
+
+    `existed`: the key had a current version before. `null`: the version's id is `null`. `delete_marker`: the created
+    version, or the version that was deleted by its id, is a delete marker. `size` and `checksums` are those of the
+    version.
+    """
 
     revision: int
     created_ms: int
@@ -82,10 +85,13 @@ class LeaseGranted(msgspec.Struct, frozen=True, tag="steward_done"):
 
 
 class Failed(msgspec.Struct, frozen=True, tag="failed"):
-    """A deterministic refusal by the state machine: a code and message of `cluster.errors`. Kinds: `refused`, or
-    `unavailable` for PutAgain, SourceChanged, UploadChanged, LogFull and NoSpace. Besides the codes listed at each
-    command: TooLate, BadCommand, NoSuchSpace, UnknownLevel. A `refused` result is stored under its idempotency key like
-    any other; an `unavailable` one is not: the same key may be retried."""
+    """A deterministic refusal by the state machine, with a code and a message as in `cluster.errors`.
+
+    The kind is `unavailable` for PutAgain, SourceChanged, UploadChanged, AccessChanged and TooManyUploads, and
+    `refused` otherwise. Besides the codes listed at each command, any command may get TooLate, BadCommand, NoSuchSpace
+    or UnknownLevel. A `refused` result is stored under its idempotency key like any other result, unless the envelope
+    itself was invalid. An `unavailable` result is not stored, so the command may be retried with the same key.
+    """
 
     kind: Literal["refused", "unavailable"]
     code: str

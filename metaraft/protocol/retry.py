@@ -11,11 +11,12 @@ outcome. `metaraft.protocol.client` runs it over connections, the simulator in v
 
 Rules:
 * A commit is retried only with the same key and `not_after`, so it is applied once however often it is sent.
-* It ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
+* A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
 * `not_after` is computed from the state time last seen, never from the wall clock.
-* Members that do not lead are excluded until all others were tried; rounds without a leader are followed by a backoff.
-* A silent member is excluded at the end of the attempt, or as soon as a majority follows another one
+* A member that does not lead is excluded until all other members were tried. After a round without a leader the call
+  backs off.
+* A silent member is excluded at the end of the attempt, or as soon as a majority follows another leader
   (`majority_leader`).
 """
 
@@ -48,10 +49,10 @@ ATTEMPT_S = 1.5
 """Timeout of one attempt at one member: a paused leader is replaced by then (chosen)."""
 
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.02, 0.25
-"""Between rounds without a leader; an election takes 0.5 to 1 s."""
+"""Bounds of the backoff between rounds without a leader. An election takes 0.5 to 1 s."""
 
 NOT_AFTER_MARGIN_MS = 1000
-"""State time may be ahead of the last one seen."""
+"""Added to `not_after`, because the actual state time may be ahead of the state time that the client saw last."""
 
 _RETRYABLE = frozenset(
     {"NotLeader", "NotConnected", "LeadershipLost", "ShuttingDown", "MemberFailed", "DeadlineExceeded"}
@@ -87,7 +88,7 @@ class Call[T](Protocol):
         """The request failed. Raises the final error, unless it can be retried."""
 
     def answered(self, body: bytes, now: float) -> T | None:
-        """Process a response: the result of the call, or None to continue. Raises the final error, if this is one."""
+        """Process a response. Returns the result, or None to continue. Raises if the response is a final error."""
 
 
 class Members:
@@ -97,7 +98,7 @@ class Members:
         self.leader: int | None = None
         """The slot believed to lead."""
         self.access_revision = 0
-        """The highest one that a read returned."""
+        """The highest access revision that a read returned."""
         self._connected = dict.fromkeys(slots, False)
         self._random = random
         self._picked = 0
@@ -110,7 +111,7 @@ class Members:
             self.leader = None
 
     def saw(self, state_time_ms: int, now: float) -> None:
-        """A member has sent its state time."""
+        """Note the state time that a member has sent."""
         self._seen_ms, self._seen_at = max(self._seen_ms, state_time_ms), now
 
     def result(self, encoded: Buffer, access_revision: int) -> QueryResult:
@@ -136,7 +137,7 @@ class Members:
         return slots[self._picked % len(slots)]
 
     def does_not_lead(self, slot: int, hint: str | None) -> None:
-        """A member does not lead, or did not respond. `hint`: the slot that it follows."""
+        """Note that a member does not lead, or did not respond. `hint` is the slot that the member follows."""
         if self.leader == slot:
             self.leader = None
         if hint is not None and hint.isdecimal() and int(hint) != slot and int(hint) in self._connected:
@@ -188,7 +189,7 @@ class RetryState:
         self.exclude(error)
 
     def answered(self) -> None:
-        """The member responded: it leads, unless the request was for its status."""
+        """Note that the member responded. It is the leader then, unless the request was for its status."""
         if self.sent.method != Method.STATUS:
             self._members.leader = self.sent.slot
 
@@ -199,7 +200,7 @@ class RetryState:
         self._members.does_not_lead(self.sent.slot, (error.detail or {}).get("leader"))
 
     def _final(self, error: TrilithError | None) -> TrilithError:
-        """What the caller gets: `error`, or (None) that the deadline has passed."""
+        """The error for the caller. `error` is None if the deadline has passed."""
         last = error or self._last
         reason = "no member responded" if last is None else f"{last.code}: {last.message}"
         if self.may_have_happened:
@@ -235,8 +236,8 @@ class Commit[R]:
         self._body: bytes | None = None
 
     def next(self, now: float) -> Send | Backoff:
-        """While no state time is known, it is requested from any member: it is never ahead of the leader's by more than
-        a pause."""
+        """The next step. While the client knows no state time, it first requests the state time from any member. A
+        member's state time is never ahead of the leader's by more than a pause."""
         if self._body is None:
             state_time_ms = self._members.state_time_ms(now)
             if not state_time_ms:
@@ -290,7 +291,7 @@ class Commit[R]:
 
 
 class _Query:
-    """A call that one request and its response complete."""
+    """A call that is complete after one request and its response."""
 
     def __init__(self, members: Members, method: Method, body: bytes, deadline: float) -> None:
         self._members = members
@@ -320,7 +321,7 @@ class Read[A](_Query):
 
 
 class Index(_Query):
-    """The call for the log index that covers all that was acknowledged by now: `Call[int]`."""
+    """The call for the log index that covers every command acknowledged so far: `Call[int]`."""
 
     def __init__(self, members: Members, *, deadline: float) -> None:
         super().__init__(members, Method.INDEX, b"", deadline)
@@ -331,7 +332,7 @@ class Index(_Query):
 
 
 def majority_leader(statuses: Iterable[MemberStatus], slots: int) -> int | None:
-    """The slot that a majority of `slots` members follows in one term: it leads, or did recently."""
+    """The slot that a majority of `slots` members follows in the same term. That member leads, or led recently."""
     named = Counter((status.term, status.leader) for status in statuses if status.leader is not None)
     return next((leader for (_, leader), count in named.items() if count > slots // 2), None)
 

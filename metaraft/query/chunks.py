@@ -1,7 +1,7 @@
 """Reads of all chunks in a space and of all references to them, for comparison with the disks. Pure reads.
 
-A page of references may end within an object, so its size does not depend on that of any object: the cursor names a
-row, and the number of its parts that were listed before.
+A page of references may end within an object, so the size of a page does not depend on the size of any object. The
+cursor names a row, and says how many parts of that row were already listed.
 """
 
 import struct
@@ -50,7 +50,7 @@ CHUNKS_MAX = 1000
 """Chunks in one response: about 100 KB, read in about 2 ms."""
 
 REFERENCES_MAX = 10_000
-"""References in one response, which only those of the last part may exceed: about 350 KB."""
+"""References in one response (about 350 KB). Only the last part of a response may exceed this limit."""
 
 PARTS_MAX = 2000
 """Rows read for one response: parts, and objects without chunks (chosen: about 4 ms)."""
@@ -88,7 +88,8 @@ def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> C
 
 
 def _is_counted_elsewhere(rows: Reader, space: int, schemes: list[bytes], position: bytes) -> bool:
-    """Whether a chunk is referenced under another scheme, or is garbage under an earlier one: all share its files."""
+    """Whether another row accounts for this chunk, whose files all schemes share. That is a row with references, or an
+    unreferenced row under a scheme that sorts earlier."""
     own, chunk_id = position[:SCHEME_BYTES], position[SCHEME_BYTES:]
     others = ((scheme, rows.get(chunk_key(space, scheme, chunk_id))) for scheme in schemes if scheme != own)
     return any(row is not None and (scheme < own or decode_chunk(row).count) for scheme, row in others)

@@ -74,7 +74,7 @@ class _Page:
 
     @property
     def is_full(self) -> bool:
-        """Whether nothing more may be read for it."""
+        """Whether the page has reached one of its limits."""
         return self._left <= 0 or self._rows_left <= 0 or self._bytes_left <= 0
 
     def add(self, entity: AnyEntity, path: str = "") -> None:
@@ -114,7 +114,7 @@ def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int)
 
 
 def list_members(rows: Reader, _space: int, query: ListMembers, rows_max: int) -> QueryResult:
-    """A page of a group's users, or of what uses a policy."""
+    """A page of a group's users, or of the users, groups and roles that use a policy."""
     entity = find_entity(rows, query.entity)
     if entity is None:
         return _no_entity(query.entity)
@@ -133,7 +133,7 @@ def list_members(rows: Reader, _space: int, query: ListMembers, rows_max: int) -
 
 
 def _cursor(after: str) -> bytes:
-    """A position among names or ids: one that is too long for them is cut."""
+    """A cursor as a position among names or ids. A cursor that is longer than any name or id is truncated."""
     return after.partition("\x00")[0].encode()[:256]
 
 

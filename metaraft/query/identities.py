@@ -1,6 +1,7 @@
-"""The rules that decide about a request: of an access key, of a role, and of a bucket. Each is one bounded read. Pure.
+"""Reads the rules that authorize a request: those of an access key, a role or a bucket. Each read is bounded. Pure.
 
-An identity has at most 10 groups, and each of these 11 at most 10 attached policies: with their documents, 3 MB.
+A user has at most 10 groups. The user and each group have at most 10 attached policies, which makes 3 MB with their
+documents.
 """
 
 from collections.abc import Iterator

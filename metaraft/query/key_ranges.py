@@ -1,9 +1,11 @@
 """Key ranges and paging of bucket listings. Pure.
 
-The key of a listed row is the prefix of its bucket, the object key, a NUL, and what distinguishes the rows of one
-object; so rows are in byte order of the object keys. A page merges rows and **common prefixes**: a common prefix sorts
-as itself, stands for all keys that begin with it, and costs one seek however many they are. It is less than every other
-key under it, so a page that starts after a marker within such a group starts after the whole group.
+The key of a listed row consists of the bucket's prefix, the object key, a NUL, and a suffix that distinguishes the rows
+of one object. So rows are in byte order of the object keys.
+
+A page merges rows and **common prefixes**. A common prefix stands for all keys that begin with it, and costs one seek
+however many keys these are. A common prefix sorts as itself, and so before every other key of its group. Therefore a
+page whose marker lies within such a group starts after the whole group.
 """
 
 from collections.abc import Callable, Iterator
@@ -43,8 +45,8 @@ def span_after(
 ) -> Span | None:
     """The rows of all keys with a prefix that come after a marker. None: there can be none.
 
-    `base` is the prefix of the bucket's row keys. `within_key` returns where to start if the marker is a row of the key
-    `marker` and not the whole key.
+    `base` is the prefix of the bucket's row keys. Pass `within_key` if the marker names one row of the key `marker` and
+    not the whole key. `within_key` then returns the row key to start at.
     """
     if len(prefix) > KEY_BYTES_MAX or _NUL in prefix:
         return None
@@ -66,7 +68,8 @@ def span_after(
 def scan_groups(
     rows: Reader, span: Span, base: bytes, tail_bytes: int, prefix: bytes, delimiter: bytes
 ) -> Iterator[tuple[bytes, bytes, bytes, bytes | None]]:
-    """The rows of a span as (row key, object key, value, common prefix); of each common prefix only the first row.
+    """Yield (row key, object key, value, common prefix) for each row of a span. A common prefix yields only its first
+    row.
 
     `tail_bytes` is the length of a row key after the object key.
     """

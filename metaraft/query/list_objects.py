@@ -1,9 +1,10 @@
 """Lists a page of the current versions in a bucket, in byte order of the keys. Pure reads.
 
-Only the newest row of each key is read: a seek finds the next key, however many older versions are between (measured:
-0.8 us; going to the next row costs 0.5). One seek also skips a common prefix. Delete markers are read and not listed;
-if a page stops after one that is under a common prefix not listed yet, its `next_after` ends in a NUL, which means that
-the common prefix may still follow.
+Only the newest row of each key is read. A seek finds the next key, however many older versions lie between (measured: a
+seek costs 0.8 us, a step to the next row 0.5 us). One seek also skips a common prefix.
+
+Delete markers are read but not listed. A page may stop after a delete marker whose common prefix has not been listed
+yet. The page's `next_after` then ends in a NUL, which means that the common prefix may still follow.
 """
 
 import msgspec

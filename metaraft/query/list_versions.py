@@ -1,8 +1,8 @@
 """Lists a page of all versions and delete markers in a bucket, in byte order of the keys, the newest of a key first.
 Pure reads.
 
-Each row read is an entry or stands for a common prefix, so a page reads one row for each entry. A marker is a position
-in that order; its version need not exist (any more).
+Each row that is read is an entry or stands for a common prefix, so a page reads one row per entry. A marker is only a
+position in the listing order: the version that it names need not exist.
 """
 
 from cluster.limits import LIST_LIMIT_MAX

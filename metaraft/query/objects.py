@@ -47,7 +47,7 @@ REFERENCES_MAX = 256
 """Chunk references in one response with more than one part: 2 GiB of full chunks, read in about 2 ms."""
 
 FIRST_REFERENCES_MAX = 32
-"""Chunk references in the response for the object itself: the first 200 MB or so, so that short ranges are cheap."""
+"""Chunk references in the response to `GetObject`: only the first 200 MB or so, to keep short ranges cheap."""
 
 _PART_NUMBERS = range(1, 10_001)
 _PARTS_HEAD = msgspec.msgpack.encode(Parts(()))[:-1]
@@ -112,8 +112,8 @@ def newest_version(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
 
 
 def _named(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest: _Row) -> _Row | None:
-    """The row of the version that `which` names; `newest` itself if it is that. A null version is found only as
-    null."""
+    """The row of the version that `which` names. Returns the `newest` object itself if that is the named version. A
+    null version cannot be named by its revision."""
     revision = which.revision
     if revision is None:
         return null_version(rows, bucket, key, newest)
@@ -122,7 +122,7 @@ def _named(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest: _Row)
 
 
 def null_version(rows: Reader, bucket: Bucket, key: bytes, newest: _Row) -> _Row | None:
-    """The row of a key's null version; `newest` itself if it is that."""
+    """The row of a key's null version. Returns the `newest` object itself if that is the null version."""
     if decode_head(newest[1]).null:
         return newest
     row = rows.get(null_key(bucket.space, bucket.bucket_id, key))
@@ -162,7 +162,7 @@ def _needed(body: Assembled, size: int, query: GetObject) -> Sequence[int]:
 def _parts(
     rows: Reader, space: int, upload_id: bytes, numbers: Iterable[int], references_max: int
 ) -> tuple[UploadedPart, ...]:
-    """The first of the parts with these numbers, up to one that does not exist."""
+    """The leading parts with these numbers. Stops at `references_max`, or at the first part that does not exist."""
     parts: list[UploadedPart] = []
     references = 0
     for number in numbers:
@@ -218,7 +218,7 @@ def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> Q
 
 
 def _chunk(rows: Reader, space: int, schemes: Iterable[bytes], chunk_id: bytes) -> Chunk | None:
-    """The first row with references under these schemes, else the first row."""
+    """The chunk's first row with references under these schemes, or else its first row."""
     first = None
     for scheme in schemes:
         row = rows.get(chunk_key(space, scheme, chunk_id))

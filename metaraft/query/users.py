@@ -22,7 +22,7 @@ from metaraft.rows.schema import (
 )
 
 _NAME_CHARACTERS_MAX = 255
-"""Far more than a name, an id or an access key may have, and far less than the key of a row."""
+"""Far longer than any valid name, id or access key, and far below the size limit of a row's key."""
 
 
 def find_access_key(rows: Reader, name: str) -> tuple[AccessKey, User] | Failed:

@@ -1,7 +1,8 @@
 """Rows of access control: their keys, and lookups that queries and commands share. Pure reads.
 
-Users are found by their names, which are unique in the cluster; groups, roles and policies by their names in an account
-or by their unique ids. A name or id from a client may be of any length: one that no row can have is not looked up.
+Users are found by their names, which are unique in the cluster. Groups, roles and policies are found by their names in
+an account, or by their unique ids. A name or id from a client may have any length, so a lookup first checks that it
+fits in the key of a row.
 """
 
 import struct
@@ -13,12 +14,12 @@ from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, Ma
 from metaraft.rows.schema import Kind, Reader, successor, user_id_key, user_key
 
 NAME_BYTES_MAX = 255
-"""Longest part of a row's key: more than any name or id may have."""
+"""Limit of a name or id in the key of a row. No valid name or id is longer."""
 
 type AnyEntity = User | Group | Role | ManagedPolicy
 
 type Identity = User | Group | Role
-"""What policies can be attached to, or be inline in."""
+"""An entity that can have attached and inline policies."""
 
 
 class AccountCounts(msgspec.Struct, array_like=True):
@@ -75,7 +76,7 @@ def members_key(group_id: str) -> bytes:
 
 
 def uses_key(policy_id: str, *, boundary: bool) -> bytes:
-    """Prefix of the rows that list what a policy is attached to, or the permissions boundary of."""
+    """Prefix of the rows that list the identities with this policy attached, or with it as their `boundary`."""
     return bytes([Kind.POLICY_USE]) + policy_id.encode() + (b"\x00b" if boundary else b"\x00a")
 
 
@@ -128,7 +129,7 @@ def account_of(entity: AnyEntity) -> str:
 
 
 def entity_of(entity: AnyEntity) -> Entity:
-    """The entity by its name."""
+    """The `Entity` that names this user, group, role or policy."""
     return Entity(kind_of(entity), account_of(entity), entity.name)
 
 
@@ -138,7 +139,7 @@ def is_possible(*names: str) -> bool:
 
 
 def find_entity(rows: Reader, entity: Entity) -> AnyEntity | None:
-    """The entity with that name. A root user is found only without an account."""
+    """The entity with that name. A root user is found only if `entity.account` is empty."""
     if entity.kind == "user":
         row = rows.get(user_key(entity.name)) if is_possible(entity.name) else None
         user = None if row is None else decode_user(row)

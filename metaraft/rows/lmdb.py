@@ -26,7 +26,7 @@ LMDB_MAJOR = 1
 DATA_FILE = "data.mdb"
 
 _MAP_BYTES_MIN = GIB
-"""Less address space is not worth opening a growing database with (chosen)."""
+"""Smallest address space that is worth opening a growing database with (chosen)."""
 
 _SHORT_WRITE = -30772
 """MDB_SHORT_WRITE of LMDB 1.0 (lmdb.h): the disk took some of the bytes, and then was full."""
@@ -69,8 +69,11 @@ def translated(error: lmdb.Error, path: object) -> Corrupt | OSError:
 
 
 def open_environment(directory: Path, map_bytes: int, *, create: bool) -> lmdb.Environment:
-    """Open a database for writing, with as much address space as is available, up to `map_bytes`: on many ARM boards a
-    process has 512 GiB, and `ulimit -v` may leave less. Raises Refused (NoAddressSpace), Corrupt, OSError."""
+    """Open a database for writing, with as much address space as is available, up to `map_bytes`.
+
+    On many ARM boards a process has only 512 GiB of address space, and `ulimit -v` may leave less. Raises Refused
+    (NoAddressSpace), Corrupt, OSError.
+    """
     size = map_bytes
     while True:
         try:
@@ -97,9 +100,11 @@ def open_environment(directory: Path, map_bytes: int, *, create: bool) -> lmdb.E
 
 
 def checked_rows(txn: _Transaction, place: bytes = b"") -> Iterator[tuple[bytes, bytes, bytes]]:
-    """Every row from `place` on, as (key, stored bytes, value), each also looked up by its key. The lookup detects what
-    a scan cannot: a row that is not found any more, because a page of the tree above it is damaged. Raises Corrupt
-    (RowRot, StoreRot)."""
+    """Yield every row from the key `place` on, as (key, stored bytes, value). Raises Corrupt (RowRot, StoreRot).
+
+    Each row is also looked up by its key. The lookup detects damage that a scan misses: a damaged page higher in the
+    tree can hide a row from lookups.
+    """
     cursor = txn.cursor()
     if not cursor.set_range(place):
         return

@@ -39,7 +39,7 @@ decode_part_chunks = msgspec.msgpack.Decoder(tuple[ChunkRef, ...]).decode
 
 
 def access_revision(rows: Reader) -> int:
-    """How often the rules about access have changed; 0: unknown."""
+    """The access revision, which counts the changes of access rules. 0 means unknown."""
     row = rows.get(STATE_KEY)
     return 0 if row is None else _decode_state(row).access_revision
 
@@ -100,7 +100,7 @@ def registered_disks(rows: Reader) -> frozenset[bytes]:
 
 
 def chunk_schemes(rows: Reader, space: int) -> list[bytes]:
-    """The schemes that chunk rows exist under, as in their keys: one seek for each."""
+    """The schemes that have chunk rows, encoded as in the keys of these rows. Costs one seek per scheme."""
     start = space_key(space, Kind.CHUNK)
     stop = successor(start)
     size = len(start) + SCHEME_BYTES

@@ -1,5 +1,5 @@
-"""Rows in memory, for tests and for the simulator. The set hash is the same as that of the LMDB store, to compare the
-two."""
+"""Rows in memory, for tests and for the simulator. Equal rows have the same set hash here and in the LMDB store, so the
+two stores can be compared."""
 
 import bisect
 from collections.abc import Iterator

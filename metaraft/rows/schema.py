@@ -46,7 +46,7 @@ Rules:
 * No row grows with the number of keys.
 * A stored value ends with the CRC32C of key and value.
 * The **set hash** is the sum, modulo 2**128, of `row_hash` over all rows except LOCAL ones.
-* A change of any of this needs a new `SCHEMA`.
+* A change to any of these formats or rules needs a new `SCHEMA`.
 """
 
 import enum
@@ -121,7 +121,7 @@ class Kind(enum.IntEnum):
 
 class State(msgspec.Struct, array_like=True):
     """Cluster-wide state. `turn` counts the log entries that have stored results. `access_revision` rises with each
-    change of who may do what; at level 1 it is 0: unknown."""
+    change of access rules. At level 1 the access revision is 0, which means unknown."""
 
     state_time_ms: int = 0
     turn: int = 0
@@ -156,7 +156,7 @@ class Name(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PartRows(msgspec.Struct, frozen=True, array_like=True):
-    """Parts stored in rows of their own, by ascending numbers; None: all parts of the upload."""
+    """Names parts of an upload that have rows of their own. `numbers` ascend, and None means all parts."""
 
     upload_id: bytes
     numbers: tuple[int, ...] | None = None
@@ -174,8 +174,11 @@ class Trash(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Assembly(msgspec.Struct, frozen=True, array_like=True):
-    """The parts of a completed upload: how many versions reference them (never 0), and how the first of these was
-    created. `bucket_id`: the bucket of all these versions; 0 if there is one version, or more than one bucket."""
+    """Counts the versions that reference the parts of a completed upload. `count` is never 0.
+
+    `revision`, `existed` and `versioning` describe how the first of these versions was created. `bucket_id` is the
+    bucket that has all the versions. It is 0 if there is only one version, or if the versions are in several buckets.
+    """
 
     count: int
     revision: int
@@ -187,8 +190,8 @@ class Assembly(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Conversion(msgspec.Struct, frozen=True, array_like=True):
-    """The versions or uploads in [start, stop), some of whose parts may have another scheme than their bucket. The
-    parts of the first one are done up to the number `part`."""
+    """A range [start, stop) of version rows or upload rows whose parts may have another scheme than their bucket. In
+    the first row of the range, the parts up to the number `part` are already converted."""
 
     start: bytes
     stop: bytes
@@ -247,7 +250,7 @@ def space_key(space: int, kind: Kind = Kind.SPACE) -> bytes:
 
 
 def bucket_key(space: int, bucket_id: int, kind: Kind = Kind.BUCKET) -> bytes:
-    """Key of a bucket's row or usage, or (VERSION, UPLOAD, ...) prefix of the keys of its rows."""
+    """Key of a bucket's row or of its usage row. For VERSION, UPLOAD and similar kinds, the prefix of its rows."""
     return _BUCKET.pack(kind, space, bucket_id)
 
 
@@ -342,7 +345,7 @@ def trash_key(space: int, revision: int) -> bytes:
 
 
 def conversion_key(space: int, bucket_id: int, number: int) -> bytes:
-    """Key of a conversion in a bucket; those with low numbers come first."""
+    """Key of a conversion in a bucket. Conversions with low numbers sort first."""
     return bucket_key(space, bucket_id, Kind.CONVERSION) + _REVISION.pack(number)
 
 

@@ -1,5 +1,7 @@
-"""Compares the rows of access control with each other in a snapshot: each user, group, role, policy and access key has
-its names, members, uses and documents, and there are no others. Pure reads.
+"""Checks that the rows of access control in a snapshot are consistent. Pure reads.
+
+Each user, group, role, policy and access key must have its rows for names, members, uses and documents. No other such
+rows may exist.
 """
 
 from collections import Counter
@@ -96,7 +98,7 @@ class _Expected:
         self._uses[policy_id, boundary] += 1
 
     def differences(self, rows: Reader) -> Iterator[str]:
-        """What is different in the stored rows."""
+        """Describe each difference between the stored rows and the expected rows."""
         self.rows |= {account_key(account): _encode(counts) for account, counts in self._accounts.items()}
         stored = {key: value for kind in _NAMES for key, value in _scan(rows, kind)}
         for key in sorted(stored.keys() | self.rows.keys()):

@@ -1,4 +1,4 @@
-"""The snapshot file of a backup: the metadata of a cluster at one index of its log, verifiable by itself.
+"""The backup file: the metadata of a cluster at one index of its log. The file has all that is needed to verify it.
 
     the database, as LMDB copied it | footer of 4,096 bytes
 
@@ -7,8 +7,8 @@
 All numbers are big-endian. The manifest is at the end, so that LMDB can open the database in place, without space for a
 second copy.
 
-A file is used only after every byte was verified: the footer against its own BLAKE3, the database against the footer's,
-each row against its checksum, and all rows against the set hash.
+A file is used only after every byte was verified: the footer against its own BLAKE3, the database against the BLAKE3 in
+the manifest, each row against its checksum, and all rows against the set hash.
 """
 
 import os
@@ -50,9 +50,11 @@ _decode_key = msgspec.msgpack.Decoder(AccessKey).decode
 
 
 class Manifest(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What a file contains: the rows of cluster `cluster_id` after entry `index` of its log, of `term`, was applied.
-    `revision` is the newest of the default space; `size` and `blake3` (hex) are of the database; `rows` and `set_hash`
-    (hex) are of all replicated rows; `version` is that of the program that wrote the file."""
+    """Describes a backup: the rows of cluster `cluster_id` after the log entry `index` of `term` was applied.
+
+    `revision` is the newest revision of the default space. `size` and `blake3` (hex) describe the database. `rows` and
+    `set_hash` (hex) describe all replicated rows. `version` is the version of the program that wrote the file.
+    """
 
     cluster_id: str
     index: int
@@ -134,7 +136,7 @@ def check_bytes(file: Path, manifest: Manifest, on_bytes: OnBytes, sink: Callabl
 
 
 def finish(file: Path, snapshot: SnapshotInfo, version: str) -> Manifest:
-    """Append the footer to the snapshot in `file`, which was hashed, and sync it. Blocking. Raises as `verify`."""
+    """Append the footer to the already hashed snapshot in `file`, and sync the file. Blocking. Raises as `verify`."""
     found, _ = describe(file, snapshot.size, version)
     if (found.cluster_id, found.index, found.term) != (snapshot.cluster_id, snapshot.index, snapshot.term):
         raise _damaged(file, f"it ends at entry {found.index} of term {found.term}, not at {snapshot.index}")

@@ -2,15 +2,15 @@
 
     request: BackupRequest | empty response | [progress | data] ...
 
-The stream consists of records of eight bytes: the bytes written so far, at most once a second, so that neither end
-takes a slow snapshot for a stalled one; then `COPIED`, the length of a `SnapshotInfo`, the `SnapshotInfo`, and the
-snapshot.
+The stream begins with records of eight bytes, at most one a second. Each record has the number of bytes written so far,
+so that neither side mistakes a slow snapshot for a stalled one. Then follow `COPIED`, the length of a `SnapshotInfo`,
+the `SnapshotInfo`, and the snapshot.
 
-* Only one snapshot is created at a time, whatever it is for. It contains what is applied at that moment; a member that
-  has not applied `at_least` refuses.
-* The file is in the member's own folder. Its name is removed before the first byte is sent, and the file ends with the
-  transfer, however that ends. If the client disconnects, the snapshot is stopped.
-* Writing and sending each keep `limits.snapshot_bytes_per_s`.
+* A member creates only one snapshot at a time, whether for a backup or for a lagging member. The snapshot contains the
+  entries that are applied at that moment. A member that has not applied `at_least` refuses the request.
+* The file is in the member's own folder. It is unlinked before its first byte is sent, so it disappears when the
+  transfer ends for any reason. If the client disconnects, the member stops creating the snapshot.
+* Writing and sending are each throttled to `limits.snapshot_bytes_per_s`.
 """
 
 import os
@@ -32,7 +32,7 @@ from metaraft.snapshot.snapshot_file import SnapshotInfo, create_in_thread
 from metaraft.storage.database import Store
 
 BACKUP_FILE = "backup.mdb"
-"""A file that a killed process left is removed at the next start."""
+"""Temporary file of a backup. If a killed process leaves the file behind, the next start removes it."""
 
 PROGRESS_S = 1.0
 RECORD = struct.Struct(">Q")
@@ -73,7 +73,8 @@ class Backups:
         self._sending = True
         try:
             snapshot = await self._copy_and_send(stream)
-        except OSError as error:  # of the snapshot's own file; the database is read through a map
+        # Only the snapshot's own file causes this error: the database is read through a memory map.
+        except OSError as error:
             _log.warning("snapshot_failed", reason=str(error))
             raise Unavailable("CopyFailed", f"{self._name} could not create a snapshot: {error}") from error
         finally:

@@ -1,10 +1,12 @@
-"""A lagging member's side of a snapshot: fetches the leader's, verifies all of it, and ends the process to install it.
+"""Fetches the leader's snapshot for a lagging member, verifies all of it, and ends the process to install it.
 
-* It fetches when the leader's notes say that the log it needs was cut, and retries until it has a snapshot or needs
-  none any more. A transfer resumes if the leader has the same snapshot, but restarts after a full disk.
-* A snapshot is refused unless it goes beyond this member's log, has the expected BLAKE3, cluster and entry, and each
-  row is valid. After a refusal the leader is informed, so that it creates a new snapshot first.
-* Nothing of the member changes before the marker is written (`metaraft.snapshot.install`).
+* The member fetches a snapshot when a `LeaderNote` reports that the entries it needs were cut from the log. It retries
+  until it has a snapshot or does not need one. A transfer resumes if the leader still has the same snapshot, but
+  restarts after a full disk.
+* The member refuses a snapshot unless the snapshot goes beyond the member's log, has the expected BLAKE3, cluster and
+  entry, and has only valid rows. The member reports a refusal to the leader, which then creates a new snapshot.
+* A fetch changes nothing in the member's journal or database before the marker is written
+  (`metaraft.snapshot.install`).
 """
 
 import contextlib
@@ -32,7 +34,7 @@ PIECE_BYTES = 256 * 1024
 """Bytes per request: few enough for a slow link to respond within `CALL_S` (chosen)."""
 
 WRITE_BYTES = 4 * MIB
-"""Written and hashed at a time, in a thread."""
+"""Bytes that one call in a thread writes and hashes."""
 
 CALL_S = 10.0
 """Timeout of one call to the leader."""
@@ -40,7 +42,7 @@ CALL_S = 10.0
 RETRY_S = 1.0
 
 ALIVE_S = 10.0
-"""Interval at which the leader learns, while the snapshot is verified, that its log is still needed."""
+"""While the member verifies a snapshot, it sends a request at this interval so that the leader keeps its log."""
 
 _FULL = (*FULL, errno.EFBIG)
 
@@ -73,7 +75,7 @@ class SnapshotFetcher:
         self._leader = 0
         self._needed = trio.Event()
         self._partial: _Partial | None = None
-        self._refused = ""  # a corrupt snapshot, until a leader was informed of it
+        self._refused = ""  # BLAKE3 of a refused snapshot, until it was reported to a leader
 
     def set_needed(self, leader: int, *, needed: bool) -> None:
         """The leader reports whether this member needs a snapshot."""
@@ -111,7 +113,7 @@ class SnapshotFetcher:
         except (Corrupt, Refused):
             self._refused = snapshot.blake3
             raise
-        with contextlib.suppress(TrilithError):  # the leader also has a timeout for it
+        with contextlib.suppress(TrilithError):  # without this message the leader frees the snapshot by a timeout
             await self._ask(leader, Method.SNAPSHOT_DONE, encode(SnapshotPiece(snapshot.blake3)))
         if not self._needed.is_set():
             await self._drop()
@@ -177,8 +179,8 @@ class SnapshotFetcher:
             raise DiskFailed(f"{self._file} cannot be read: {error}") from error
 
     async def _to_disk(self, work: Callable[[], None]) -> None:
-        """Write or sync. On a full disk the fetched part is dropped: a failed write leaves unknown content, and a sync
-        that failed may succeed the next time without having written anything."""
+        """Write or sync. If the disk is full, drop what was fetched so far. A failed write leaves unknown content, and
+        a failed sync may succeed the next time without having written anything."""
         try:
             with _full_disk():
                 await trio.to_thread.run_sync(work)
@@ -210,7 +212,7 @@ class SnapshotFetcher:
 
 @contextlib.contextmanager
 def _full_disk() -> Iterator[None]:
-    """A full disk is no failure (DiskFailed) but Unavailable (NoRoom): the fetcher waits for free space."""
+    """Raise Unavailable (NoRoom) instead of DiskFailed for a full disk, so that the fetcher waits for free space."""
     with failing_disk():
         try:
             yield

@@ -3,11 +3,12 @@
     store/next.mdb    the snapshot: complete, verified and synced
     install           the marker: which snapshot to install, and so at which entry the journal restarts
 
-* The marker is the point of no return. Before, nothing has changed, and the next start removes `next.mdb`.
-* After that each start continues with the remaining steps, before it opens anything else: the journal restarts at the
-  snapshot's entry, the snapshot gets the database's name, the marker is removed. Each step is synced before the next.
-* Before the first step it is checked again, on disk, that the snapshot goes beyond the log: the process that wrote the
-  marker could still have acknowledged entries before it ended.
+* The marker is the point of no return. Without the marker nothing has changed, and the next start removes `next.mdb`.
+* With the marker, each start does the remaining steps before it opens anything else. It restarts the journal at the
+  snapshot's entry, renames the snapshot to the database's name, and removes the marker. Each step is synced before the
+  next.
+* Before the first step, the start checks again that the snapshot goes beyond the log on disk. The process that wrote
+  the marker may have acknowledged further entries before it ended.
 """
 
 from pathlib import Path
@@ -27,7 +28,7 @@ NEXT_FILE = "next.mdb"
 LOCK_FILE = "lock.mdb"
 _NEW = ".new"
 _KEY = b"install"
-"""Covered by the marker's checksum, besides its content."""
+"""The key that the marker's checksum covers together with the marker's content."""
 
 _log = get_logger("metaraft")
 _encode = msgspec.msgpack.Encoder().encode
@@ -44,15 +45,15 @@ def next_file(member: Path) -> Path:
 
 
 def require_beyond(snapshot: SnapshotInfo, journal: Journal) -> None:
-    """Raises Refused (NotBeyondLog) unless a snapshot goes beyond all that this member may have acknowledged."""
+    """Raises Refused (NotBeyondLog) unless the snapshot goes beyond all entries this member may have acknowledged."""
     if snapshot.index <= journal.last_index:
         message = f"the snapshot ends at entry {snapshot.index}, and this member's log at {journal.last_index}"
         raise Refused("NotBeyondLog", message)
 
 
 def mark(member: Path, snapshot: SnapshotInfo, journal: Journal, disk: Disk) -> None:
-    """Write the marker for the synced snapshot in `next_file`. Blocking; then end the process. Raises as
-    `require_beyond`; OSError."""
+    """Write the marker for the synced snapshot in `next_file`. The caller must then end the process. Blocking. Raises
+    as `require_beyond`; OSError."""
     require_beyond(snapshot, journal)
     marker = member / MARKER_FILE
     new = member / (MARKER_FILE + _NEW)
@@ -93,7 +94,7 @@ def finish(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
         journal.sync()
     names = _names(disk, member / "store")
     if NEXT_FILE in names:
-        if LOCK_FILE in names:  # of the replaced database, which a direct reader may still have open
+        if LOCK_FILE in names:  # belongs to the old database, which a direct reader may still have open
             disk.unlink(member / "store" / LOCK_FILE)
         disk.rename(next_file(member), member / "store" / DATA_FILE)
         disk.sync_directory(member / "store")
@@ -106,7 +107,7 @@ def finish(member: Path, journal: Journal, disk: Disk) -> SnapshotInfo | None:
 
 
 def _journal_restarted(journal: Journal, snapshot: SnapshotInfo) -> bool:
-    """Whether an earlier start, which was interrupted later, has restarted the journal."""
+    """Whether an earlier start restarted the journal before that start was interrupted."""
     found = (journal.first_index, journal.last_index, journal.term_at(snapshot.index))
     return found == (snapshot.index, snapshot.index, snapshot.term)
 

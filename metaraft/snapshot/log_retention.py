@@ -1,7 +1,7 @@
 """How much of its log a leader must keep for members that install a snapshot. Pure.
 
-For each slot that uses a snapshot, no entry after it is cut, until the slot has what follows, or was silent for a
-while.
+For each slot that uses a snapshot, the leader keeps the entries after that snapshot. It keeps them until the slot has
+caught up to the snapshot, or has been silent for `KEEP_S`.
 """
 
 from collections.abc import Callable

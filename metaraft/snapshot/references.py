@@ -1,12 +1,13 @@
 """Compares the reference counts and usage counters of a snapshot with the rows that they count. Pure reads.
 
-A snapshot has the rows of one log index, so a difference is a fault and never a change in progress. The references to a
-chunk are those of versions, of parts (of uploads, and of the objects completed from them), and of the trash, which
-keeps its references until the steward removes them.
+A snapshot has the rows of one log index, so a difference is always a fault and never a change in progress. Three kinds
+of rows reference chunks: versions, parts (of uploads and of completed objects), and trash rows. A trash row keeps its
+references until the steward removes them.
 
-Memory does not grow with the number of chunks. Each chunk belongs to a group by the first bytes of its id, and has a
-weight from the next ones, which are a hash. The counts times weights of a group's chunks must add up to the weights of
-its references. Only the chunks of groups with another sum are counted one by one, some groups at a time.
+Memory does not grow with the number of chunks. The first bytes of a chunk's id select a group, and the next bytes,
+which are a hash, are the chunk's weight. In each group, the sum of count times weight over the chunk rows must equal
+the sum of the weights over all references. Only in groups where the sums differ are the chunks counted one by one, a
+few groups at a time.
 """
 
 from collections import Counter
@@ -32,7 +33,7 @@ from metaraft.rows.schema import (
 from metaraft.snapshot.access_references import wrong_access_rows
 
 NAMED_MAX = 100_000
-"""Chunks in the result (chosen: some 20 MB); all are counted."""
+"""The most wrong chunks that the result lists (chosen: some 20 MB). The result still counts all of them."""
 
 _AT_ONCE_MAX = 1_000_000
 """Chunks that are counted one by one in one pass over the rows (chosen: some 200 MB)."""
@@ -47,7 +48,7 @@ _decode_usage = msgspec.msgpack.Decoder(Usage).decode
 
 
 class ChunkCount(msgspec.Struct, frozen=True):
-    """A chunk (id in hex) with `found` references, whose row counts `stored`; None: it has no row."""
+    """A chunk (id in hex) with `found` references, while its row counts `stored`. `stored` is None without a row."""
 
     scheme: Scheme
     chunk_id: str
@@ -56,7 +57,8 @@ class ChunkCount(msgspec.Struct, frozen=True):
 
 
 class UsageCount(msgspec.Struct, frozen=True):
-    """The usage of a bucket, or (`bucket` empty) of an owner: as its versions have it, and as stored."""
+    """The usage of a bucket, or of an owner if `bucket` is empty. `found` is the sum over the versions, and `stored` is
+    the value of the counter."""
 
     bucket: str
     owner: str
@@ -65,8 +67,8 @@ class UsageCount(msgspec.Struct, frozen=True):
 
 
 class WrongCounters(msgspec.Struct):
-    """All counters that are wrong, and the number of chunks with wrong ones, of which `chunks` names the first.
-    `access` describes wrong rows of access control."""
+    """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
+    first of these chunks. `access` describes wrong rows of access control."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -161,7 +163,7 @@ class _UsageSums:
             total[1] += 1
 
     def differences(self, rows: Reader, space: int) -> Iterator[UsageCount]:
-        """The rows with other sums. A usage of 0 has no row."""
+        """The usage rows that differ from the sums. A usage of 0 has no row."""
         sizes: Counter[bytes] = Counter()
         objects: Counter[bytes] = Counter()
         for (bucket, owner), (size, count) in self._sums.items():

@@ -1,16 +1,18 @@
-"""Creates the members of a new cluster from a snapshot file: with the rows of the old cluster, and a new log.
+"""Creates the members of a new cluster from a backup file. They get the rows of the old cluster and a new log.
 
-* All members are created from the same file by the same pure steps, so all have equal rows. Their journals are new: a
-  restore restarts the log, and no row refers to a place in it. They begin at entry 2, so that an empty member that
-  replaces one of them later can never be sent the log from entry 1: it fetches a snapshot.
-* Revisions jump far above any that the old cluster may have issued after the snapshot (`REVISIONS_AHEAD`). So version
-  ids, cursors and `seen` values from that time can never be valid here, and older version ids stay valid.
-* The horizon stays: an acknowledgement is compared with it only if its writer has read a revision of the new cluster.
-  An adopted daemon gets such a revision before it deletes anything, and counts all its chunks as seen at that revision:
-  it deletes a chunk only when the horizon has passed the moment of the restore.
-* State time continues from the rows' by its usual rule: the first leader starts at its wall clock, if that is ahead.
-* The slots belong to the new members. The steward's lease is removed: otherwise the next one would have to wait for it
-  to expire. Results kept for repeated commands stay: a client that repeats one gets the result that it may have had.
+* All members are created from the same file by the same pure steps, so they have equal rows. Their journals are new,
+  which is safe because no row refers to a position in the log. The journals begin at entry 2. So an empty member that
+  later replaces one of these members can never receive the log from entry 1, and must fetch a snapshot.
+* Revisions jump far above any revision that the old cluster may have issued after the backup (`REVISIONS_AHEAD`). So
+  the version ids, cursors and `seen` values that were issued after the backup are never valid in the new cluster. Older
+  version ids stay valid.
+* The horizon stays, because an acknowledgement is compared with the horizon only if its writer has read a revision of
+  the new cluster. An adopted daemon receives such a revision before it deletes anything, and counts all its chunks as
+  seen at that revision. So the daemon deletes a chunk only after the horizon has passed the moment of the restore.
+* State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
+  clock, if that clock is ahead.
+* The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
+  lease to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
 """
 
 import contextlib
@@ -37,7 +39,7 @@ _decode_space = msgspec.msgpack.Decoder(Space).decode
 
 def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
     """Create the journal and database of one member of a restored cluster. Blocking. Raises Refused (MemberExists,
-    NoRoom, NotASnapshot, SnapshotFormat), Corrupt (SnapshotDamaged), OSError; there is no member then."""
+    NoRoom, NotASnapshot, SnapshotFormat), Corrupt (SnapshotDamaged), OSError. After an error no member is created."""
     manifest = read_manifest(file)
 
     def lay(target: Path) -> None:

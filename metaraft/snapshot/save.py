@@ -1,11 +1,12 @@
-"""Saves a snapshot file of a running cluster, with all writes acknowledged before, and verifies it.
+"""Saves a backup file of a running cluster and verifies it. The file has all writes acknowledged before the call.
 
-* First the leader returns the index that the snapshot must contain (a linearizable read of the index alone), so no
-  write acknowledged by then can be missing, whichever member sends the snapshot. Followers go first: the leader serves
-  clients.
-* The file has a temporary name until every byte and row was verified from the disk, and is durable under its own name
-  when this returns. An existing file stays, unless it is to be replaced.
-* If a member fails, refuses, or sends something invalid, the next one is tried. Only local errors (a full disk) end it.
+* First the leader returns the log index that the backup must contain, by a linearizable read of that index alone. So no
+  write acknowledged by then can be missing, whichever member sends the snapshot. Followers are tried first, because the
+  leader serves clients.
+* The file has a temporary name until every byte and row was read back from the disk and verified. When `save` returns,
+  the file is durable under its final name. An existing file is kept unless `replace` is set.
+* If a member fails, refuses, or sends something invalid, the next member is tried. Only a local error, such as a full
+  disk, ends the save at once.
 """
 
 import contextlib
@@ -38,11 +39,11 @@ CATCH_UP_S = 10.0
 """Timeout for all members together to reach the leader's index (chosen); they do within a second."""
 
 FOLLOWERS_S = 2.0
-"""How long only followers are tried, while they merely lag (chosen)."""
+"""How long only followers are tried, if their only problem is that they lag (chosen)."""
 
 _RETRY_CODES = ("NotThereYet", "CopyUnderWay")
 _PAUSE_S = 0.1
-_BLOCK_BYTES = 512  # stat(2), whatever the file system's are
+_BLOCK_BYTES = 512  # the unit of st_blocks in stat(2), whatever the block size of the file system
 _PIECE_BYTES = MIB
 _COPIED_BYTES_MAX = 64 * 1024
 _decode_snapshot = msgspec.msgpack.Decoder(SnapshotInfo).decode
@@ -53,13 +54,13 @@ class NoSpaceHere(Refused):
 
 
 class Watcher:
-    """Receives the progress of a save. This one ignores it."""
+    """Receives the progress of a save. This base class ignores the progress."""
 
     def step(self, what: str, total: int | None) -> None:
-        """A step begins, over so many bytes."""
+        """A step begins. `total` is its number of bytes, if that is known."""
 
     def moved(self, count: int) -> None:
-        """So many more bytes are done."""
+        """The current step has processed `count` more bytes."""
 
     def passed_over(self, member: str, error: TrilithError) -> None:
         """A member could not send a snapshot."""
@@ -83,7 +84,7 @@ def save(config: Config, me: NodeIdentity, file: Path, *, replace: bool, watcher
 
 @contextlib.contextmanager
 def _open_partial(partial: Path) -> Iterator[int]:
-    """The file being written, locked by this process, and removed afterwards if the name is still its own."""
+    """Open and lock the temporary file. Afterwards the file is removed, unless it has been renamed."""
     try:
         descriptor = lock_file(partial)
     except BlockingIOError:
@@ -95,7 +96,7 @@ def _open_partial(partial: Path) -> Iterator[int]:
             if is_named(partial, descriptor):
                 partial.unlink()
     finally:
-        os.close(descriptor)  # only now: without the lock another process may take the name
+        os.close(descriptor)  # only after the unlink: without the lock another process may take the name
 
 
 @dataclass
@@ -150,7 +151,7 @@ class _Save:
         return [members[status.slot] for status in there]
 
     def _finish(self, snapshot: SnapshotInfo, at_least: int) -> Manifest:
-        """Turn the received bytes, read back from the disk, into a snapshot file, and verify that too."""
+        """Verify the received rows, append the footer, and verify the whole backup file by reading it back."""
         if snapshot.cluster_id != self.config.cluster_id or snapshot.index < at_least:
             raise damaged(self.partial, f"it ends at entry {snapshot.index} of cluster {snapshot.cluster_id}")
         self.watcher.step("checking rows", None)

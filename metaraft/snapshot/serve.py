@@ -1,10 +1,12 @@
-"""The leader's side of a snapshot: creates one of its database when a member lags too far for the log, and serves it.
+"""Serves snapshots from the leader. The leader creates a snapshot when a member needs entries that the log has cut.
 
 * Only one snapshot exists at a time. It is created and sent at a limited rate, which all members that fetch it share.
-* It is served again as long as the log continues where it ends, and until a member finds it corrupt: the file may
-  become corrupt on disk, and be offered forever. (The next one has the same BLAKE3 if nothing was written.)
-* From its start until all members that use it have installed it, or were silent for a while, the log is kept from its
-  index on (`hold`), because they continue there.
+* The same snapshot is served again as long as the log has the entries after it, unless a member finds the snapshot
+  corrupt. Without that exception, a file that became corrupt on disk would be offered forever. (The next snapshot has
+  the same BLAKE3 if nothing was written in between.)
+* The leader keeps its log from the snapshot's index on (`hold`), because members continue at that index. The hold
+  begins when the creation starts. It ends when each member that uses the snapshot has installed it or has been silent
+  for a while.
 * The file is removed when no member fetches it any more, and at the start of the process.
 """
 
@@ -76,7 +78,7 @@ class SnapshotServer:
 
     @property
     def hold(self) -> int | None:
-        """The index to keep the log from for users of a snapshot. None: no user, or another member leads."""
+        """The index from which to keep the log. None if no member uses a snapshot, or if another member leads."""
         return self._retention.lowest(trio.current_time(), self._match) if self._leads() else None
 
     async def run(self) -> NoReturn:
@@ -121,13 +123,13 @@ class SnapshotServer:
             raise Unavailable("CopyNotNeeded", message, retry_after_s=1.0)
         if not self._wanted:
             self._wanted, self._from = True, self._store.applied
-            self._changed.set()  # not while it is created: `run` would then look for its users at once
+            self._changed.set()  # not during a creation: `run` would check for users as soon as it ends
         self._retention.use(slot, self._from, now)
         self._requested_at[slot] = now
         raise Unavailable("CopyUnderWay", "the snapshot is being created", retry_after_s=1.0)
 
     async def read(self, request: Request) -> bytes:
-        """SNAPSHOT_READ. Responses are delayed so that all pieces together keep `limits.snapshot_bytes_per_s`."""
+        """SNAPSHOT_READ. Responses are delayed to keep their total rate within `limits.snapshot_bytes_per_s`."""
         slot, piece = self._slot_of(request), request.decoded(decode_snapshot_piece, _BAD_REQUEST)
         snapshot = self._snapshot
         if snapshot is None or snapshot.blake3 != piece.blake3:
@@ -172,7 +174,8 @@ class SnapshotServer:
             snapshot = await create_in_thread(
                 self._store, self._file, bytes_per_s=self._limits.snapshot_bytes_per_s, meanwhile=trio.sleep_forever
             )
-        except (Unavailable, OSError) as error:  # of the snapshot's own file; the database is read through a map
+        # Only the snapshot's own file causes these errors: the database is read through a memory map.
+        except (Unavailable, OSError) as error:
             self._failure = trio.current_time(), f"a snapshot could not be created: {error}"
             _log.warning("snapshot_failed", reason=str(error))
             return

@@ -1,10 +1,10 @@
 """Creates a snapshot of the open database in one file, at a limited rate, and verifies such a file.
 
-* LMDB's own compacting copy writes it from one read transaction: the rows of one index, while commits go on. The engine
-  writes into a pipe without holding the interpreter lock; here the data is read, hashed, written and synced piece by
-  piece, so that no more than a few MiB wait for the disk when a journal must be synced.
-* Meanwhile no page that the transaction can see is reused, so the database grows by all that is written. Therefore the
-  rate must not be too low, and a snapshot starts only if twice its size is free.
+* LMDB's compacting copy writes the snapshot from one read transaction. So the snapshot has the rows of one index, while
+  commits continue. LMDB writes into a pipe without holding the interpreter lock. This module reads, hashes, writes and
+  syncs the data piece by piece, so that the sync of a journal never waits behind more than a few MiB.
+* During the copy LMDB reuses no page that the transaction can see, so the database grows with every write. Therefore
+  the rate must not be too low, and a snapshot starts only if twice its size is free.
 * The file is complete and synced when `create_snapshot` returns, and is removed if it fails.
 * The receiver verifies all of it: the BLAKE3 of the bytes as it writes them, and the rows by `verify_snapshot`.
 
@@ -34,10 +34,10 @@ from metaraft.storage.database import Store
 from metaraft.storage.inspect import Stored, check_cluster, walk_rows
 
 PIECE_BYTES = MIB
-"""Copied between two checks of the rate. A pipe holds as much (pipe(7): the most without privileges)."""
+"""Bytes copied between two checks of the rate. This is the largest size of an unprivileged pipe (pipe(7))."""
 
 SYNC_BYTES = 4 * MIB
-"""Written between two syncs: the sync of a journal waits for no more than this (chosen)."""
+"""Bytes written between two syncs, and so the most that the sync of a journal must wait for (chosen)."""
 
 ROOM_FACTOR = 2
 """A snapshot needs this multiple of the database's size free on its disk."""
@@ -70,7 +70,7 @@ def create_snapshot(store: Store, file: Path, *, bytes_per_s: int, stop: threadi
             try:
                 sink.drain(ours)
             finally:
-                os.close(ours)  # makes an engine that still writes fail, and end
+                os.close(ours)  # if LMDB is still writing, its write fails and its thread ends
             stored = copying.result()
         sink.sync()
         sync_directory(file.parent)
@@ -85,7 +85,7 @@ def create_snapshot(store: Store, file: Path, *, bytes_per_s: int, stop: threadi
 async def create_in_thread(
     store: Store, file: Path, *, bytes_per_s: int, meanwhile: Callable[[], Awaitable[object]]
 ) -> SnapshotInfo:
-    """`create_snapshot` in a thread, while `meanwhile` runs; when that ends, the snapshot is stopped."""
+    """Run `create_snapshot` in a thread, and `meanwhile` beside it. When `meanwhile` ends, the snapshot is stopped."""
     stop = threading.Event()
 
     async def stop_after() -> None:
@@ -99,7 +99,7 @@ async def create_in_thread(
 
 
 async def run_beside[T](background: Callable[[], Awaitable[object]], work: Callable[[], Awaitable[T]]) -> T:
-    """Run `work`, and `background` until that ends. Errors of `work` are raised as they are, not in a group."""
+    """Run `work`, and run `background` until `work` ends. Errors of `work` are raised as they are, not in a group."""
     done: T | TrilithError | OSError
     async with trio.open_nursery() as nursery:
         nursery.start_soon(background)
@@ -114,9 +114,9 @@ async def run_beside[T](background: Callable[[], Awaitable[object]], work: Calla
 
 
 def verify_snapshot(file: Path, snapshot: SnapshotInfo) -> None:
-    """Verify that `file` is the snapshot that `snapshot` describes, to its last row. Blocking, and slow. The BLAKE3 of
-    its bytes must be compared as they are written. Raises Refused (WrongStore), Corrupt (CopyDamaged, RowRot, StoreRot,
-    SetHashWrong), OSError."""
+    """Verify every row of `file`, and that the file is the one that `snapshot` describes. Blocking, and slow. The
+    caller must compare the BLAKE3 as it writes the bytes. Raises Refused (WrongStore), Corrupt (CopyDamaged, RowRot,
+    StoreRot, SetHashWrong), OSError."""
     size = file.stat().st_size
     if size != snapshot.size:
         raise damaged(file, f"it has {size} bytes, not {snapshot.size}")
@@ -169,7 +169,7 @@ class FileSink:
 
     @property
     def blake3(self) -> str:
-        """Of all written bytes, hexadecimal."""
+        """The BLAKE3 of all written bytes, in hexadecimal."""
         return self._hasher.hexdigest()
 
     def write(self, data: memoryview | bytes) -> None:

@@ -108,7 +108,7 @@ def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -
 
 
 def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result:
-    """Change the scheme of new chunks, and begin to convert the others."""
+    """Change the scheme of new chunks, and start the conversion of the bucket's existing chunks."""
     reason = _invalid_scheme(command.scheme)
     if reason is not None:
         return refused("InvalidScheme", reason)
@@ -118,7 +118,7 @@ def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result
     for number, kind in ((REVISION_MAX - 1, Kind.VERSION), (REVISION_MAX, Kind.UPLOAD)):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)
         row_key = conversion_key(bucket.space, bucket.bucket_id, number)
-        counters.rows.put(row_key, encode_row(Conversion(start, successor(start))))  # an earlier one begins again
+        counters.rows.put(row_key, encode_row(Conversion(start, successor(start))))  # restarts a conversion in progress
     return Done(counters.revise(bucket.space))
 
 

@@ -1,25 +1,27 @@
 """Chunk rows: reference counts, holders, and the marking of garbage. Pure: see `metaraft.state.machine`.
 
-Rules (they decide which replicas may be deleted; the chunk daemons enforce the other half with their `seen`):
-* A new reference to a chunk needs acknowledgements of the same request from W registered disks, none with a `seen`
-  below the horizon. Otherwise the command is refused with PutAgain, without effect.
-* The disks of the request are merged into the row's holders. If the chunk is marked as garbage, they replace the
-  holders, whose replicas may be deleted already. Disks that are no longer registered are dropped
-  (`metaraft.state.disks`).
+These rules decide which replicas may be deleted. The chunk daemons enforce the other half with their `seen` revisions.
+* A new reference to a chunk needs acknowledgements of the same request from W registered disks. No acknowledgement may
+  have a `seen` below the horizon. Otherwise the command is refused with PutAgain, and has no effect.
+* The disks of the request are added to the row's holders. If the chunk is marked as garbage, these disks replace the
+  holders instead, because the old holders may already have deleted their replicas. Holders that are not registered are
+  dropped (`metaraft.state.disks`).
 * A count rises in the command that adds the reference, and falls later (`metaraft.state.trash`). A chunk whose count
   falls to 0 keeps its row and gets a ZERO row, which sorts by the revision of that moment. `mark_garbage` with horizon
   z marks chunks with `zero_since < z` and raises the horizon to z in the same transaction.
-* References move between the rows of two schemes in one command, and the holders with them (`move_references`). So a
-  disk that a row names after it was named before, and had not been told to delete the chunk.
+* One command moves references from the row of one scheme to the row of another, together with the holders
+  (`move_references`). So each disk that the new row gains was a holder before, and has not been asked to delete the
+  chunk.
 * A disk has one file for a chunk id under all schemes. So a chunk must not be deleted from a disk that is a holder in
   the row of another scheme, unless that row is garbage too.
-* Every `mark_garbage` reports a garbage chunk until its last holder is dropped, which deletes the row. So the steward
-  gets a chunk again that it could not delete.
-* `DropSurplus` removes a holder only while the disks that keep the chunk are holders themselves. The file becomes an
-  orphan, which the disk deletes under the horizon, like any other (`api.steward.orphans`).
-* `DropHolder` carries the horizon under which the disk deleted the chunk, and has an effect only if the chunk was not
-  referenced since: a reference after that horizon came with newer acknowledgements, for replicas that the disks kept or
-  received again; and if its count has fallen to 0 again, `zero_since` is not below that horizon.
+* Every `mark_garbage` reports a garbage chunk until its last holder is dropped, which deletes the row. So if the
+  steward fails to delete a chunk, the next `mark_garbage` reports the chunk again.
+* `DropSurplus` removes a holder only while the disks that keep the chunk are holders themselves. The removed replica
+  becomes an orphan, which the disk deletes under the horizon like any other orphan (`api.steward.orphans`).
+* `DropHolder` carries the horizon under which the disk deleted the chunk. The command has an effect only if the chunk
+  has not been referenced since that horizon. A later reference came with newer acknowledgements, so the disks have kept
+  their replicas or received them again. If the count has fallen to 0 again since then, `zero_since` is at or above that
+  horizon, so the command still has no effect.
 """
 
 from collections import Counter
@@ -174,8 +176,8 @@ def count_references(parts: Iterable[Part]) -> Counter[tuple[bytes, bytes]]:
 
 
 def remove_references(counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int]) -> None:
-    """Remove references, counted by (scheme, chunk id). Chunks left without any may be marked as garbage by a horizon
-    above `revision`."""
+    """Remove references, counted by (scheme, chunk id). A chunk that loses its last reference may be marked as garbage
+    once the horizon is above `revision`."""
     for (scheme, chunk_id), count in counts.items():
         key = chunk_key(space, scheme, chunk_id)
         chunk = _read(counters, key)
@@ -191,11 +193,11 @@ def remove_references(counters: Counters, space: int, revision: int, counts: Map
 def move_references(
     counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int], scheme: Scheme
 ) -> bool:
-    """Count references, given by (scheme, chunk id), under another scheme. Returns whether a chunk has fewer replicas
-    than that requires.
+    """Move references, counted by (scheme, chunk id), to `scheme`. Returns whether any chunk has fewer replicas than
+    `scheme` requires.
 
-    The chunks stay where they are: the holders are added to those of the row under the new scheme, or replace them if
-    that row is marked as garbage. The row under the old scheme is left like one whose references were deleted.
+    The replicas stay on their disks. The holders of the old row are added to the holders of the new row, or replace
+    them if the new row is marked as garbage. The old row changes as if its references had been deleted.
     """
     key_scheme = scheme_bytes(scheme)
     lacking = False
@@ -302,7 +304,7 @@ def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
 
 
 def _is_garbage_since(chunk: Chunk, horizon: int) -> bool:
-    """Whether a chunk is garbage and has had no reference since before `horizon`."""
+    """Whether a chunk is marked as garbage and lost its last reference before `horizon`."""
     return chunk.garbage and chunk.zero_since is not None and chunk.zero_since < horizon
 
 
@@ -316,7 +318,7 @@ def _remove(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, chun
 
 
 def mark_garbage(counters: Counters, space: int, command: MarkGarbage) -> Result:
-    """Raise the horizon, and mark chunks as garbage that have had no reference since before it."""
+    """Raise the horizon, and mark the chunks as garbage that lost their last reference before the horizon."""
     newest = counters.revision(space)
     if command.horizon > newest:
         return refused("HorizonTooNew", f"horizon {command.horizon} is above the newest revision {newest}")

@@ -1,13 +1,13 @@
 """Converts stored objects after a bucket has changed its scheme. Pure: see `metaraft.state.machine`.
 
 Rules:
-* New chunks get the new scheme at once. CONVERSION rows say which versions and uploads may have another one, and
-  `convert` moves their references, a bounded number at a time. At each step every reference is counted exactly once.
-* Whatever enters a bucket with another scheme gets a CONVERSION row of its own: an object whose data was stored before
-  the change, a copy from another bucket, a completed upload. Parts are converted with their upload, or when it is
-  completed.
-* Versions in several buckets may share the parts of a completed upload. These keep the scheme with the most replicas,
-  until only one bucket has them and is converted.
+* New chunks get the new scheme at once. CONVERSION rows name the versions and uploads that may have another scheme.
+  `convert` moves their references, a bounded number at a time. After each step every reference is counted exactly once.
+* A version that enters a bucket with another scheme gets its own CONVERSION row. This happens to an object whose data
+  was stored before the change, to a copy from another bucket, and to a completed upload. Parts are converted together
+  with their upload, or when the upload is completed.
+* Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
+  replicas, until only one bucket has the parts and that bucket is converted.
 """
 
 from collections import Counter
@@ -66,7 +66,7 @@ def convert(counters: Counters, space: int, command: Convert) -> Result:
 
 
 class _ConversionStep:
-    """What one command converts. `left` is the rest of its limit."""
+    """The work of one `Convert` command. `left` is the unused part of the command's limit."""
 
     def __init__(self, counters: Counters, space: int, limit: int) -> None:
         self._counters = counters
@@ -77,7 +77,7 @@ class _ConversionStep:
         self.lacking = False
 
     def convert(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
-        """Convert rows up to the limit. Returns the rest."""
+        """Convert rows until the limit is used up. Returns the remaining conversion, or None if it is complete."""
         start, done = conversion.start, conversion.part
         while (row := self._counters.rows.first(start, conversion.stop)) is not None:
             key, value = row
@@ -123,7 +123,7 @@ class _ConversionStep:
 
     def _convert_parts(self, bucket: Bucket, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
         """Convert parts that have rows of their own. Parts that are `shared` with another bucket are only converted to
-        a scheme with more replicas. The result is that of `_convert_row`."""
+        a scheme with more replicas. Returns the same as `_convert_row`."""
         rows, last = self._counters.rows, 0
         for number in numbers:
             if self.left <= 0:

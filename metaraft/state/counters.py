@@ -70,7 +70,7 @@ class Counters:
         return self.spaces[space].revision
 
     def revise_access(self) -> None:
-        """Note a change of who may do what: rules that were read before are out of date."""
+        """Note a change of access rules, which makes all rules that were read earlier out of date."""
         if self.state.level >= 2:
             self.state.access_revision += 1
 

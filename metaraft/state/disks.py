@@ -2,11 +2,11 @@
 
 Rules:
 * An empty disk always gets a new id (`chunkd.store.layout`), so no chunk row names it for replicas that it has lost.
-* A replaced disk is `removed`: from that command on, its replicas and acknowledgements do not count. Chunk rows name it
-  until they are written again, so readers of holders must skip disks that are not `registered`.
-* A removed disk may return in place of the disk that replaced it. It then still has every chunk whose row names it:
-  removed disks get no requests to delete chunks, and a row drops them when its chunk is marked as garbage or
-  referenced again.
+* A replaced disk gets the state `removed`, and its replicas and acknowledgements stop counting at once. Chunk rows
+  still name the disk until they are rewritten, so code that reads holders must skip disks that are not `registered`.
+* A removed disk may return in place of the disk that replaced it. The returned disk still has every chunk whose row
+  names it, for two reasons. Removed disks get no requests to delete chunks. And a row drops removed disks when its
+  chunk is marked as garbage or referenced again.
 """
 
 import msgspec
@@ -97,7 +97,7 @@ def remove_disk(counters: Counters, space: int, command: RemoveDisk) -> Result:
 
 
 def note_down(counters: Counters, space: int, command: NoteDown) -> Result:
-    """Store since when a disk's daemon does not respond."""
+    """Store since when a disk's daemon has not responded."""
     disk = counters.disks.get(command.disk_id)
     if disk is None or disk.state == "removed":
         return _no_such_disk(command.disk_id)
@@ -133,8 +133,8 @@ def _recount(counters: Counters, space: int) -> Done:
 
 
 def note_grown(counters: Counters, space: int, revision: int) -> None:
-    """Note that chunks got a scheme with more replicas than they have, so that a count that finds none must be one that
-    began later."""
+    """Note that chunks got a scheme with more replicas than they have. After that, only a count that begins at
+    `revision` or later can show that no chunk is under-replicated."""
     key = space_key(space, Kind.UNDER_REPLICATED)
     row = counters.rows.get(key)
     before = UnderReplicated(revision) if row is None else _decode_under_replicated(row)

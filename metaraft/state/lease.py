@@ -1,10 +1,12 @@
 """The lease of the steward, the one process that does the background work, and the fencing of its commands. Pure.
 
-Rules: one row has the holder and an **epoch**, which rises with each new holder. The holder renews the lease. If it has
-not done so for `STEWARD_LEASE_MS` of state time, the next process that asks gets the lease, in the next epoch. A
-command with another epoch than the present one is refused before it is checked further, so a steward that was paused
-or partitioned has no effect after another one took over. (Leases: Gray and Cheriton, 1989. Fencing by a rising number:
-Burrows, 'The Chubby lock service', 2.4, sequencers.)
+Rules: one row has the holder of the lease and an **epoch**, which rises with each new holder. The holder renews the
+lease. If the lease is not renewed for `STEWARD_LEASE_MS` of state time, the next process that requests the lease gets
+it, with the next epoch. A command with an epoch other than the current epoch is refused before any other check. So a
+steward that was paused or partitioned has no effect after another steward has taken over.
+
+Sources: for leases, Gray and Cheriton, 1989. For fencing by a rising number, Burrows, 'The Chubby lock service', 2.4,
+sequencers.
 """
 
 from collections.abc import Callable
@@ -48,7 +50,7 @@ def acquire_lease(counters: Counters, _space: int, command: AcquireLease) -> Res
 
 
 def fenced[C: _Fenced](apply: Callable[[Counters, int, C], Result]) -> Callable[[Counters, int, C], Result]:
-    """Wrap the function of a command: refuse StaleSteward if the command carries an epoch that is not the present."""
+    """Wrap the function of a command, so that a command with an outdated epoch is refused (StaleSteward)."""
 
     def apply_fenced(counters: Counters, space: int, command: C) -> Result:
         if command.epoch and command.epoch != (epoch := _lease(counters).epoch):

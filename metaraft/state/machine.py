@@ -1,19 +1,23 @@
 """The state machine: applies log entries to rows. Pure.
 
-The result depends only on the rows and the entry: no clock, random source or float. Time is the **state time** that a
-batch carries, and it never decreases. Invalid commands get a `Failed` result, which is equal on all members. An entry
-that this code cannot apply (undecodable, or of an unknown version or level) raises `UnknownMeaning`, and the member
-stops rather than diverge. Members with different program versions may run side by side, and results are rows, so the
-message of a refusal may change only with a new level, like all other meaning (`metaraft.protocol.levels`).
+The result depends only on the rows and the entry: the code uses no clock, random source or float. Time is the **state
+time** that a batch carries, which never decreases. An invalid command gets a `Failed` result, which is equal on all
+members. An entry that is undecodable, or has an unknown version or level, raises `UnknownMeaning`, and the member stops
+rather than diverge.
+
+Members with different program versions may run side by side, and results are stored in rows. So even the message of a
+refusal may change only with a new feature level, like any other behaviour (`metaraft.protocol.levels`).
 
 Commands are applied exactly once (Ongaro's dissertation, 6.3). A result is kept under its idempotency key until a
 minute after the command's `not_after`; a command with a known key gets that result and has no second effect.
-* The results of one entry are *one* row, whose key is the minute in which the last of them expires and a running
-  number: a commit costs no random write.
+* The results of one entry are stored in *one* row. The row's key is the minute in which the last of these results
+  expires, followed by a running number. So a commit costs no random write.
 * Each entry deletes at most `SWEEP_ROWS` expired rows, which is more than it adds.
-* An index in memory maps idempotency keys to these rows. It is rebuilt from them at start, so it is no state.
-* Two kinds of result are not kept, because repeating the command is harmless: `unavailable` (it had no effect, and may
-  have one now), and TooLate.
+* An index in memory maps idempotency keys to these rows. The index is rebuilt from the rows at start, so it is not part
+  of the replicated state.
+* Some results are not kept, because repeating the command is harmless. An `unavailable` command had no effect, and may
+  succeed when it is repeated. A command with an invalid envelope (TooLate, UnknownLevel, BadCommand, NoSuchSpace) was
+  not executed.
 """
 
 from collections.abc import Callable
@@ -55,7 +59,7 @@ RESULT_KEPT_MS = 60_000
 """How long a command's result is kept after its `not_after`."""
 
 RESULT_KEPT_MS_MAX = 86_400_000
-"""A result is kept for a day at most: a backstop, since leaders refuse far less (`NOT_AFTER_AHEAD_MS_MAX`)."""
+"""A result is kept for a day at most. This is a backstop: leaders enforce the much lower `NOT_AFTER_AHEAD_MS_MAX`."""
 
 SWEEP_ROWS = 4
 """Expired rows of results that one entry deletes."""
@@ -169,7 +173,7 @@ def initialize(rows: Rows, level: int) -> None:
 
 
 def membership(rows: Reader) -> Membership | None:
-    """The slot assignments as of the last applied entry; None in a store that is older than their row."""
+    """The slot assignments as of the last applied entry. None in an old store that has no MEMBERSHIP row yet."""
     row = rows.get(MEMBERSHIP_KEY)
     return None if row is None else _decode_membership(row)
 
@@ -237,7 +241,7 @@ class Machine:
         return results
 
     def change_members(self, index: int, entry: bytes, initial: Membership) -> None:
-        """Apply the membership change in the entry `index`. `initial` is what it changes if there is no row yet.
+        """Apply the membership change in the entry `index`. Without a MEMBERSHIP row, the change applies to `initial`.
 
         Raises UnknownMeaning.
         """
@@ -280,7 +284,8 @@ class Machine:
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False
         command = envelope.command
-        if (needed := version_needed(command)) > envelope.version:  # leaders that know this version refuse it
+        # A leader that knows the needed version refuses such a command.
+        if (needed := version_needed(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         result = _FUNCTIONS[type(command)](counters, envelope.space, command)
         return result, not (isinstance(result, Failed) and result.kind == "unavailable")

@@ -1,8 +1,11 @@
 """Commands on objects: put, copy, delete, set tags or ACL. Pure: see `metaraft.state.machine`;
 `metaraft.state.versions` decides which version a new one replaces.
 
-Rules: a command checks everything before it writes the first row; a version gets its revision and time here; a replaced
-or deleted version leaves its bucket and the usage at once, and its references go to a trash row.
+Rules:
+
+* A command checks everything before it writes the first row.
+* A version gets its revision and its creation time here.
+* A replaced or deleted version leaves its bucket and the usage counters at once. Its references go to a trash row.
 """
 
 import msgspec
@@ -99,7 +102,7 @@ def invalid_part(part: Part) -> str | None:
 
 
 def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
-    """Add a current version that shares the chunks of another one, as that is at this position of the log."""
+    """Add a current version that shares the chunks of the source version, as of this position in the log."""
     place = destination(counters, space, command)
     if isinstance(place, Failed):
         return place
@@ -154,7 +157,7 @@ def source_changed(source: Version, revision: int) -> Failed | None:
 
 
 def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> Result:
-    """Delete a version; or add a delete marker, if none is named and the bucket has had versioning enabled."""
+    """Delete a version. Add a delete marker instead if no version is named and the bucket's versioning is not off."""
     failed = invalid_owner(command.owner)
     if failed is not None:
         return failed
@@ -219,7 +222,7 @@ def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
 
 
 def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
-    """What access to a version depends on, also to a delete marker."""
+    """The properties that authorization depends on, of the named version or delete marker."""
     bucket = counters.bucket(name.bucket)
     place = None if bucket is None else place_of(bucket, name.key)
     if not isinstance(place, Place):

@@ -3,7 +3,8 @@
 
 Rules:
 * A command checks everything before it writes the first row.
-* A part is two rows, its head and its references, so that completing an upload need not read the references.
+* A part has two rows, one for its head and one for its references. So completing an upload need not read the
+  references.
 * Each change of an upload's parts raises the upload's generation. A replaced part goes to a trash row.
 * All references of a part have one scheme. A copy of a range with two schemes is refused; the client must upload the
   bytes instead.
@@ -122,7 +123,7 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
 
 
 def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
-    """Add a part that shares the chunks of a version, as that is at this position of the log."""
+    """Add a part that shares the chunks of the source version, as of this position in the log."""
     source_bucket = counters.bucket_of(bucket.space, command.source_bucket)
     if isinstance(source_bucket, Failed):
         return source_bucket
@@ -199,7 +200,7 @@ def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: 
 
 
 def _clipped(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[ChunkRef]:
-    """The parts of references that lie in [start, stop) of their bytes."""
+    """The references clipped to [start, stop). The offsets count from the first byte of the first reference."""
     position = 0
     for ref in chunks:
         begin, end = max(start - position, 0), min(stop - position, ref.length)

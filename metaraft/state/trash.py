@@ -1,13 +1,15 @@
 """Deferred removal of chunk references: trash rows, and parts that several versions share. Pure.
 
 Rules:
-* A mutation deletes O(1) rows, however many references they lead to: it writes *one* trash row, under its revision. The
-  trash row holds the parts that were stored in a deleted version, and names the parts of uploads, which are rows.
+* A mutation deletes O(1) rows, however many references these rows lead to. It writes *one* trash row, under its
+  revision. The trash row contains the parts that were stored inside a deleted version, and names the parts of uploads,
+  which have rows of their own.
 * `dereference` empties trash rows, the oldest first, at most `ROWS_MAX` references in one command. A part without
   references counts as one, because its rows are deleted too. A part that exceeds the limit is shortened.
-* The parts of a completed upload belong to all versions made of it: the first one and its copies. The ASSEMBLY row of
-  the upload counts them. A copy increments the count before the version that it replaces decrements it. At 0 the row is
-  deleted at once and the parts go to the trash. So an ASSEMBLY row exists only together with all of its parts.
+* The parts of a completed upload belong to the version that the upload created and to all copies of that version. The
+  upload's ASSEMBLY row counts these versions. A copy increments the count before the version that the copy replaces
+  decrements the count. When the count reaches 0, the ASSEMBLY row is deleted at once and the parts go to the trash. So
+  an ASSEMBLY row exists only together with all of its parts.
 """
 
 from collections import Counter
@@ -45,7 +47,7 @@ type _Counts = Counter[tuple[bytes, bytes]]
 
 
 class Released(NamedTuple):
-    """What only a deleted version referred to: parts stored in it, or the part rows of an upload."""
+    """The parts that only a deleted version referenced: `parts` from its row, or the part `rows` of an upload."""
 
     parts: tuple[Part, ...] = ()
     rows: tuple[PartRows, ...] = ()
@@ -63,8 +65,8 @@ def find_assembly(counters: Counters, space: int, upload_id: bytes) -> Assembly 
 
 
 def share_parts(counters: Counters, space: int, upload_id: bytes, source: Bucket, target: Bucket) -> None:
-    """Count one more version that has the parts of a completed upload: a copy from one bucket to another, or the
-    same."""
+    """Count one more version that references the parts of a completed upload. The new version is a copy from the bucket
+    `source` to the bucket `target`, which may be the same bucket."""
     assembly = find_assembly(counters, space, upload_id)
     assert assembly is not None, "the source of a copy has its parts"
     known = counters.state.level >= 2 and (assembly.count == 1 or assembly.bucket_id == source.bucket_id)
@@ -95,7 +97,7 @@ def _set_count(counters: Counters, space: int, upload_id: bytes, assembly: Assem
 
 
 def add_trash(counters: Counters, space: int, revision: int, trash: Trash) -> None:
-    """Write the trash row of the mutation `revision`, if it has anything. Call it once for each mutation."""
+    """Write the trash row of the mutation `revision`, unless the row would be empty. Call this once per mutation."""
     if trash.rows or any(part.chunks for part in trash.parts):
         counters.rows.insert(trash_key(space, revision), encode_row(trash))
 
@@ -125,7 +127,7 @@ def dereference(counters: Counters, space: int, command: Dereference) -> Result:
 def _take_references(
     counters: Counters, space: int, trash: Trash, left: int, counts: _Counts
 ) -> tuple[int, Trash | None]:
-    """Add references of a trash row to `counts`, `left` at most. Returns the rest of the limit and of the row."""
+    """Add up to `left` references of a trash row to `counts`. Returns the unused limit and the rest of the row."""
     taken, parts = _split(trash.parts, left)
     counts.update(count_references(taken))
     left -= sum(len(part.chunks) for part in taken)
@@ -140,7 +142,7 @@ def _take_references(
 
 
 def _split(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple[Part, ...]]:
-    """Parts with the first `limit` references, and parts with the others."""
+    """Split parts in two: the parts with the first `limit` references, and the parts with the remaining references."""
     for place, part in enumerate(parts):
         if len(part.chunks) > limit:
             first = msgspec.structs.replace(part, chunks=part.chunks[:limit])
@@ -153,7 +155,7 @@ def _split(parts: tuple[Part, ...], limit: int) -> tuple[tuple[Part, ...], tuple
 def _take_rows(
     counters: Counters, space: int, rows: PartRows, left: int, counts: _Counts
 ) -> tuple[int, PartRows | None]:
-    """As `_take_references`, for parts that are rows."""
+    """Like `_take_references`, for parts that have rows of their own."""
     upload_id, numbers = rows.upload_id, rows.numbers
     if numbers is None:
         heads = parts_key(space, upload_id)

@@ -3,11 +3,11 @@ has the commands on parts.
 
 Rules:
 * A command checks everything before it writes the first row.
-* An upload id is the revision that created the upload and a nonce: ids are unique and sort by creation.
+* An upload id consists of the revision that created the upload and a nonce. So ids are unique, and sort by creation.
 * Completing leaves the parts in their rows and adds a version that names them: O(parts), without reading their
   references. Aborting is O(1). Unused parts go to a trash row.
-* Completing is idempotent while the version exists, because a client that lost the response repeats the request: the
-  ASSEMBLY row has what the first result needs.
+* Completing is idempotent while the version exists, because a client that lost the response repeats the request. The
+  ASSEMBLY row has the values that are needed to return the first result again.
 """
 
 import struct

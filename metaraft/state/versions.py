@@ -1,13 +1,14 @@
 """The versions of one key: finds, adds and removes them. Pure.
 
 Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning', 'How S3 Versioning works'):
-* A key's versions are rows, the newest newest. A version is null if it was made while its bucket's versioning was off
-  or suspended; a key has one null version at most.
-* **The null version is the newest of its key, or the key's NULL row names it**: there is a NULL row if and only if
-  the null version is not the newest. So two reads find it, however many versions a key has, and each operation here
-  touches O(1) rows.
-* A new null version replaces the key's null version, even if that is not the newest; any other new version is added to
-  the others. Versioning cannot be turned off again, so where it is off a key has only a null version.
+* Each version of a key is one row, and the row of the newest version sorts first. A version is a null version if it was
+  created while the bucket's versioning was off or suspended. A key has at most one null version.
+* **A key has a NULL row if and only if it has a null version that is not its newest version.** The NULL row names that
+  version. So two reads find the null version, however many versions the key has, and each operation here touches O(1)
+  rows.
+* A new null version replaces the key's null version, even if that is not the newest version. Any other new version is
+  added to the existing versions. Versioning cannot be turned off again, so in a bucket with versioning off a key has
+  only a null version.
 * A new version whose chunks have another scheme than its bucket gets a CONVERSION row (`metaraft.state.conversion`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
@@ -116,7 +117,7 @@ def version_at(counters: Counters, place: Place, revision: int) -> Found | None:
 
 
 def named_version(counters: Counters, place: Place, which: Which, newest: Found | None) -> Found | None:
-    """The version that `which` names. A null version is found only as null, not by its revision."""
+    """The version that `which` names. A null version cannot be named by its revision."""
     if which.revision is None:
         return _null_version(counters, place, newest)
     found = version_at(counters, place, which.revision) if 0 <= which.revision <= REVISION_MAX else None
@@ -142,7 +143,7 @@ def _null_version(counters: Counters, place: Place, newest: Found | None) -> Fou
 
 
 def readable_version(counters: Counters, bucket: Bucket, key: str, which: Which | None) -> Found | Failed:
-    """A version that is no delete marker: the current one, or `which`.
+    """The current version or the version `which`, unless it is a delete marker.
 
     Refused: NoSuchKey; NoSuchVersion and VersionIsDeleteMarker for `which`.
     """
@@ -185,11 +186,11 @@ def add_version(
     *,
     converted: bool = True,
 ) -> ObjectDone:
-    """Add a version, which succeeds `newest` as the newest of its key. The version that it replaces and `unlisted`
-    parts go to the trash. `converted`: the rows of its parts have the bucket's scheme.
+    """Add `version` as the newest version of its key, after `newest`. The replaced version and the `unlisted` parts go
+    to the trash. `converted` says whether the part rows of `version` have the bucket's scheme.
 
-    The references of `version` must have been added before: chunks that it shares with the replaced version then keep
-    a count above 0.
+    The caller must add the references of `version` first. Then a chunk that `version` shares with the replaced version
+    keeps a count above 0.
     """
     rows = counters.rows
     assert version.null == makes_null(place.bucket), "the bucket's versioning decides which versions are null"

@@ -21,9 +21,9 @@ class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
 
 
 class DeleteBucket(Command[Done], frozen=True, tag="delete_bucket"):
-    """Delete an empty bucket with its settings. Versions and delete markers make it non-empty, and so do uploads in
-    progress, unless `with_uploads`, which aborts them. Refused: NoSuchBucket, BucketNotEmpty. Unavailable:
-    TooManyUploads (more than one command may abort)."""
+    """Delete an empty bucket with its settings. A bucket with versions or delete markers is not empty. Uploads in
+    progress count as contents too, unless `with_uploads` is set, which aborts them. Refused: NoSuchBucket,
+    BucketNotEmpty. Unavailable: TooManyUploads (the bucket has more uploads than one command may abort)."""
 
     name: str
     with_uploads: bool = False

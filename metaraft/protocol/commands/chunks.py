@@ -35,7 +35,7 @@ class AddHolders(Command[Done], frozen=True, tag="add_holders"):
 
 
 class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
-    """A holder that a chunk does not need, because the disks `kept` have it."""
+    """A replica that is not needed: the disk `disk_id` has the chunk, and the disks `kept` have it too."""
 
     chunk_id: bytes
     disk_id: bytes
@@ -43,8 +43,9 @@ class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
 
 
 class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
-    """Remove disks from the holders of chunks, each only if all its `kept` are still registered holders. The disks
-    delete the replicas as orphans. Refused: BadCommand, InvalidScheme, StaleSteward."""
+    """Remove disks from the holders of chunks. A disk is removed only if all the `kept` disks of its entry are still
+    registered holders. The removed replicas are later deleted as orphans. Refused: BadCommand, InvalidScheme,
+    StaleSteward."""
 
     scheme: Scheme
     replicas: tuple[SurplusReplica, ...]
@@ -54,10 +55,15 @@ class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
 
 
 class DropHolder(Command[Done], frozen=True, tag="drop_holder"):
-    """Remove a disk from a chunk's holders. The last holder stays in the row, unless the chunk is marked as garbage:
-    then the row is deleted. `horizon`: the disk has deleted the chunk under that horizon. The chunk may have been
-    referenced again since, so the row changes only if it is marked as garbage and has had no reference since before the
-    horizon. Refused: StaleSteward, BadCommand, InvalidScheme."""
+    """Remove a disk from a chunk's holders. Refused: StaleSteward, BadCommand, InvalidScheme.
+
+    The last holder stays in the row. If the chunk is marked as garbage, dropping the last holder deletes the row
+    instead.
+
+    `horizon` is the horizon under which the disk deleted the chunk. The chunk may have been referenced again since
+    then. So with a `horizon` the row changes only if the chunk is marked as garbage and lost its last reference before
+    that horizon.
+    """
 
     scheme: Scheme
     chunk_id: bytes
@@ -78,7 +84,7 @@ class Dereference(Command[Dereferenced], frozen=True, tag="dereference"):
 
 
 class Convert(Command[Converted], frozen=True, tag="convert"):
-    """Move up to `limit` references (at most 1,000) to the scheme that their bucket has now. Refused: StaleSteward."""
+    """Move up to `limit` (at most 1,000) references to the current scheme of their bucket. Refused: StaleSteward."""
 
     limit: int
     epoch: int = 0
@@ -87,10 +93,14 @@ class Convert(Command[Converted], frozen=True, tag="convert"):
 
 
 class MarkGarbage(Command[GarbageMarked], frozen=True, tag="condemn"):
-    """Raise the horizon to `horizon`, and mark up to `limit` chunks as garbage that have had no references since before
-    it. Chunks that were marked earlier are returned again until their last holder is dropped. `after` is the cursor of
-    the previous result. From level 2 on it always raises the revision: else, while nobody writes, the horizon could not
-    pass the newest one. Refused: StaleSteward; HorizonTooNew if it is above the newest revision."""
+    """Raise the horizon to `horizon`, and mark up to `limit` chunks as garbage.
+
+    A chunk is marked if it lost its last reference before the horizon. Chunks that were marked earlier are returned
+    again until their last holder is dropped. `after` is the cursor of the previous result.
+
+    From level 2 on the command always raises the revision. Otherwise the horizon could not pass the newest revision
+    while nobody writes. Refused: StaleSteward; HorizonTooNew if `horizon` is above the newest revision.
+    """
 
     horizon: int
     limit: int

@@ -16,9 +16,12 @@ class RegisterDisk(Command[Done], frozen=True, tag="register_disk"):
 
 
 class ReplaceDisk(Command[Done], frozen=True, tag="replace_disk"):
-    """Register `disk` in place of the disk `disk_id`, whose replicas no longer count. It may have been replaced before.
-    `others`: the disks whose replicas make this replacement safe; if one of them has been replaced since, nothing
-    changes (DisksChanged). Refused: NoSuchDisk, DiskExists, InvalidDisk, DisksChanged."""
+    """Register `disk` in place of the disk `disk_id`, whose replicas then stop counting.
+
+    `disk` may be a disk that was itself replaced earlier. `others` lists the disks whose replicas make this replacement
+    safe. If one of those disks has been replaced meanwhile, nothing changes (DisksChanged). Refused: NoSuchDisk,
+    DiskExists, InvalidDisk, DisksChanged.
+    """
 
     disk_id: bytes
     disk: Disk
@@ -28,7 +31,7 @@ class ReplaceDisk(Command[Done], frozen=True, tag="replace_disk"):
 
 
 class ChangeDisk(Command[Done], frozen=True, tag="change_disk"):
-    """Change what is not None: the weight or zone of a disk, or whether it is draining. Refused: NoSuchDisk,
+    """Change the weight, zone or state of a disk. A field that is None stays as it is. Refused: NoSuchDisk,
     InvalidDisk."""
 
     disk_id: bytes
@@ -40,8 +43,11 @@ class ChangeDisk(Command[Done], frozen=True, tag="change_disk"):
 
 
 class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
-    """Remove a disk: its replicas and acknowledgements no longer count. `others` as in ReplaceDisk. `restore`: undo
-    that, if the disk was removed; it is draining then, or `active`. Refused: NoSuchDisk, DisksChanged."""
+    """Remove a disk, so that its replicas and acknowledgements stop counting. `others` is as in ReplaceDisk.
+
+    With `restore` the command undoes the removal of a disk instead. The restored disk is draining, or active if
+    `active` is set. Refused: NoSuchDisk, DisksChanged.
+    """
 
     disk_id: bytes
     others: tuple[bytes, ...] = ()
@@ -52,8 +58,8 @@ class RemoveDisk(Command[Done], frozen=True, tag="remove_disk"):
 
 
 class NoteDown(Command[Done], frozen=True, tag="note_down"):
-    """Record the state time since which a disk's daemon does not respond; None: it responds again. Refused:
-    NoSuchDisk, StaleSteward."""
+    """Record since when (in state time) a disk's daemon has not responded. None means that the daemon responds again.
+    Refused: NoSuchDisk, StaleSteward."""
 
     disk_id: bytes
     since_ms: int | None

@@ -12,9 +12,12 @@ from metaraft.protocol.results import ObjectDone
 
 
 class Condition(msgspec.Struct, frozen=True, array_like=True):
-    """Preconditions evaluated at the commit. None: no condition. `if_match` `("*",)`: any existing version. Dates are
-    in milliseconds and compared in whole seconds, as HTTP dates are. `if_made_ms` and `if_size` must equal the
-    version's (S3: DeleteObject, x-amz-if-match-last-modified-time and x-amz-if-match-size)."""
+    """Preconditions that are evaluated at the commit. A field that is None sets no condition.
+
+    `if_match=("*",)` matches any existing version. Dates are in milliseconds, and are compared in whole seconds like
+    HTTP dates. `if_made_ms` and `if_size` must equal the creation time and the size of the version (S3: DeleteObject,
+    x-amz-if-match-last-modified-time and x-amz-if-match-size).
+    """
 
     if_match: tuple[str, ...] | None = None
     if_none_match: tuple[str, ...] | None = None
@@ -25,10 +28,14 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
-    """Create a new current version of a key: an additional one if versioning is enabled, else it replaces the key's
-    null version. Refused: NoSuchBucket (also if the bucket of that name no longer has the id `bucket_id`),
-    PreconditionFailed, InvalidKey, InvalidOwner, BadBody (sizes or acknowledgements do not match the references).
-    Unavailable: PutAgain (an acknowledgement below the horizon, or fewer than W registered disks)."""
+    """Create a new current version of a key.
+
+    If versioning is enabled, the version is added to the older ones. Otherwise it replaces the key's null version.
+
+    Refused: NoSuchBucket (also if the bucket of that name has another id than `bucket_id`), PreconditionFailed,
+    InvalidKey, InvalidOwner, BadAcl, BadBody (sizes or acknowledgements do not match the references). Unavailable:
+    PutAgain (an acknowledgement is below the horizon, or fewer than W registered disks have acknowledged a chunk).
+    """
 
     bucket: str
     bucket_id: int
@@ -57,11 +64,13 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
 class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     """Create a new version of a key that references another version's chunks, as of this position in the log.
 
-    `source_condition` applies to the source, `condition` to the target. `replace` None keeps the source's content type,
-    headers and user metadata, `replace_tags` None its tags. `source_which` None: the current version. `checksums` are
-    added to the source's. `source_revision` is the source that the caller has read: if it is another version now, the
-    copy fails with SourceChanged (unavailable). Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, PreconditionFailed,
-    InvalidKey, InvalidOwner, VersionIsDeleteMarker.
+    `source_which` names the source version; None means the current version. `source_condition` applies to the source,
+    and `condition` to the target. If `replace` is None, the copy keeps the source's content type, headers and user
+    metadata. If `replace_tags` is None, it keeps the source's tags. `checksums` are added to those of the source.
+
+    `source_revision` is the revision of the source that the caller has read. If the source has another revision at the
+    commit, the copy fails with SourceChanged (unavailable). Refused: NoSuchBucket, NoSuchKey, NoSuchVersion,
+    PreconditionFailed, InvalidKey, InvalidOwner, BadAcl, VersionIsDeleteMarker.
     """
 
     source_bucket: str
@@ -83,12 +92,14 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
 
 
 class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
-    """Delete a key's current version, or (`which`) one version permanently. A missing version is no error.
+    """Delete a key's current version, or permanently delete the version `which`. A missing version is not an error.
 
-    Without `which`: if versioning is off, the version is deleted; if enabled, a delete marker becomes the newest
-    version (also of a key that did not exist); if suspended, a null delete marker replaces the null version. Refused:
-    NoSuchBucket, InvalidOwner, PreconditionFailed. The result has an empty ETag, and if nothing changed the newest
-    revision there is.
+    Without `which` the effect depends on the bucket's versioning. If it is off, the version is deleted. If it is
+    enabled, a delete marker becomes the newest version, even if the key did not exist. If it is suspended, a null
+    delete marker replaces the null version.
+
+    The result has an empty ETag. If nothing changed, the result has the newest revision of the space. Refused:
+    NoSuchBucket, InvalidOwner, PreconditionFailed.
     """
 
     bucket: str
@@ -105,8 +116,8 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
 
 
 class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
-    """Replace the tags of the current version, or of `which`. The result is that of the version, whose revision does
-    not change. Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, VersionIsDeleteMarker."""
+    """Replace the tags of the current version, or of the version `which`. The result describes that version, which
+    keeps its revision. Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, VersionIsDeleteMarker."""
 
     bucket: str
     key: str
@@ -117,8 +128,8 @@ class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
 
 
 class SetAcl(Command[ObjectDone], frozen=True, tag="set_acl"):
-    """Replace the ACL of the current version, or of `which`; None: only the owner has access. Result and refusals as
-    SetTags, and BadAcl."""
+    """Replace the ACL of the current version, or of the version `which`. With `acl` None only the owner has access. The
+    result and the refusals are those of SetTags, plus BadAcl."""
 
     bucket: str
     key: str

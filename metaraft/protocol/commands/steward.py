@@ -6,9 +6,12 @@ from metaraft.protocol.results import LeaseGranted
 
 
 class AcquireLease(Command[LeaseGranted], frozen=True, tag="take_stewardship"):
-    """Become the steward (`epoch` 0), if there is none or its lease has expired (`STEWARD_LEASE_MS`); or renew the
-    lease with its epoch. Refused: StewardshipHeld (to a steward that renews: another one has replaced it),
-    BadCommand."""
+    """Acquire or renew the steward's lease.
+
+    With `epoch` 0 the caller becomes the steward, if there is no steward or the lease has expired (`STEWARD_LEASE_MS`).
+    With the epoch of its lease a steward renews that lease. Refused: BadCommand, StewardshipHeld (on a renewal this
+    means that another steward has taken over).
+    """
 
     holder: str
     epoch: int
@@ -26,8 +29,9 @@ class ReportRepair(Command[Done], frozen=True, tag="report_repair"):
 
 
 class CountUnderReplicated(Command[Done], frozen=True, tag="count_under_replicated"):
-    """Store the number of referenced chunks with too few replicas, counted since `revision`; `lost` of them have none.
-    Kept until a count finds none. Refused: DisksChanged if a disk was replaced after that revision; StaleSteward."""
+    """Store the number of referenced chunks with too few replicas. The count began at `revision`, and `lost` of the
+    chunks have no replica. The number stays stored until a count finds no such chunk. Refused: StaleSteward;
+    DisksChanged if a disk was replaced after `revision`."""
 
     revision: int
     chunks: int

@@ -50,9 +50,10 @@ class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
     """Create or replace a part that references bytes [start, stop) of a version, which the caller has read and hashed
     (`etag`, `md5`, `checksums`).
 
-    The source must still be the version of `source_revision`, else SourceChanged (unavailable). BadBody if the source
-    is stored in its row (Inline), or the range has chunks of two schemes: upload the bytes with PutPart instead.
-    Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, VersionIsDeleteMarker, NoSuchUpload, BadPartNumber, BadBody.
+    The source must still have the revision `source_revision`; otherwise the command fails with SourceChanged
+    (unavailable). BadBody means that the source is stored in its row (Inline), or that the range has chunks of two
+    schemes. The caller must then upload the bytes with PutPart. Refused: NoSuchBucket, NoSuchKey, NoSuchVersion,
+    VersionIsDeleteMarker, NoSuchUpload, BadPartNumber, BadBody.
     """
 
     bucket: str
@@ -75,10 +76,10 @@ class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
 class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     """Create the object of an upload from its parts, in the given order (ascending numbers), as of `generation`.
 
-    The caller has checked ETags, sizes and checksums on that generation; with a later one the command fails with
-    UploadChanged (unavailable: read the parts again). Parts not listed are discarded. A repeated completion returns the
-    first result, as long as the created version exists and `etag` is the same. Refused: NoSuchBucket, NoSuchUpload,
-    InvalidPart, BadCommand, PreconditionFailed (the upload stays).
+    The caller has checked the ETags, sizes and checksums of that generation. If the upload has a later generation, the
+    command fails with UploadChanged (unavailable), and the caller must read the parts again. Parts that are not listed
+    are discarded. A repeated completion returns the first result, as long as the created version exists and `etag` is
+    the same. Refused: NoSuchBucket, NoSuchUpload, InvalidPart, BadCommand, PreconditionFailed (the upload stays).
     """
 
     bucket: str
@@ -94,8 +95,8 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
 
 
 class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
-    """Abort an upload and discard its parts. `made_before_ms`: only if it was created before that state time, else
-    NotStale. Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward."""
+    """Abort an upload and discard its parts. With `made_before_ms`, an upload that was not created before that state
+    time is refused (NotStale). Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward."""
 
     bucket: str
     key: str

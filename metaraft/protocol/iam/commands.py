@@ -1,6 +1,7 @@
-"""Commands on users, access keys, groups, roles and policies. The first four are of version 1, the others of version 2.
+"""Commands on users, access keys, groups, roles and policies. The first four need feature level 1, the others level 2.
 
-One command serves several calls of IAM. The state machine sets all `created_ms`. Codes of refusals that occur here:
+One command serves several IAM calls. The state machine sets every `created_ms`. These commands use the following
+refusals:
 
 | code | meaning |
 |---|---|
@@ -18,9 +19,12 @@ from metaraft.protocol.iam.model import AccessKey, Entity, Group, KeyUse, Manage
 
 
 class AddUser(Command[Done], frozen=True, tag="add_user"):
-    """Create a user with a first key. An empty email address means none. `attached`, `groups`, `boundary` and `used`
-    must be empty, here and below.
-    Refused: UserExists (name, canonical id, also a removed user's, or email), KeyExists, BadUser, TooManyUsers."""
+    """Create a user with its first access key. An empty email address means that the user has none.
+
+    In this and the other commands that create something, `attached`, `groups`, `boundary` and `used` must be empty.
+    Refused: UserExists (the name, email address or canonical id is taken; the id of a removed root user stays taken),
+    KeyExists, BadUser, TooManyUsers.
+    """
 
     user: User
     key: AccessKey
@@ -29,9 +33,9 @@ class AddUser(Command[Done], frozen=True, tag="add_user"):
 
 
 class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
-    """Delete a user with its keys and policies; its buckets and objects stay, and root can manage them. Its name and
-    email address may be reused, the canonical id of a root user may not. Refused: NoSuchUser; DeleteConflict for a root
-    user whose account has IAM users, groups, roles or policies."""
+    """Delete a user with its keys and policies. The user's buckets and objects stay, and root can manage them. The name
+    and the email address may be reused, but the canonical id of a root user may not. Refused: NoSuchUser;
+    DeleteConflict for a root user whose account has IAM users, groups, roles or policies."""
 
     name: str
 
@@ -83,8 +87,8 @@ class CreateRole(Command[Done], frozen=True, tag="create_role"):
 
 
 class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
-    """Create a managed policy whose first version has this document. Of `policy` only ids, name, path, description and
-    tags are used. Refused as CreateUser."""
+    """Create a managed policy whose first version has this document. The command uses only the ids, name, path,
+    description and tags of `policy`. Refused as CreateUser."""
 
     policy: ManagedPolicy
     document: str
@@ -93,10 +97,16 @@ class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
 
 
 class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
-    """Delete what is not in use (IAM: DeleteUser, DeleteGroup, DeleteRole, DeletePolicy). Refused: NoSuchEntity;
-    DeleteConflict for a user with access keys or groups, a group with users, a user, group or role with attached or
-    inline policies, a policy that is attached or a boundary or has more than one version, and a root user whose account
-    has IAM users, groups, roles or policies."""
+    """Delete an entity that is not in use (IAM: DeleteUser, DeleteGroup, DeleteRole, DeletePolicy).
+
+    Refused: NoSuchEntity, or DeleteConflict for:
+
+    * a user with access keys or groups,
+    * a group with users,
+    * a user, group or role with attached or inline policies,
+    * a policy that is attached, is a permissions boundary, or has more than one version,
+    * a root user whose account has IAM users, groups, roles or policies.
+    """
 
     entity: Entity
 
@@ -104,8 +114,8 @@ class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
 
 
 class RenameEntity(Command[Done], frozen=True, tag="rename_entity"):
-    """Change the name or path of a user or group (IAM: UpdateUser, UpdateGroup); None: as before. Access keys, groups
-    and policies stay. Refused: NoSuchEntity, EntityAlreadyExists, BadEntity."""
+    """Change the name or path of a user or group (IAM: UpdateUser, UpdateGroup). A field that is None stays as it is.
+    Access keys, groups and policies stay. Refused: NoSuchEntity, EntityAlreadyExists, BadEntity."""
 
     entity: Entity
     name: str | None = None
@@ -115,8 +125,8 @@ class RenameEntity(Command[Done], frozen=True, tag="rename_entity"):
 
 
 class ChangeRole(Command[Done], frozen=True, tag="change_role"):
-    """Change what is not None (IAM: UpdateRole, UpdateAssumeRolePolicy). Refused: NoSuchEntity, BadEntity,
-    LimitExceeded."""
+    """Change a role (IAM: UpdateRole, UpdateAssumeRolePolicy). A field that is None stays as it is. Refused:
+    NoSuchEntity, BadEntity, LimitExceeded."""
 
     account: str
     name: str
@@ -128,8 +138,8 @@ class ChangeRole(Command[Done], frozen=True, tag="change_role"):
 
 
 class TagEntity(Command[Done], frozen=True, tag="tag_entity"):
-    """Remove tags, then add or replace others, of a user, role or policy (IAM: TagUser, UntagUser, ...). Refused:
-    NoSuchEntity, BadEntity, LimitExceeded."""
+    """Change the tags of a user, role or policy (IAM: TagUser, UntagUser, ...). The command first removes the tags in
+    `removed`, then adds or replaces `tags`. Refused: NoSuchEntity, BadEntity, LimitExceeded."""
 
     entity: Entity
     tags: dict[str, str] = {}
@@ -170,9 +180,9 @@ class SetInlinePolicy(Command[Done], frozen=True, tag="set_inline_policy"):
 
 
 class AttachPolicy(Command[Done], frozen=True, tag="attach_policy"):
-    """Attach a managed policy to a user, group or role, or detach it (IAM: AttachUserPolicy, DetachUserPolicy, ...). It
-    is in the same account, or in AWS_ACCOUNT. To attach it again changes nothing. Refused: NoSuchEntity, also if the
-    policy to be detached is not attached; LimitExceeded."""
+    """Attach a managed policy to a user, group or role, or detach it (IAM: AttachUserPolicy, DetachUserPolicy, ...).
+    The policy must be in the entity's account or in AWS_ACCOUNT. Attaching a policy again changes nothing. Refused:
+    NoSuchEntity, also if the policy to be detached is not attached; LimitExceeded."""
 
     entity: Entity
     policy: Entity
@@ -218,8 +228,8 @@ class ChangePolicyVersion(Command[Done], frozen=True, tag="change_policy_version
 
 
 class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
-    """Change what is not None (IAM: UpdateAccessKey); `expires_ms` 0: it does not expire, `policy` "": it has none.
-    Refused: NoSuchAccessKey, BadUser."""
+    """Change an access key (IAM: UpdateAccessKey). A field that is None stays as it is. `expires_ms=0` removes the
+    expiry, and `policy=""` removes the policy. Refused: NoSuchAccessKey, BadUser."""
 
     access_key: str
     active: bool | None = None
@@ -231,8 +241,8 @@ class ChangeAccessKey(Command[Done], frozen=True, tag="change_access_key"):
 
 
 class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
-    """Store when access keys were last used, at most 1,000 of them. Keys that do not exist, or were used later, are
-    ignored. No change of access: the access revision stays. Refused: BadCommand."""
+    """Store the last use of up to 1,000 access keys. A key is ignored if it does not exist or has a later use stored.
+    The command changes no rights, so the access revision stays. Refused: BadCommand."""
 
     uses: dict[str, KeyUse]
 
@@ -240,9 +250,9 @@ class ReportKeyUse(Command[Done], frozen=True, tag="report_key_use"):
 
 
 class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secrets"):
-    """Store other encryptions of the same secret keys, at most 1,000: (present, new) by access key. A key that does not
-    exist, or has another present one, is ignored. No change of access: the access revision stays. Refused:
-    BadCommand."""
+    """Store new encryptions of up to 1,000 secret keys. `secrets` maps each access key to its present and its new
+    sealed secret. A key is ignored if it does not exist or has another sealed secret than the present one. The command
+    changes no rights, so the access revision stays. Refused: BadCommand."""
 
     secrets: dict[str, tuple[bytes, bytes]]
 

@@ -1,12 +1,12 @@
-"""Access control as the metadata stores it: users' groups, roles and policies (IAM), access control lists, and how a
-bucket treats them and public access.
+"""Access control as the metadata stores it: IAM users, groups, roles and policies, access control lists (ACLs), and the
+bucket settings for ACLs and public access.
 
 Sources: AWS IAM User Guide, 'IAM and AWS STS quotas'; Amazon S3 User Guide, 'Access control list (ACL) overview',
 'Controlling ownership of objects' and 'Blocking public access'. Policy documents are opaque text here.
 
-Stored in rows: the rules of `metaraft.protocol.model` apply. Accounts are identified by their
-canonical ids, and groups, roles and managed policies by unique ids that never change (IAM: GroupId, RoleId, PolicyId),
-so a rename changes no reference.
+These values are stored in rows, so the rules of `metaraft.protocol.model` apply. Accounts are identified by their
+canonical ids. Groups, roles and managed policies are identified by unique ids that never change (IAM: GroupId, RoleId,
+PolicyId), so a rename changes no reference.
 """
 
 from typing import ClassVar, Literal
@@ -38,8 +38,8 @@ type Ownership = Literal["BucketOwnerEnforced", "BucketOwnerPreferred", "ObjectW
 
 
 class PublicAccessBlock(msgspec.Struct, frozen=True, array_like=True):
-    """What is refused or ignored of public ACLs and policies. The default is that of new buckets: as S3's, except that
-    public policies are allowed until the owner blocks them."""
+    """Whether a bucket refuses or ignores public ACLs and public policies. The defaults apply to new buckets. They are
+    S3's defaults, except that public policies are allowed until the owner blocks them."""
 
     block_acls: bool = True
     ignore_acls: bool = True
@@ -60,17 +60,18 @@ API defines their content."""
 # ---- IAM
 
 POLICY_CHARACTERS_MAX = 6144
-"""Document of a managed policy, and of an access key's policy. Here and below IAM does not count white space."""
+"""Size of the document of a managed policy or of an access key's policy. Like IAM, this quota and the following quotas
+do not count white space."""
 
 INLINE_CHARACTERS_MAX = {"user": 2048, "group": 5120, "role": 10_240}
 """All inline policies of one user, group or role together."""
 
 TRUST_POLICY_CHARACTERS_MAX = 4096
-"""IAM's largest quota; its default is 2,048."""
+"""Size of a role's trust policy. This is IAM's largest quota; IAM's default is 2,048."""
 
 WHITE_SPACE_FACTOR = 4
-"""A document, with its white space, has at most this many times the bytes that its quota has characters (chosen:
-indented JSON has twice as many)."""
+"""Limits a document including its white space: it may have this many bytes for each character of its quota (chosen:
+indentation doubles the size of JSON)."""
 
 POLICY_VERSIONS_MAX = 5
 ATTACHED_POLICIES_MAX = 10
@@ -97,8 +98,11 @@ type EntityKind = Literal["user", "group", "role", "policy"]
 
 
 class Entity(msgspec.Struct, frozen=True, array_like=True):
-    """A user, group, role or managed policy, by its name in an account (a canonical id). Users' names are unique in the
-    cluster, so for them an empty account means any; root users are found only by that, as in IAM they are not users."""
+    """Names a user, group, role or managed policy in an account. `account` is a canonical id.
+
+    User names are unique in the whole cluster, so for a user an empty `account` means any account. A root user is found
+    only with an empty `account`, because IAM does not count root users among the users of an account.
+    """
 
     kind: EntityKind
     account: str
@@ -114,12 +118,15 @@ class KeyUse(msgspec.Struct, frozen=True, array_like=True):
 
 
 class User(msgspec.Struct, frozen=True, array_like=True):
-    """A user, who may have access keys. `canonical_id` is unique, and that of a root user is never reused.
+    """A user, who may have access keys. `canonical_id` is unique, and the id of a root user is never reused.
 
-    `account` empty: the root user of an account of its own, which `canonical_id` identifies: the owner id that S3
-    shows, and that buckets and versions refer to. Else an IAM user in the account with that canonical id; its own one
-    is only the unique id that IAM shows (UserId). `attached` and `boundary` are ids of managed policies, `groups` of
-    groups.
+    If `account` is empty, the user is the root user of its own account, and `canonical_id` identifies that account. S3
+    shows this id as the owner, and buckets and versions refer to it.
+
+    Otherwise the user is an IAM user, and `account` is the canonical id of its account. The user's own `canonical_id`
+    is then only the unique id that IAM shows (UserId).
+
+    `attached` and `boundary` are ids of managed policies, and `groups` are ids of groups.
     """
 
     name: str
@@ -143,9 +150,11 @@ class User(msgspec.Struct, frozen=True, array_like=True):
 
 
 class AccessKey(msgspec.Struct, frozen=True, array_like=True):
-    """One access key of a user. `sealed_secret` is the secret key, encrypted with the cluster key. The key is not valid
-    while it is not `active`, or from `expires_ms` on (0: it does not expire): the API enforces that. `policy`: a policy
-    document that must allow a request, too; empty: none. `used`: its last use that was reported."""
+    """One access key of a user. `sealed_secret` is the secret key, encrypted with the cluster key.
+
+    The API refuses the key while it is not `active`, and from `expires_ms` on (0: the key never expires). If `policy`
+    is not empty, that policy document must allow each request too. `used` is the last reported use of the key.
+    """
 
     access_key: str
     user: str
@@ -196,9 +205,13 @@ class PolicyVersion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ManagedPolicy(msgspec.Struct, frozen=True, array_like=True):
-    """A managed policy, without its documents. `default` is the number of the version in force, `newest` the highest
-    one that there ever was. `attachments` and `boundaries` count the users, groups and roles that it is attached to, or
-    is the permissions boundary of. `changed_ms`: when its versions last changed."""
+    """A managed policy, without its documents.
+
+    `default` is the number of the version in force, and `newest` is the highest number that any version has had.
+    `attachments` counts the users, groups and roles that the policy is attached to. `boundaries` counts the users and
+    roles that have the policy as their permissions boundary. `changed_ms` is the time of the last change to the
+    versions.
+    """
 
     policy_id: str
     account: str

@@ -1,8 +1,10 @@
 """Queries on users, groups, roles and policies, and their results.
 
-`GetIdentity`, and `GetBucketAccess` in `metaraft.protocol.queries`, serve the path of each request: one read returns
-all rules of one side.
-`access_revision` in a result is the one that the rules were read at; 0: unknown, so they must not be cached.
+`GetIdentity` and `metaraft.protocol.queries.buckets.GetBucketAccess` serve the authorization of requests. Each returns
+in one read all rules of the requester or of the bucket.
+
+`access_revision` in a result is the access revision at which the rules were read. 0 means unknown: the rules must not
+be cached then.
 """
 
 import msgspec
@@ -14,8 +16,9 @@ from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, Ma
 
 
 class AppliedPolicy(msgspec.Struct, frozen=True, array_like=True):
-    """A policy document that applies to an identity. `source` is the user, group or role that it is attached to, or
-    inline in. `managed`: the managed policy; None: it is inline, and `name` is unique in the source only."""
+    """A policy document that applies to an identity. `source` is the user, group or role that has the policy. `managed`
+    names the managed policy, and is None for an inline policy. The `name` of an inline policy is unique only within its
+    source."""
 
     name: str
     document: str
@@ -44,8 +47,9 @@ class RoleIdentityFound(msgspec.Struct, frozen=True, tag="role_identity_found"):
 
 
 class EntityFound(msgspec.Struct, frozen=True, tag="entity_found"):
-    """One of `user`, `group`, `role` and `policy`, as the query named it, and what belongs to it: the `groups` of a
-    user, the `attached` managed policies, the permissions `boundary`, and the names of the `inline` policies."""
+    """The entity that the query named, in one of `user`, `group`, `role` and `policy`. The other fields have the
+    `groups` of a user, the `attached` managed policies, the permissions `boundary`, and the names of the `inline`
+    policies."""
 
     user: User | None = None
     group: Group | None = None
@@ -110,8 +114,9 @@ class GetEntity(Query[EntityFound], frozen=True, tag="get_entity"):
 
 
 class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
-    """Entities of one kind in an account, by name, after the name `after`; `path`: only those with this prefix of their
-    path. Root users are not listed. A page may have fewer than `limit` (up to 1,000) and not be the last."""
+    """The entities of one kind in an account, sorted by name and starting after the name `after`. Only entities whose
+    path starts with `path` are listed, and no root users. A page may have fewer than `limit` (at most 1,000) entries
+    without being the last page."""
 
     kind: EntityKind
     account: str
@@ -121,9 +126,12 @@ class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
 
 
 class ListMembers(Query[EntitiesFound], frozen=True, tag="list_members"):
-    """The users of a group (IAM: GetGroup), or the users, groups and roles that a managed policy is attached to, or
-    (`boundaries`) is the permissions boundary of (IAM: ListEntitiesForPolicy). `after` is the cursor of the page
-    before; the order is that of unique ids. Refused: NoSuchEntity; BadQuery for a user or role."""
+    """The users of a group (IAM: GetGroup), or the entities that use a managed policy (IAM: ListEntitiesForPolicy).
+
+    For a policy the query lists the users, groups and roles that the policy is attached to. With `boundaries` it lists
+    those that have the policy as their permissions boundary. Entries are sorted by unique id, and `after` is the cursor
+    of the previous page. Refused: NoSuchEntity; BadQuery for a user or role.
+    """
 
     entity: Entity
     boundaries: bool = False
@@ -132,8 +140,8 @@ class ListMembers(Query[EntitiesFound], frozen=True, tag="list_members"):
 
 
 class GetPolicyDocument(Query[PolicyDocumentFound], frozen=True, tag="get_policy_document"):
-    """The document of an inline policy of a user, group or role (`inline`: its name), or of a version of a managed
-    policy (`number` 0: the default one). Refused: NoSuchEntity."""
+    """The document of a policy. For a user, group or role, `inline` names one of its inline policies. For a managed
+    policy, `number` names a version, and 0 means the default version. Refused: NoSuchEntity."""
 
     entity: Entity
     inline: str = ""

@@ -15,8 +15,8 @@ class BucketFound(msgspec.Struct, frozen=True, tag="bucket_found"):
 
 
 class BucketAccessFound(msgspec.Struct, frozen=True, tag="bucket_access_found"):
-    """A bucket and those of its settings that decide about access, by their names (`ACCESS_SETTINGS`). Missing: the
-    bucket does not have the setting."""
+    """A bucket and its access settings (`ACCESS_SETTINGS`) by name. A setting that the bucket does not have is missing
+    from `settings`."""
 
     bucket: Bucket
     settings: dict[str, bytes]
@@ -24,7 +24,7 @@ class BucketAccessFound(msgspec.Struct, frozen=True, tag="bucket_access_found"):
 
 
 class BucketsFound(msgspec.Struct, frozen=True, tag="buckets_found"):
-    """`more`: names after `next_after` (the last bucket read) have not been read."""
+    """One page of buckets. If `more` is True, the listing continues after `next_after`, the last name that was read."""
 
     buckets: tuple[Bucket, ...]
     more: bool
@@ -39,7 +39,7 @@ class BucketSettingFound(msgspec.Struct, frozen=True, tag="bucket_setting_found"
 
 
 class UsageFound(msgspec.Struct, frozen=True, tag="usage_found"):
-    """`buckets`: the number of buckets in the cluster, if no single one was asked for."""
+    """`buckets` is the number of buckets in the cluster, unless the query named a bucket."""
 
     usage: Usage
     buckets: int = 0
@@ -59,14 +59,15 @@ class GetBucketSetting(Query[BucketSettingFound], frozen=True, tag="get_bucket_s
 
 
 class GetBucketAccess(Query[BucketAccessFound], frozen=True, tag="get_bucket_access"):
-    """All that a bucket says about access. Refused: NoSuchBucket."""
+    """A bucket with all its access settings. Refused: NoSuchBucket."""
 
     bucket: str
 
 
 class ListBuckets(Query[BucketsFound], frozen=True, tag="list_buckets"):
-    """Buckets after `after` whose names start with `prefix`, in order; `owner`: only those of that owner. A page may
-    have fewer than `limit` and not be the last."""
+    """The buckets whose names start with `prefix`, sorted by name and starting after the name `after`. With `owner`
+    only the buckets of that owner are listed. A page may have fewer than `limit` entries without being the last
+    page."""
 
     after: str = ""
     limit: int = 1000
@@ -75,8 +76,8 @@ class ListBuckets(Query[BucketsFound], frozen=True, tag="list_buckets"):
 
 
 class GetUsage(Query[UsageFound], frozen=True, tag="get_usage"):
-    """Of a bucket, or of the whole space. Refused: NoSuchBucket (by older members always without a bucket),
-    TooManyOwners."""
+    """The usage of a bucket, or of the whole space if `bucket` is empty. Refused: NoSuchBucket, TooManyOwners. Older
+    members always refuse an empty `bucket` with NoSuchBucket."""
 
     bucket: str = ""
 

@@ -11,9 +11,12 @@ class HoldersFound(msgspec.Struct, frozen=True, tag="holders_found"):
 
 
 class OrphansFound(msgspec.Struct, frozen=True, tag="strays_found"):
-    """`horizon` is the space's at the same moment. Under it the disk may delete the orphans: a row that names the disk
-    later is based on an acknowledgement that is not below it. `needed`: those of the chunks that are referenced, with
-    the number of replicas that they should have, and their holders."""
+    """The orphans among the chunks of the query, and the horizon of the space at the same moment.
+
+    The disk may delete the orphans under this horizon, because any row that names the disk later is based on an
+    acknowledgement at or above the horizon. `needed` has the orphans whose chunks are still referenced, each with the
+    number of replicas that the chunk should have and with its holders.
+    """
 
     chunk_ids: tuple[bytes, ...]
     horizon: int
@@ -30,12 +33,13 @@ class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def place(self) -> tuple[Scheme, bytes]:
-        """What the row is known by: a chunk may have one for each scheme."""
+        """Identifies the row. The id alone does not, because a chunk may have one row for each scheme."""
         return self.scheme, self.chunk_id
 
 
 class ChunksFound(msgspec.Struct, frozen=True, tag="chunks_found"):
-    """`cursor` is where to continue, None at the end. `garbage_bytes`: size of the unreferenced chunks in between."""
+    """`cursor` is where to continue, None at the end. `garbage_bytes` is the size of the unreferenced chunks that this
+    page skipped."""
 
     chunks: tuple[ListedChunk, ...]
     cursor: bytes | None
@@ -43,8 +47,8 @@ class ChunksFound(msgspec.Struct, frozen=True, tag="chunks_found"):
 
 
 class Reference(msgspec.Struct, frozen=True, array_like=True):
-    """Chunks of one scheme that one version, or (`upload_id`) one upload in progress, references: some of them, or
-    all."""
+    """Some or all of the chunks that one version references under one scheme. If `upload_id` is not empty, the
+    references belong to that upload in progress instead."""
 
     bucket: str
     key: str
@@ -67,8 +71,11 @@ class SpaceFound(msgspec.Struct, frozen=True, tag="space_found"):
 
 
 class GetHolders(Query[HoldersFound], frozen=True, tag="get_holders"):
-    """Chunk rows by id; ids without a row are left out. `converted`: for a chunk without references under the scheme,
-    the row of another one that has some, because its bucket may have changed the scheme."""
+    """Chunk rows by id; ids without a row are left out.
+
+    The bucket of a chunk may have changed its scheme. So with `converted`, a chunk that has no references under
+    `scheme` is returned with its row under another scheme, if that row has references.
+    """
 
     scheme: Scheme
     chunk_ids: tuple[bytes, ...]
@@ -76,8 +83,8 @@ class GetHolders(Query[HoldersFound], frozen=True, tag="get_holders"):
 
 
 class FindOrphans(Query[OrphansFound], frozen=True, tag="find_strays"):
-    """Those of a disk's chunks that are orphans: no row, under any scheme, names the disk. Refused: TooManyChunks,
-    NoSuchSpace."""
+    """Find the orphans among the chunks of a disk. A chunk is an orphan if no row, under any scheme, names the disk as
+    its holder. Refused: TooManyChunks, NoSuchSpace."""
 
     disk_id: bytes
     chunk_ids: tuple[bytes, ...]
@@ -91,8 +98,9 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
 
 
 class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references"):
-    """References to chunks: of versions, then of uploads in progress, in order of their rows after `cursor`, about
-    `limit` of them. A version or upload with many is split. Refused: BadQuery, for an invalid cursor."""
+    """About `limit` references to chunks, in the order of their rows and starting after `cursor`. The references of
+    versions come first, then those of uploads in progress. A version or upload with many references is split over
+    several pages. Refused: BadQuery, for an invalid cursor."""
 
     cursor: bytes = b""
     limit: int = 10_000

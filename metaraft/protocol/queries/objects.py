@@ -7,8 +7,9 @@ from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Uploade
 
 
 class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
-    """`holders` maps chunk id to the disks that hold it; one that was just added may be missing (`GetHolders` has
-    all). `parts`: the requested ones of an `Assembled` version. `current`: no newer version of the key exists."""
+    """`holders` maps each chunk id to the disks that hold the chunk. A holder that was just added may be missing;
+    `GetHolders` returns all holders. `parts` has the requested parts of an `Assembled` version. `current` is True if
+    the key has no newer version."""
 
     bucket: Bucket
     version: Version
@@ -18,7 +19,7 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
 
 
 class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
-    """The first of the requested parts, and the holders of their chunks."""
+    """As many of the requested parts as fit in one response, and the holders of their chunks."""
 
     parts: tuple[UploadedPart, ...]
     holders: dict[bytes, tuple[bytes, ...]] = {}
@@ -40,8 +41,8 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
-    """`next_after` is the (key, revision) of the last entry or row read, (prefix, None) after a common prefix, None at
-    the end."""
+    """One page of versions. `next_after` is where to continue: the (key, revision) of the last entry or row read, or
+    (prefix, None) after a common prefix. It is None at the end."""
 
     bucket: Bucket
     versions: tuple[ListedVersion, ...]
@@ -74,13 +75,15 @@ class ObjectsFound(msgspec.Struct, frozen=True, tag="objects_found"):
 
 
 class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
-    """The current version, or `which`; if `with_holders`, with its chunks' holders.
+    """The current version of a key, or the version `which`. With `with_holders` the result has the chunks' holders.
 
-    An `Assembled` version has parts in the result: if `with_holders`, those that a read from `offset` on needs first (a
-    negative offset counts from the end), up to 32 chunks, and at least one part if `offset` is below the version's
-    size; or always the part with the number `part`, if it exists. `GetParts` returns more. A delete marker is returned
-    as a version with that body, also if it is the current one. Refused: NoSuchBucket; NoSuchKey, or NoSuchVersion for
-    `which` (a null version can only be named as null).
+    For an `Assembled` version the result also has parts. If `part` is set, it has the part with that number, if that
+    part exists. Otherwise, with `with_holders`, it has the first parts that a read from `offset` needs; a negative
+    offset counts from the end. These parts have up to 32 chunks together, but there is at least one part if `offset` is
+    below the version's size. `GetParts` returns further parts.
+
+    A delete marker is returned as a version with the body `DeleteMarker`, even if it is the current version. Refused:
+    NoSuchBucket; NoSuchKey, or NoSuchVersion for `which`. A null version cannot be named by its revision.
     """
 
     bucket: str
@@ -92,8 +95,9 @@ class GetObject(Query[ObjectFound], frozen=True, tag="get_object"):
 
 
 class GetParts(Query[PartsFound], frozen=True, tag="get_parts"):
-    """Parts of a completed object with their chunks' holders: the first of `numbers`, in their order, up to 256 chunks
-    (and at least one part). Refused: NoSuchUpload, if the object is gone or never had the first one."""
+    """Parts of a completed object, with the holders of their chunks. The result has the leading parts of `numbers` in
+    their order: up to 256 chunks, and at least one part. Refused: NoSuchUpload, if the object is gone or never had the
+    first requested part."""
 
     upload_id: bytes
     numbers: tuple[int, ...]
@@ -101,9 +105,12 @@ class GetParts(Query[PartsFound], frozen=True, tag="get_parts"):
 
 
 class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
-    """One page of all versions in byte order of their keys, the newest of a key first, after (`after_key`,
-    `after_revision`). `after_revision` None: after all versions of `after_key`. `after_null`: after its null version,
-    or before all of its versions if that is gone. Common prefixes as in `ListObjects`. Refused: NoSuchBucket."""
+    """One page of all versions, in byte order of their keys, with the newest version of each key first.
+
+    The page starts after the version `after_revision` of `after_key`, or after all versions of that key if
+    `after_revision` is None. With `after_null` it starts after the key's null version, or before all versions of the
+    key if the null version is gone. Common prefixes work as in `ListObjects`. Refused: NoSuchBucket.
+    """
 
     bucket: str
     prefix: str = ""
@@ -115,10 +122,15 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):
-    """One page of current versions in byte order. Returns keys and common prefixes greater than `after` (as bytes of
-    UTF-8; a common prefix sorts as itself, and a page that ended with one continues after all keys under it). An
-    `after` with a U+0000, which no key has, is only a position among the keys: the common prefix around it may follow.
-    At most `limits.scan_rows_max` rows are read. Refused: NoSuchBucket."""
+    """One page of current versions, in byte order of their keys.
+
+    The page has the keys and common prefixes that are greater than `after`, compared as UTF-8 bytes. A common prefix
+    sorts as itself. If a page ended with a common prefix, the next page continues after all keys under that prefix.
+
+    No key contains U+0000. So an `after` with that character is only a position among the keys, and the common prefix
+    around that position may still be listed. The query reads at most `limits.scan_rows_max` rows. Refused:
+    NoSuchBucket.
+    """
 
     bucket: str
     prefix: str = ""

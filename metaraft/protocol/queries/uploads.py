@@ -12,7 +12,7 @@ class UploadFound(msgspec.Struct, frozen=True, tag="upload_found"):
 
 
 class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
-    """`more`: parts with higher numbers follow. All are of one `upload`, as of its `generation`."""
+    """One page of the parts of `upload`, as of the upload's `generation`. `more`: parts with higher numbers follow."""
 
     bucket: Bucket
     upload: Upload
@@ -21,8 +21,8 @@ class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
 
 
 class UploadsFound(msgspec.Struct, frozen=True, tag="uploads_found"):
-    """`next_after` is the (key, upload id) to continue after (an empty id: after the key, or the common prefix), None
-    at the end."""
+    """`next_after` is the (key, upload id) to continue after, or None at the end. An empty id means after the whole key
+    or common prefix."""
 
     bucket: Bucket
     uploads: tuple[Upload, ...]
@@ -31,7 +31,7 @@ class UploadsFound(msgspec.Struct, frozen=True, tag="uploads_found"):
 
 
 class StaleUploadsFound(msgspec.Struct, frozen=True, tag="stale_uploads_found"):
-    """(bucket name, key, upload id) of each; `cursor` is where to continue, None at the end."""
+    """`uploads` has (bucket name, key, upload id) for each upload. `cursor` is where to continue, None at the end."""
 
     uploads: tuple[tuple[str, str, bytes], ...]
     cursor: bytes | None
@@ -57,9 +57,11 @@ class ListParts(Query[PartsListed], frozen=True, tag="list_parts"):
 
 
 class ListUploads(Query[UploadsFound], frozen=True, tag="list_uploads"):
-    """One page of a bucket's uploads in byte order of their keys, then of their ids (the order of their creation),
-    after (`after_key`, `after_id`). An empty `after_id`: after all uploads of `after_key`. Common prefixes as in
-    `ListObjects`. Refused: NoSuchBucket."""
+    """One page of a bucket's uploads, in byte order of their keys, then of their ids (the order of their creation).
+
+    The page starts after the upload `after_id` of `after_key`, or after all uploads of that key if `after_id` is empty.
+    Common prefixes work as in `ListObjects`. Refused: NoSuchBucket.
+    """
 
     bucket: str
     prefix: str = ""

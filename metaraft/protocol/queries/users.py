@@ -1,4 +1,4 @@
-"""Queries on users and access keys of level 1, and their results. Later ones are in `metaraft.protocol.iam`."""
+"""The queries of level 1 on users and access keys, and their results. `metaraft.protocol.iam` has the later ones."""
 
 import msgspec
 
@@ -29,8 +29,8 @@ class GetAccessKey(Query[AccessKeyFound], frozen=True, tag="get_access_key"):
 
 
 class ListUsers(Query[UsersFound], frozen=True, tag="list_users"):
-    """Users after `after` by name, with their access keys (no secrets). A page may have fewer than `limit` and not be
-    the last."""
+    """Users with their access keys (without secrets), sorted by name and starting after the name `after`. A page may
+    have fewer than `limit` entries without being the last page."""
 
     after: str = ""
     limit: int = 1000

@@ -29,7 +29,7 @@ from metaraft.state.iam.writer import (
 )
 
 USER_KEYS_MAX = 100
-"""Access keys of one user (chosen). Bounded because listings of users have all of them."""
+"""Access keys of one user (chosen). The number is bounded because a listing of users includes all their keys."""
 
 ACCESS_KEY_BYTES_MAX = 128
 """IAM's AccessKey: AccessKeyId has 16 to 128 characters."""
@@ -38,7 +38,7 @@ SEALED_SECRET_BYTES_MAX = 1024
 """Far longer than a sealed secret key of 128 characters (chosen)."""
 
 KEYS_CHANGED_MAX = 1000
-"""Keys whose last use or encryption one command changes."""
+"""The most keys whose last use or encryption one command may change."""
 
 _USE_TEXT_CHARACTERS_MAX = 64
 
@@ -155,7 +155,7 @@ def change_access_key(writer: Writer, space: int, command: ChangeAccessKey) -> R
 
 
 def report_key_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
-    """Store when access keys were last used. Other keys and earlier uses are ignored."""
+    """Store when access keys were last used. Unknown keys are ignored, and so are uses older than the stored use."""
     if len(command.uses) > KEYS_CHANGED_MAX:
         return _too_many(len(command.uses))
     for use in command.uses.values():
@@ -169,7 +169,7 @@ def report_key_use(writer: Writer, space: int, command: ReportKeyUse) -> Result:
 
 
 def replace_sealed_secrets(writer: Writer, space: int, command: ReplaceSealedSecrets) -> Result:
-    """Store other encryptions of secret keys, where the present one is as expected."""
+    """Replace the sealed secrets of access keys, each only if the stored one is what the command expects."""
     if len(command.secrets) > KEYS_CHANGED_MAX:
         return _too_many(len(command.secrets))
     if any(not 0 < len(new) <= SEALED_SECRET_BYTES_MAX for _, new in command.secrets.values()):

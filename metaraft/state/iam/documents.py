@@ -1,4 +1,4 @@
-"""The length of policy documents, which are opaque text here otherwise. Pure."""
+"""Checks the length of policy documents. The state machine does not parse the documents. Pure."""
 
 from collections.abc import Collection
 
@@ -13,7 +13,7 @@ def characters(document: str) -> int:
 
 
 def invalid_document(documents: Collection[str], characters_max: int) -> str | None:
-    """Why documents are too long for their common quota, or None."""
+    """Why these documents together exceed their quota, or None."""
     size = sum(map(characters, documents))
     if size > characters_max:
         return f"at most {characters_max} characters of policies are possible here, not {size}"

@@ -1,7 +1,8 @@
-"""Commands that create, change and delete groups, roles and managed policies, and those that do the same with several
-kinds of entities. Pure: see `metaraft.state.machine`.
+"""Commands that create, change and delete groups, roles and managed policies. Commands that apply to several kinds of
+entities, including users, are here too. Pure: see `metaraft.state.machine`.
 
-Rules: names are unique in an account, ids in the cluster. What is in use is not deleted (IAM: DeleteConflict).
+Rules: names are unique in an account, and ids are unique in the cluster. An entity that is in use cannot be deleted
+(IAM: DeleteConflict).
 """
 
 import msgspec

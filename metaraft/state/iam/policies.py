@@ -1,8 +1,9 @@
 """Commands on policies: managed ones with their versions, inline ones, and permissions boundaries. Pure: see
 `metaraft.state.machine`.
 
-Rules: a user, group or role has the ids of its managed policies in its row, and for each there is a POLICY_USE row and
-a count in the policy's row. So a policy in use is never deleted, and one read finds all that applies to an identity.
+Rules: the row of a user, group or role has the ids of its managed policies. Each such use of a policy also has a
+POLICY_USE row, and is counted in the policy's row. So a policy in use is never deleted, and one read finds all policies
+of an identity.
 """
 
 import msgspec
@@ -189,7 +190,7 @@ def create_policy_version(writer: Writer, space: int, command: CreatePolicyVersi
 
 
 def add_version(writer: Writer, policy: ManagedPolicy, document: str, *, default: bool) -> None:
-    """Write a policy with another version."""
+    """Add a version to a policy, and write the policy's row."""
     now, number = writer.state.state_time_ms, policy.newest + 1
     writer.rows.insert(document_key(policy.policy_id, number), document.encode())
     after = msgspec.structs.replace(

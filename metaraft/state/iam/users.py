@@ -1,7 +1,8 @@
 """Commands that add and remove users. Pure: see `metaraft.state.machine`.
 
-Rules: names, canonical ids, email addresses and access keys are each unique in the cluster. Those of a removed user can
-be used again, except the canonical id of a root user, which buckets and versions still name as their owner.
+Rules: names, canonical ids, email addresses and access keys are each unique in the cluster. They can be used again
+after their user is removed. The exception is the canonical id of a root user, because buckets and versions still name
+that id as their owner.
 """
 
 import msgspec
@@ -81,7 +82,7 @@ def create_user(writer: Writer, space: int, command: CreateUser) -> Result:
 
 
 def _refusal(writer: Writer, user: User, reason: str | None) -> Failed | None:
-    """Why a user cannot be added, or None; `reason`: what is invalid."""
+    """Why a user cannot be added, or None. `reason` is the invalid value that the caller has found, if any."""
     if reason is not None:
         return refused("BadUser", reason)
     rows = writer.rows

@@ -1,4 +1,4 @@
-"""What all commands on access control share: rows to write, limits of values, and the counts of an account. Pure.
+"""Helpers for all commands on access control: they write rows, check limits and count an account's entities. Pure.
 
 Only lengths and NUL are checked in the state machine. IAM's other rules for names, paths and documents are checked
 before a command enters the log.
@@ -49,11 +49,11 @@ class Writer(Protocol):
         """The newest revision of a space."""
 
     def revise_access(self) -> None:
-        """Note a change of who may do what."""
+        """Note a change of access rules."""
 
 
 def changed(writer: Writer, space: int) -> Done:
-    """The result of a command that has changed who may do what."""
+    """Raise the access revision and the revision, and return the result of a command that changed access rules."""
     writer.revise_access()
     return Done(writer.revise(space))
 
