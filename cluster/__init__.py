@@ -1,6 +1,7 @@
 """Foundation: configuration, errors, limits, identity, disk access.
 
-Each process of a cluster has its own copy of all that it imports. So what few of them use is imported at its first use.
+Each process of a cluster pays in memory for every module that it imports. So modules that only a few processes use are
+imported on first use.
 """
 
 import importlib
@@ -11,7 +12,7 @@ from typing import Any
 
 
 class _Later(ModuleType):
-    """Stands for a module, which is imported when one of its names is used."""
+    """A placeholder for a module. The module is imported when one of its names is first used."""
 
     def __getattr__(self, name: str) -> Any:
         if sys.modules.get(self.__name__) is self:  # `import_with` has not ended
@@ -25,8 +26,8 @@ def import_lazily(name: str) -> ModuleType:
 
 
 def import_with(others: Mapping[str, ModuleType | None], name: str) -> None:
-    """Import a module that gets these when it imports others; None: it is not installed. Those that are imported
-    already stay."""
+    """Import the module `name`, and substitute `others` for the modules of those names that it imports. The substitute
+    None makes a module appear as not installed. Modules that are already imported are not substituted."""
     replaced = {other: module for other, module in others.items() if other not in sys.modules}
     sys.modules.update(replaced)  # type: ignore[arg-type] # None makes an import fail
     try:

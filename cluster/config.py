@@ -74,7 +74,7 @@ class MemberConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_o
 
 
 class ChunkdConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One node: a chunk daemon and its disk. `zone` is the failure zone, by default the host."""
+    """One chunk daemon and its disk. `zone` is the failure zone, by default the host."""
 
     name: str
     disk_id: str
@@ -116,14 +116,17 @@ _ROLES = {MemberConfig: "metaraft", ChunkdConfig: CHUNK_DAEMON, ApiConfig: "api"
 
 
 def role_of(node: NodeConfig) -> str:
-    """The role of a node, as its certificate and its HELLO name it: the module that runs it."""
+    """The role of a node, which is the name of the module that runs the node. Certificates and HELLO carry it."""
     return _ROLES[type(node)]
 
 
 class Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Paths of key files. `tls` is the folder of `ca.pem`, and of `NAME.pem` and `NAME.key` for each node of this host
-    (TCP only). Each host with an API has the two others, with mode 0600: `credentials` has the root key (JSON:
-    access_key, secret_key), `cluster_key` the key that encrypts users' secrets (64 hex digits)."""
+    """Paths of key files.
+
+    `tls` is the folder with `ca.pem`, and with `NAME.pem` and `NAME.key` for each node of this host (TCP only). Each
+    host with an API has the other two files, with mode 0600. `credentials` has the root key (JSON: access_key,
+    secret_key). `cluster_key` has the key that encrypts users' secrets (64 hex digits).
+    """
 
     tls: str = "tls"
     credentials: str = "credentials.json"
@@ -131,10 +134,15 @@ class Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The S3 dialect. Hosts below `domains` name buckets (`BUCKET.s3.localhost`). `region` is the region of all
-    buckets; without it, each has the one that its owner chose. `sigv2` allows Signature Version 2, with which boto3,
-    the AWS CLI and programs built on them presign URLs and forms by default. `trusted_proxies`: addresses and networks
-    whose `X-Forwarded-For` gives the address of a client. `public_url`: the object port as browsers reach it."""
+    """Settings of the S3 dialect.
+
+    * A host name below one of the `domains` names a bucket (`BUCKET.s3.localhost`).
+    * `region` is the region of all buckets. Without it, each bucket has the region that its owner chose.
+    * `sigv2` allows Signature Version 2. By default boto3, the AWS CLI and programs built on them use that version to
+      presign URLs and forms.
+    * `trusted_proxies` lists the addresses and networks whose `X-Forwarded-For` gives the address of a client.
+    * `public_url` is the URL at which browsers reach the object port.
+    """
 
     domains: tuple[str, ...] = ("s3.localhost",)
     region: str | None = None
@@ -144,8 +152,8 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """The audit log of the API processes: JSON lines in `directory`, and posted to `webhook`, an HTTP URL, which
-    may have a user and a password for Basic authentication."""
+    """The audit log of the API processes. They write JSON lines to `directory`, and post them to `webhook`. The webhook
+    is an HTTP URL, which may have a user and a password for Basic authentication."""
 
     enabled: bool = True
     directory: str = "audit"
@@ -153,8 +161,8 @@ class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_on
 
 
 class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """`GET /metrics`. `token_file`: a file with a token that permits to read the metrics and nothing else; it may be
-    missing. `buckets`: those whose size is reported by name."""
+    """Settings of `GET /metrics`. The token in `token_file` allows reading the metrics and nothing else; the file may
+    be missing. `buckets` lists the buckets whose size is reported by name."""
 
     token_file: str = "metrics.token"  # noqa: S105 - a path
     buckets: tuple[str, ...] = ()
@@ -175,8 +183,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     format: int
     cluster_id: str
     founding_level: int = 1
-    """Feature level at which the metadata log begins, and so each member that replays it from the first entry. The
-    default is that of clusters older than this key; the current level is in the log."""
+    """Feature level at which the metadata log begins. A member that replays the log from the first entry starts at this
+    level. The default is the level of clusters that are older than this key. The current level is in the log."""
     copies: int = 3
     run: str = "run"
     member: tuple[MemberConfig, ...] = ()
@@ -390,8 +398,8 @@ def _struct_of(hint: Any) -> type[msgspec.Struct] | None:
 
 
 def dump(config: Config) -> str:
-    """The configuration as TOML that `load` reads back; of `s3`, `audit`, `metrics`, `limits` and `timings` without
-    the defaults."""
+    """The configuration as TOML that `load` reads back. The sections `s3`, `audit`, `metrics`, `limits` and `timings`
+    omit values that equal their defaults."""
     values = msgspec.to_builtins(config)
     del values["base"]
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]
@@ -420,5 +428,5 @@ def _toml_line(item: tuple[str, Any]) -> str:
     name, value = item
     if isinstance(value, float):
         return f"{name} = {value!r}"  # TOML has inf, JSON has not
-    # All other JSON values are TOML, but for DEL, which TOML wants escaped.
+    # All other JSON values are valid TOML, except that TOML requires DEL to be escaped.
     return f"{name} = {json.dumps(value, ensure_ascii=False)}".replace("\x7f", "\\u007f")

@@ -1,8 +1,10 @@
 """Disk access: system calls on files and folders, all blocking.
 
-`Disk` is the one place to inject faults: the journal and the chunk store reach their files only through it, and tests
-put a subclass there that fails, records calls, or loses at a power cut what was not synced. The functions are for
-everything else. All of them raise OSError. Source: man 2 fallocate, fdatasync, flock, preadv2, rename, sync_file_range.
+`Disk` is the one place to inject faults. The journal and the chunk store reach their files only through `Disk`. Tests
+substitute a subclass that fails, records calls, or loses unsynced data at a simulated power cut. All other code uses
+the functions of this module. Methods and functions raise OSError.
+
+Source: man 2 fallocate, fdatasync, flock, preadv2, rename, sync_file_range.
 """
 
 import ctypes
@@ -22,10 +24,10 @@ FULL = (errno.ENOSPC, errno.EDQUOT)
 _NO_FALLOCATE = (errno.EOPNOTSUPP, errno.ENOSYS)
 
 _NO_LOCKS = (errno.EBADF, errno.ENOLCK, errno.EOPNOTSUPP)
-"""Error codes of file systems that lock only files open for writing (flock(2), 'NFS details'), or nothing."""
+"""Error codes of file systems that cannot lock, or lock only files open for writing (flock(2), 'NFS details')."""
 
 _INODES_MIN = 1000
-"""Left for uploads in progress and for other users of the disk (chosen)."""
+"""Inodes that are left free for uploads in progress and for other users of the disk (chosen)."""
 
 _SYNC_FILE_RANGE_WRITE = 2  # linux/fs.h
 _RWF_NOWAIT = 8
@@ -60,7 +62,8 @@ class Disk:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
 
     def make_new_directory(self, directory: StrPath) -> None:
-        """Make a folder (0700) that must not exist, in one that must: never on the mount point of a missing disk."""
+        """Make a folder (0700) that must not exist yet. Its parent must exist, so that nothing is ever created on the
+        mount point of a missing disk."""
         os.mkdir(directory, 0o700)
 
     def remove_directory(self, directory: Path) -> None:
@@ -94,9 +97,9 @@ class Disk:
         return free_bytes(directory)
 
     def space(self, path: Path) -> tuple[int, int]:
-        """(total, free) bytes of the file system; 0 are free if it has no inodes left for new files."""
+        """(total, free) bytes of the file system. The free bytes are 0 if no inodes are left for new files."""
         found = os.statvfs(path)
-        full = found.f_files > 0 and found.f_favail < _INODES_MIN  # btrfs has 0 of both, and no such limit
+        full = found.f_files > 0 and found.f_favail < _INODES_MIN  # btrfs has no inode limit, and reports 0 for both
         return found.f_blocks * found.f_frsize, 0 if full else found.f_bavail * found.f_frsize
 
     # Files
@@ -144,9 +147,9 @@ class Disk:
         return done
 
     def read_nowait(self, fd: int, view: memoryview, offset: int) -> int:
-        """Read from the page cache; may return less than is there.
+        """Read only from the page cache. May return fewer bytes than the file has.
 
-        Raises BlockingIOError if the disk would have to be read, and always unless `READS_CACHE`.
+        Raises BlockingIOError if the disk would have to be read. Always raises it if `READS_CACHE` is False.
         """
         try:
             return os.preadv(fd, [view], offset, _RWF_NOWAIT)
@@ -182,8 +185,8 @@ class Disk:
     def bypass_cache(self, fd: int, bypass: bool) -> None:
         """Let further writes go straight to the disk, or through the page cache again: open(2), O_DIRECT.
 
-        Fails with EINVAL if the file system cannot, and so do writes whose memory, offset or length is not aligned.
-        They still need `fdatasync`.
+        Fails with EINVAL if the file system does not support direct writes. A direct write fails with EINVAL too if its
+        memory, offset or length is not aligned. Direct writes still need `fdatasync`.
         """
         flags = fcntl.fcntl(fd, fcntl.F_GETFL) & ~os.O_DIRECT
         fcntl.fcntl(fd, fcntl.F_SETFL, flags | os.O_DIRECT if bypass else flags)
@@ -206,7 +209,7 @@ class Disk:
         os.posix_fadvise(fd, 0, 0, os.POSIX_FADV_DONTNEED)
 
     def random_bytes(self, length: int) -> bytes:
-        """Unpredictable bytes; here because a simulation must repeat them."""
+        """Unpredictable bytes. This is a method so that a simulation can make the bytes repeatable."""
         return os.urandom(length)
 
 
@@ -314,7 +317,8 @@ def is_named(path: Path, fd: int) -> bool:
 
 
 def checked(result: int) -> int:
-    """The result of a function of the C library, loaded with `use_errno`. Raises its OSError if it is negative."""
+    """Return the result of a call to the C library, or raise OSError if the result is negative. The library must be
+    loaded with `use_errno`."""
     if result < 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))

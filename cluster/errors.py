@@ -17,7 +17,8 @@ type Kind = Literal["refused", "unavailable", "outcome_unknown", "corrupt"]
 
 
 UNDECODABLE = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
-"""What msgspec (0.22) may raise for untrusted bytes; the last two for text that is not UTF-8, and for deep nesting."""
+"""The errors that msgspec (0.22) may raise for untrusted bytes. Text that is not UTF-8 causes UnicodeDecodeError, and
+deep nesting causes RecursionError."""
 
 
 class WireError(msgspec.Struct, frozen=True, array_like=True):

@@ -17,8 +17,8 @@ class RoleExit(IntEnum):
 
 
 NOT_RESTARTED = frozenset({RoleExit.DISK, RoleExit.CONFIG})
-"""Exit codes that a restart would only repeat. A death by a signal is none of them: one request that crashes a process
-must not stop it for good, and a member checks its last crash itself (`metaraft.server.crash_marker`)."""
+"""Exit codes that a restart would only repeat. A process that a signal killed is restarted, because one request that
+crashes a process must not stop it for good. A member checks its last crash itself (`metaraft.server.crash_marker`)."""
 
 
 class CommandExit(IntEnum):

@@ -42,10 +42,10 @@ else:  # nodes on Unix sockets have no certificates
     ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
 
 _VALID = timedelta(days=20 * 365)
-"""Chosen: nodes run for years, and nobody thinks of certificates."""
+"""Lifetime of certificates (chosen: nodes run for years, and nobody remembers to renew certificates)."""
 
 OPERATOR_NAME = "operator"
-"""Name of a command on Unix sockets, where names are not certified."""
+"""The peer name of an operator's command on Unix sockets, where no certificate proves a name."""
 
 TOKEN_LENGTH_MIN = 32
 _TOKEN = re.compile(rf"[A-Za-z0-9_-]{{{TOKEN_LENGTH_MIN},}}")
@@ -66,13 +66,13 @@ class NodeIdentity:
     files: KeyFiles | None = None
 
     def renewed(self) -> NodeIdentity:
-        """The identity with the contexts for a new connection: others if the files have changed."""
+        """The identity to use for a new connection. It has new TLS contexts if the key files have changed."""
         return self if self.files is None else self.files.renew(self)
 
 
 class KeyFiles:
-    """Certificate, key and CA of a node in a folder. Changed files are used once they fit together; until then, and for
-    open connections, the former ones are."""
+    """The certificate, key and CA of a node in a folder. Changed files are used as soon as they match each other. Until
+    then the previous files stay in use. Open connections always keep the previous files."""
 
     def __init__(self, folder: Path, name: str) -> None:
         self._folder = folder
@@ -84,7 +84,8 @@ class KeyFiles:
         """The identity with contexts from the present files."""
         seen = self._versions()
         if seen != self._seen:
-            from cluster.log import get_logger  # half of the start time of a command, which writes no log
+            # Imported late: it is half the start time of a command, and commands write no log.
+            from cluster.log import get_logger
 
             log = get_logger("identity")
             self._seen = seen
@@ -106,7 +107,7 @@ class KeyFiles:
 
 
 def file_version(file: Path) -> tuple[int, int] | None:
-    """Changes when a file is replaced or written; None: it cannot be found."""
+    """A value that changes when a file is replaced or written. None if the file cannot be found."""
     try:
         found = file.stat()
     except OSError:
@@ -137,8 +138,10 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
 
 
 def operator_identity(config: Config) -> NodeIdentity:
-    """The identity of a command that an operator runs on a host of the cluster. With TCP, that of the first node whose
-    keys are there: members first, as some RPC methods accept only them, and chunk daemons last, as most refuse those.
+    """The identity of a command that an operator runs on a host of the cluster.
+
+    With TCP, this is the identity of the first node whose keys are on this host. Members come first, because some RPC
+    methods accept only members. Chunk daemons come last, because most methods refuse them.
 
     Raises Refused (BadKeys, WrongOwner).
     """
@@ -153,7 +156,8 @@ def operator_identity(config: Config) -> NodeIdentity:
 
 
 def _refuse_other_users(run: Path) -> None:
-    """Unix sockets refuse other users, even root, to whom a healthy cluster would look dead."""
+    """Refuse every user but the owner of the cluster, even root. The Unix sockets reject other users, so a healthy
+    cluster would look dead to them."""
     owner = run.stat().st_uid if run.exists() else os.geteuid()
     if owner != os.geteuid():
         try:
@@ -164,7 +168,7 @@ def _refuse_other_users(run: Path) -> None:
 
 
 def speaks_tcp(config: Config) -> bool:
-    """Whether any node uses TCP, so that all nodes have keys."""
+    """Whether any node uses TCP. In that case all nodes have keys."""
     texts = [text for member in config.member for text in (member.listen, member.dial or member.listen)]
     texts += [text for node in config.chunkd for text in (node.listen, node.dial or node.listen)]
     return any(isinstance(address(text, config.base), TcpAddress) for text in texts)
@@ -191,7 +195,7 @@ def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
 
 
 def peer_role(certificate: bytes) -> str:
-    """The role in a verified certificate (DER); empty in one of an earlier version."""
+    """The role in a verified certificate (DER). Empty if an earlier version of the program issued the certificate."""
     subject = x509.load_der_x509_certificate(certificate).subject
     units = subject.get_attributes_for_oid(oid.NameOID.ORGANIZATIONAL_UNIT_NAME)
     return str(units[0].value) if units else ""
@@ -282,7 +286,7 @@ def read_public_key(pem: bytes) -> ec.EllipticCurvePublicKey:
 
 
 def self_signed(name: str) -> tuple[bytes, bytes]:
-    """A certificate outside of any CA, for clients that know it, and its private key; both PEM."""
+    """A self-signed certificate and its private key, both PEM. Clients must know the certificate in advance."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
     certificate = _certificate(subject, subject, key.public_key(), key)
@@ -290,8 +294,8 @@ def self_signed(name: str) -> tuple[bytes, bytes]:
 
 
 def random_credentials() -> Credentials:
-    """A random access key of 20 letters and digits with a secret of 40 characters, like Amazon's. The secret has no
-    sign: a command would take one that begins with `-` for an option."""
+    """A random access key of 20 letters and digits with a secret of 40 characters, like Amazon's. The secret has only
+    letters and digits, because a command would mistake a secret that begins with `-` for an option."""
     access = "".join(secrets.choice(_ACCESS_ALPHABET) for _ in range(20))
     return Credentials(access, "".join(secrets.choice(_SECRET_ALPHABET) for _ in range(40)))
 
@@ -370,8 +374,8 @@ def import_cluster_key(source: Path, path: Path) -> None:
 
 
 def make_cluster_key(path: Path) -> None:
-    """Create the file of a random cluster key. Raises Refused (ClusterKeyExists): no secret survives the loss of a
-    key."""
+    """Create the file of a random cluster key. Raises Refused (ClusterKeyExists) if the file exists, because all
+    secrets are lost with their key."""
     if path.exists():
         raise Refused("ClusterKeyExists", f"{path} is there already")
     write_cluster_keys(path, ClusterKeys(secrets.token_bytes(CLUSTER_KEY_BYTES)))

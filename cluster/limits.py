@@ -34,26 +34,29 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
     # HTTP
     put_bytes_max: int = 5 * GIB  # one request, and so one part of an upload (S3: PutObject, UploadPart)
-    # The head of a request may have all that S3 allows at once, which is 110 KiB:
+    # The head of one request may use all of S3's limits at once, which takes 110 KiB. The shares, in KiB:
     #   32  user metadata of 2,048 bytes in 1,049 headers (51 names of one character, 998 of two), each with its prefix
     #       and line end (15 bytes) and again in the list of signed headers (12 bytes and the name)
     #   45  10 tags of 128 + 256 characters, each up to 12 bytes when percent-encoded
     #    9  a key of 1,024 bytes percent-encoded, in the path and in x-amz-copy-source; a redirect of 2 KiB
     #   24  a presigned URL's session token (8), what browsers and proxies add (16)
     request_head_bytes_max: int = 128 * KIB  # request line and headers together
-    request_headers_max: int = 1200  # those 1,049 and 150 others
+    request_headers_max: int = 1200  # the 1,049 metadata headers above, and 150 others
     user_metadata_bytes_max: int = 2 * KIB  # names and values of x-amz-meta-* (S3: user-defined metadata)
-    json_body_bytes_max: int = 64 * KIB  # enough for all native calls but
-    completion_bytes_max: int = 2 * MIB  # the one that lists 10,000 parts with their ETags, indented
+    json_body_bytes_max: int = 64 * KIB  # enough for every native call except the completion of an upload
+    completion_bytes_max: int = 2 * MIB  # the completion of an upload: 10,000 parts with their ETags, indented
     connections_max: int = 4096  # per API process
     connections_per_address_max: int = 2048  # so one client cannot use all connections
-    requests_in_flight_max: int = 512  # per API process, without those of stalled clients; over it 503 SlowDown
+    # Per API process, not counting stalled clients; further requests get 503 SlowDown.
+    requests_in_flight_max: int = 512
     body_idle_s: float = 30.0  # a request ends when its body makes no progress for this long
     body_rate_bytes_per_s_min: int = KIB  # measured over 60 s
     keep_alive_s: float = 75.0  # idle connections are closed then; common proxies and client pools close after 60 s
     send_idle_s: float = 86400.0  # how long a client may pause reading: players and downloads pause for hours
-    stalled_connections_max: int = 1024  # their clients do not read; over it the longest stalled end. 256 KiB each
-    stalled_bytes_max: int = 256 * MIB  # memory of these without their socket buffers; over it the same
+    # Connections whose clients do not read, 256 KiB each. Above this number, the longest stalled ones are closed.
+    stalled_connections_max: int = 1024
+    # Memory of stalled connections, without their socket buffers. Above this size, the longest stalled ones are closed.
+    stalled_bytes_max: int = 256 * MIB
 
     # data path
     inline_bytes_max: int = 16 * KIB  # ceiling for inline_bytes
@@ -75,7 +78,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     proposals_pending_max: int = 8192  # uncommitted commands at the leader
     proposals_pending_bytes_max: int = 64 * MIB  # commands at the leader that are not in its log yet
     reads_pending_max: int = 8192
-    log_bytes_max: int = 4 * GIB  # over it commands that need space get 507
+    log_bytes_max: int = 4 * GIB  # above this, commands that need space get 507
     journal_segment_bytes: int = 64 * MIB
     journal_tail_bytes: int = 64 * MIB  # log kept for lagging members; one that lags more fetches a snapshot
     journal_cache_bytes: int = 16 * MIB  # newest entries, kept in memory; older ones are read from the segments
@@ -83,7 +86,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     scan_rows_max: int = 10_000  # rows scanned by one read call
     snapshot_bytes_per_s: int = 64 * MIB  # making and sending a snapshot; commits must not slow down
     map_bytes: int = 1024 * GIB  # LMDB address space, not disk
-    preallocate_bytes: int = 32 * MIB  # of a member's database: fits all that is accepted before a full disk is noticed
+    # Preallocated in a member's database. Fits all commands that are accepted before a full disk is noticed.
+    preallocate_bytes: int = 32 * MIB
     free_bytes_min: int = 2 * GIB  # below this (or free_percent_min) commands that need space get 507
     free_percent_min: float = 5.0
 
@@ -103,7 +107,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def is_nearly_full(self, total_bytes: int, free_bytes: int) -> bool:
         """Whether garbage on the disk of a chunk daemon must be freed soon.
 
-        True before the disk takes no whole chunk, or members on the same disk refuse to grow: at 5/4 of both limits.
+        Becomes True at 5/4 of two limits: where the disk cannot take another whole chunk, and where members on the same
+        disk refuse commands that need space.
         """
         free_bytes = free_bytes * 4 // 5
         return free_bytes < self.disk_reserve_bytes + CHUNK_BYTES or self.is_low(total_bytes, free_bytes)
@@ -115,20 +120,20 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     election_timeout_min_s: float = 0.5
     election_timeout_max_s: float = 1.0
     heartbeat_s: float = 0.1
-    leader_fallback_s: float = 1.0  # a leader without a majority for this long steps down: an election timeout
+    leader_fallback_s: float = 1.0  # a leader steps down after this long without a majority: one election timeout
     request_deadline_s: float = 30.0  # small requests, from HTTP to disk
     metadata_deadline_s: float = 5.0  # one commit or read, retries included
     transfer_idle_s: float = 10.0  # a chunk transfer with no progress for this long has failed
-    slow_replica_s: float = 2.0  # then a read tries the next replica
+    slow_replica_s: float = 2.0  # a read tries the next replica after this long without data
     connect_s: float = 2.0
     reconnect_s: float = 1.0  # longest backoff between attempts to reach a lost node
     renew_s: float = 600.0  # interval in which a writer renews its uncommitted chunks
     trash_s: float = 86400.0  # deleted chunk files are kept this long, and up to an hour more; 0: not at all
     horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
-    horizon_full_s: float = 180.0  # the same while a disk is nearly full; writers renew four times as often
+    horizon_full_s: float = 180.0  # replaces horizon_s while a disk is nearly full; writers renew 4 times in this time
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload is aborted: 7 days
     late_acks_s: float = 0.2  # batching of acknowledgements that arrive after the commit
-    failed_login_s: float = 2.0  # longest delay of the response to one of many failed authentications of an address
+    failed_login_s: float = 2.0  # longest delay of a response to an address with many failed authentications
     console_session_s: float = 43200.0  # after signing in to the web console: 12 hours
     shutdown_s: float = 10.0  # a role that has not exited by then is killed
     restart_backoff_min_s: float = 0.2

@@ -16,8 +16,8 @@ from typing import Any, TextIO, cast
 
 from cluster import import_lazily, import_with
 
-logging.logAsyncioTasks = False  # type: ignore[attr-defined] # else the first record, of structlog, uses asyncio
-# Both are large. The one is for colours, the other for asyncio programs.
+logging.logAsyncioTasks = False  # type: ignore[attr-defined] # otherwise structlog's first record imports asyncio
+# structlog imports two large modules that this program does not need: rich for colours, and asyncio.
 import_with({"rich": None, "asyncio": import_lazily("asyncio")}, "structlog")
 
 import structlog  # noqa: E402
@@ -75,14 +75,15 @@ def _dump(event: Any, **_ignored: Any) -> str:
 
 
 class LineLogger:
-    """Writes each line with one system call. A line that fails is lost; a buffer would fail again at exit.
+    """Writes each line with one system call. A line that fails is dropped, because a buffer would fail again at exit.
 
-    If the reader of a pipe is slow, the pipe is full, and a write would block the whole process. So lines are written
-    to a pipe in pieces that it takes at once if it has any space (pipe(7), PIPE_BUF), and the rest is lost.
+    A slow reader fills its pipe, and a write to a full pipe would block the whole process. So a line is written to a
+    pipe in pieces of PIPE_BUF bytes, which a pipe with any space takes at once (pipe(7)). If the pipe is full, the rest
+    of the line is dropped.
     """
 
     def __init__(self, file: TextIO | None) -> None:
-        """None: the process was started without standard error."""
+        """`file` is None if the process was started without standard error."""
         self._file = file
         self._in_memory = isinstance(getattr(file, "buffer", None), io.BytesIO)
         self._is_pipe = not self._in_memory and _is_pipe(file)
@@ -132,5 +133,5 @@ structlog.configure(logger_factory=_to_stderr)  # standard output is for the out
 
 
 def quiet() -> None:
-    """Log errors only, for commands: events of connections are for the logs of roles."""
+    """Log only errors. Commands use this, because connection events belong only in the logs of roles."""
     structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.ERROR))

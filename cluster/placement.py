@@ -33,7 +33,7 @@ class Disk(Protocol):
 
     @property
     def seat(self) -> bytes:
-        """What the disk is known by here, if not by its id."""
+        """The id that placement hashes instead of `disk_id`, or empty. A replacement inherits it from the old disk."""
 
     @property
     def zone(self) -> str:
@@ -56,9 +56,10 @@ def score(chunk_id: bytes, disk: Disk) -> float:
 
 
 def cached_at(chunk_id: bytes, chunk_bytes: int, holders: Iterable[bytes]) -> bytes | None:
-    """The holder that keeps a chunk in its page cache, and that readers prefer; None: all do.
+    """The holder that keeps a chunk in its page cache, and that readers prefer. None means that all holders cache it.
 
-    Filling the cache takes most of the CPU of a large write, and three equal replicas in it leave a third of its size.
+    Filling the cache takes most of the CPU time of a large write. And caching three equal replicas would leave only a
+    third of the cache for distinct data.
     """
     if chunk_bytes < ONE_CACHE_BYTES_MIN:
         return None

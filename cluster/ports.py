@@ -1,7 +1,7 @@
 """HTTP listen addresses, the check that they expose no keys, and free ports.
 
-A port that this module chose stays free until it is bound: it is reserved (HTTP), or outside the range from which the
-kernel takes ports for outgoing connections (nodes).
+A port that this module chose stays free until it is bound. An HTTP port is reserved. A node's port lies outside the
+range from which the kernel takes ports for outgoing connections.
 """
 
 import contextlib
@@ -41,7 +41,7 @@ def join_listen(host: str, port: int) -> str:
 
 
 def listen_address(host: str, port: int) -> tuple[socket.AddressFamily, socket.SocketKind, int, Any]:
-    """What to listen on. `localhost` is 127.0.0.1 if that exists, as most clients dial that. Raises OSError."""
+    """Resolve a listen address. `localhost` prefers 127.0.0.1, which most clients dial. Raises OSError."""
     found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
     family, kind, protocol, _, address = min(found, key=lambda one: host == "localhost" and one[0] != socket.AF_INET)
     return family, kind, protocol, address
@@ -68,8 +68,8 @@ def is_loopback(host: str) -> bool:
 
 
 def require_reachable_name(host: str) -> None:
-    """Raises Refused (BadAddress) if the name of this host means loopback here, as on many systems: its nodes would
-    listen where no other host reaches them."""
+    """Raises Refused (BadAddress) if this host's name resolves to a loopback address here, as it does on many systems.
+    The nodes would then listen at an address that no other host can reach."""
     try:
         place = listen_address(host, 0)[3][0]
     except OSError:
@@ -165,7 +165,8 @@ def is_taken(place: Address) -> bool:
 
 
 def _bind_error(host: str, port: int) -> OSError | None:
-    """Why no process could listen there now, or None. Without SO_REUSEPORT, so a shared port is in use, too."""
+    """Why a process could not listen at this address, or None. The probe omits SO_REUSEPORT, so a shared port counts as
+    in use too."""
     try:
         family, kind, protocol, address = listen_address(host, port)
         with socket.socket(family, kind, protocol) as probe:

@@ -1,8 +1,11 @@
 """Processes: the common start of all roles, children that end with their supervisor, pid files and pidfds.
 
 A child gets SIGTERM when the process that started it dies (prctl(2), PR_SET_PDEATHSIG), so a supervisor killed with -9
-leaves nothing running. A pid file has one number, as `kill $(cat FILE)` and init scripts expect. NAME.since beside it
-has `pid start-time`: the start time (proc(5), stat field 22) distinguishes it from a later process with that pid.
+leaves nothing running.
+
+A pid file has one number, as `kill $(cat FILE)` and init scripts expect. The file NAME.since beside it has
+`pid start-time`. The start time (proc(5), stat field 22) distinguishes the process from a later process with the same
+pid.
 """
 
 import contextlib
@@ -66,7 +69,7 @@ def allow_open_files() -> int:
 
 
 def release_memory() -> None:
-    """Give memory that was freed back to the system: a start leaves some MiB in each process."""
+    """Return freed memory to the system. Starting a process leaves some MiB of freed memory behind."""
     with contextlib.suppress(AttributeError):  # another C library than glibc
         ctypes.CDLL(None).malloc_trim(0)
 
@@ -85,14 +88,15 @@ def start_time(pid: int) -> int | None:
     """When a live process started, in clock ticks since boot; None if there is none, or only a zombie."""
     try:
         facts = Path(f"/proc/{pid}/stat").read_bytes()
-    except (FileNotFoundError, ProcessLookupError, PermissionError):  # the last: another user's, with hidepid (proc(5))
+    # PermissionError: another user's process under hidepid (proc(5)).
+    except (FileNotFoundError, ProcessLookupError, PermissionError):
         return None
     fields = facts.rpartition(b")")[2].split()
     return None if fields[0] in (b"Z", b"X") else int(fields[19])
 
 
 def write_pid(file: Path, pid: int) -> None:
-    """Write the pid file of a live process, atomically. Not synced: after a power loss no process is left to name."""
+    """Write the pid file of a running process, atomically. It needs no sync: no process survives a power loss."""
     for noted, text in ((_since(file), f"{pid} {start_time(pid) or 0}"), (file, f"{pid}")):
         temporary = noted.with_name(f"{noted.name}.tmp")
         temporary.write_text(f"{text}\n")
@@ -133,7 +137,7 @@ def open_pidfd(pid: int) -> int:
 
 
 def send_signal(handle: int, number: signal.Signals) -> None:
-    """pidfd_send_signal(2), which those builds lack too. Raises ProcessLookupError, OSError."""
+    """pidfd_send_signal(2), which Python builds for old systems lack too. Raises ProcessLookupError, OSError."""
     if hasattr(signal, "pidfd_send_signal"):
         signal.pidfd_send_signal(handle, number)
     else:

@@ -8,7 +8,7 @@ encrypted it and for its own access key, which is the associated data: swapped r
 The id distinguishes a secret of another cluster key from a corrupt one. It is a hash of the key and does not reveal it.
 No repr and no error shows a secret or a key.
 
-While the cluster key is replaced there are several (`ClusterKeys`): one encrypts, all decrypt.
+During a rotation of the cluster key there are several keys (`ClusterKeys`). One key encrypts, and all keys decrypt.
 """
 
 import contextlib
@@ -43,7 +43,7 @@ _MARK_CONTEXT = "trilith 2026 secret mark v1"
 
 @dataclass(frozen=True, slots=True)
 class FormerKey:
-    """A cluster key that encrypts nothing since a time, but still decrypts."""
+    """A cluster key that stopped encrypting at the time `since`, but still decrypts."""
 
     key: bytes = field(repr=False)
     since: datetime
@@ -51,7 +51,7 @@ class FormerKey:
 
 @dataclass(frozen=True, slots=True)
 class ClusterKeys:
-    """The content of the cluster key's file, a key a line in hexadecimal:
+    """The content of the cluster key's file, with one hexadecimal key per line:
 
     KEY                                     encrypts
     KEY next                                will replace it, once all API processes have it
@@ -68,7 +68,7 @@ class ClusterKeys:
         return (self.current, *(() if self.next is None else (self.next,)), *(former.key for former in self.former))
 
     def switched(self, now: datetime) -> "ClusterKeys":
-        """The same after the next key has replaced the current one."""
+        """The keys after the next key has replaced the current key."""
         assert self.next is not None, "there is a next key"
         return ClusterKeys(self.next, None, (FormerKey(self.current, now), *self.former))
 
@@ -84,7 +84,7 @@ class ClusterKeys:
     def decode(cls, text: str) -> "ClusterKeys":
         """Parse the content of the file. Raises ValueError, which shows no key."""
         with contextlib.suppress(ValueError):
-            return cls(_key(text))  # a single one may have white space in it
+            return cls(_key(text))  # a file with a single key may have white space within the key
         first, *others = text.splitlines()
         found = cls(_key(first))
         for line in others:
@@ -112,7 +112,7 @@ def _key(text: str) -> bytes:
 
 
 def key_id(key: bytes) -> bytes:
-    """A hash by which a cluster key is known."""
+    """A short hash that identifies a cluster key."""
     return blake3(key, derive_key_context=_ID_CONTEXT).digest(_ID_BYTES)
 
 
