@@ -54,8 +54,8 @@ def main() -> int:
 
 
 def _prepare(node: ChunkdConfig, config: Config) -> None:
-    """Format the node's first disk, or a replacement, which gets a new id; a supervisor that no longer restarts the
-    node is asked to start it. Raises as `layout.prepare`."""
+    """Format the node's first disk, or a replacement disk, which gets a new id. For a replacement, also ask the
+    supervisor to start the node, in case it has stopped restarting the node. Raises as `layout.prepare`."""
     from cluster.local.supervisor import RUN_NAME, ask_to_start  # 20 ms, not needed to start a daemon
 
     directory = config.path(node.directory)
@@ -98,7 +98,8 @@ async def run(node: ChunkdConfig, config: Config) -> None:
 
 
 def open_store(node: ChunkdConfig, config: Config) -> Store:
-    """Open the node's disk. Raises as Store does; Refused (NoDisk) has the command that takes a new disk into use."""
+    """Open the node's disk. Raises as Store does. The message of Refused (NoDisk) names the command that puts a new
+    disk into use."""
 
     def changed(state: DiskState, reason: str) -> None:
         _log.error("disk_state", state=state, reason=reason)
@@ -135,7 +136,7 @@ def _explain(error: Exception) -> int:
     for kind, event, code in (
         (Refused, "refused", RoleExit.CONFIG),
         (DiskGone, "disk_gone", RoleExit.AGAIN),
-        (Unavailable, "not_started", RoleExit.INTERNAL),  # perhaps its address, which may be there later
+        (Unavailable, "not_started", RoleExit.INTERNAL),  # perhaps the host lacks the listen address for now
         (OSError, "disk_unreadable", RoleExit.DISK),
     ):
         if all(isinstance(one, kind) for one in errors):

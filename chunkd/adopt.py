@@ -1,15 +1,17 @@
-"""Gives a disk of an old cluster to a restored one.
+"""Transfers a disk from an old cluster to the cluster that was restored from its backup.
 
 Rules:
 * The disk keeps its id, by which the restored metadata refers to it; only its cluster id changes. From then on daemons
   of the old cluster refuse the folder. The chunk files stay as they are.
 * A folder in use by a daemon is refused, and the folder stays locked until the disk has changed its cluster.
-* Deleted chunks still in the trash are restored first: the metadata is older than the disk, so it may refer to chunks
-  deleted since. Those that nothing refers to are orphans and are deleted again as such. This happens only while the
-  disk changes its cluster: what the new cluster deleted stays deleted.
-* No chunk counts as seen long ago. As after any start, a daemon deletes nothing before it receives the current
-  revision, which is above all that the old cluster ever issued, and treats its chunks as seen then.
-* After an interruption anywhere it may be repeated. The change of the cluster id comes last and is atomic.
+* Deleted chunks that are still in the trash are restored first. The restored metadata is older than the disk, so it may
+  refer to chunks that were deleted after the backup. Restored chunks that nothing refers to are later deleted again as
+  orphans. The trash is restored only when the disk changes its cluster, so chunks that the new cluster has deleted stay
+  deleted.
+* No chunk keeps an old `seen` revision. As after any start, the daemon deletes nothing before it receives the current
+  revision, and counts all its chunks as seen at that revision. The current revision is above every revision that the
+  old cluster issued.
+* An adoption that was interrupted at any point may be repeated. The cluster id changes last, and atomically.
 """
 
 from pathlib import Path

@@ -1,7 +1,7 @@
 """The RPC service of a chunk daemon: calls the store in threads. `chunkd.transfers` has puts and gets.
 
-Other chunk daemons may only read chunks here, to copy them: the stolen keys of one daemon must not suffice to delete
-the data of all.
+Other chunk daemons may only read chunks from this daemon, in order to copy them. So the stolen keys of one daemon do
+not suffice to delete the data of all daemons.
 """
 
 from collections.abc import Awaitable, Callable
@@ -236,8 +236,8 @@ class ChunkServer:
         return b""
 
     def _source(self, name: str, where: str) -> ChunkClient:
-        """The client of another daemon, at the given address or at the configured one. With TLS it connects only to a
-        peer whose certificate has the name. Raises Refused (UnknownNode, BadAddress)."""
+        """The client for another daemon, at the address `where` or else at the configured address. With TLS the client
+        connects only to a peer whose certificate has this name. Raises Refused (UnknownNode, BadAddress)."""
         found = ChunkdConfig(name=name, disk_id="", listen=where, directory="") if where else self._config.role(name)
         if not isinstance(found, ChunkdConfig) or name == self._node.name:
             raise Refused("UnknownNode", f"{name} is not another chunk daemon")

@@ -1,5 +1,5 @@
-"""The threads in which a chunk daemon calls its store. Reads and writes have their own, so that writers that wait for
-an fsync never block readers."""
+"""The threads in which a chunk daemon calls its store. Reads and writes have separate thread limits, so writers that
+wait for an fsync never block readers."""
 
 from collections.abc import Awaitable, Callable
 
@@ -15,8 +15,8 @@ WRITE_THREADS = 24
 
 
 class Threads:
-    """A call that has begun is awaited even if cancelled, so that its result (an open file) is never lost. An OSError
-    is raised as Unavailable (DiskError)."""
+    """Runs calls to the store in threads. A call that has begun is awaited even after a cancel, so that its result (an
+    open file) is never lost. An OSError is raised as Unavailable (DiskError)."""
 
     def __init__(self) -> None:
         self._reads = trio.CapacityLimiter(READ_THREADS)

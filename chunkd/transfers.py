@@ -1,8 +1,8 @@
-"""The bytes of chunks on their way to and from a daemon's store.
+"""Transfers chunks between the network and a daemon's store.
 
-At most `limits.transfers_max` transfers run at once; the next is refused. A put is split into pieces: one is hashed and
-written in a thread while the next is received, unless the client shares its memory. A cancelled request leaves no file
-behind.
+At most `limits.transfers_max` transfers run at once, and further transfers are refused. A put is split into pieces: a
+thread hashes and writes one piece while the next piece is received. If the client shares its memory, the daemon writes
+from that memory instead. A cancelled request leaves no file behind.
 """
 
 import os
@@ -27,7 +27,8 @@ from cluster.rpc.server import Request, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 
 DRAIN_SHARE = 0.3
-"""Share of the time after which the supervisor kills the process."""
+"""The share of `timings.shutdown_s` for which a shutdown waits for running transfers. After `shutdown_s` the supervisor
+kills the process."""
 
 _encode = msgspec.msgpack.Encoder().encode
 
@@ -94,7 +95,7 @@ class Transfers:
         await stream.send_response(b"")
 
     async def _receive(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
-        """Receive each piece while the one before is hashed and written; the thread of the last one also finishes."""
+        """Receive each piece while a thread hashes and writes the previous piece. The last write ends the chunk."""
         with self._buffer() as first, self._buffer() as second:
             piece = first[: min(PIECE_BYTES, writer.length)]
             left = writer.length - len(piece)
@@ -116,7 +117,7 @@ class Transfers:
             await self._threads.write(self._write_last, writer, piece, seen)
 
     async def _receive_shared(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
-        """Receive the client's memory, and write from it in one thread."""
+        """Receive the client's shared memory, and write the chunk from that memory in one thread call."""
         file = await stream.receive_file()
         try:
             await self._threads.write(self._write_shared, writer, file, seen)
@@ -181,7 +182,7 @@ class Transfers:
         return await self._threads.read(self._store.open_chunk, name)
 
     async def _send(self, stream: TransferStream, response: bytes, chunk: OpenChunk, start: int, stop: int) -> None:
-        """Respond with a range: from the page cache directly, and from the disk in a thread, with read-ahead."""
+        """Send a range. Cached bytes are read at once, and other bytes in a thread, with read-ahead."""
         read_ahead = False
         with self._buffer() as buffer:
             for offset in range(start, stop, PIECE_BYTES):
@@ -232,7 +233,7 @@ def _check_small(size: int) -> None:
 
 
 def _cover(chunk: OpenChunk, body: messages.GetRequest) -> tuple[int, int]:
-    """The whole blocks of a range. Raises Refused (BadRange)."""
+    """The requested range, extended to whole blocks. Raises Refused (BadRange)."""
     length = chunk.length - body.offset if body.length is None else body.length
     if length < 1 or body.offset + length > chunk.length:
         raise Refused("BadRange", f"{length} bytes from {body.offset} are not within a chunk of {chunk.length} bytes")
