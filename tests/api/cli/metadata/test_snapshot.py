@@ -1,5 +1,6 @@
 """`trilith snapshot restore` and `adopt`: the restored cluster, lost keys, and which disks are adopted."""
 
+import os
 import shutil
 from pathlib import Path
 from typing import Any
@@ -11,6 +12,7 @@ from click.testing import CliRunner, Result
 from api.cli.main import main
 from chunkd.store.layout import prepare, read_format
 from cluster.config import FILE_NAME, TcpAddress, address, load
+from cluster.disk import lock_folder
 from cluster.exit_codes import CommandExit
 from cluster.identity import make_cluster_key, make_credentials, read_cluster_key, read_credentials
 from cluster.local.create import Shape, create
@@ -186,6 +188,18 @@ def test_a_failed_restore_leaves_no_cluster(old: Path, tmp_path: Path) -> None:
         "run",
         "tls",
     ]
+
+
+def test_a_disk_that_is_in_use_or_absent_is_not_adopted(old: Path, tmp_path: Path) -> None:
+    restore(old, tmp_path / "new")
+    prepare(tmp_path / "disk", OLD, disk_id(1).hex())
+    lock = lock_folder(tmp_path / "disk")
+    in_use = as_json("adopt", tmp_path / "disk", "--dir", tmp_path / "new", code=CommandExit.REFUSED)
+    os.close(lock)
+    (tmp_path / "empty").mkdir()
+    absent = as_json("adopt", tmp_path / "empty", "--dir", tmp_path / "new", code=CommandExit.REFUSED)
+    assert (in_use["error"]["code"], absent["error"]["code"]) == ("DiskInUse", "NoDisk")
+    assert read_format(tmp_path / "disk").cluster_id == OLD
 
 
 def test_only_a_stopped_and_restored_cluster_adopts_disks(old: Path, tmp_path: Path) -> None:
