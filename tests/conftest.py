@@ -34,7 +34,7 @@ MEMORY_FREE_MIN = 4 << 30
 
 _CLIENTS = PurePosixPath("tests/clients")
 
-pytest_plugins = ["tests.steady"]
+pytest_plugins = ["tests.ports", "tests.steady"]
 
 
 class _ByFile(LoadScopeScheduling):

@@ -146,10 +146,11 @@ def test_localhost_is_an_ipv4_address_if_there_is_one(monkeypatch: pytest.Monkey
 
 
 def test_nodes_of_a_host_get_free_ports_in_a_known_range() -> None:
-    first, second = host_ports("127.0.0.1", 2)
+    own = "127.0.0.7"  # other tests use these ports at other addresses
+    first, second = host_ports(own, 2)
     assert HOST_PORT <= first < second < HOST_PORT + HOST_PORTS
-    with socket.create_server(("127.0.0.1", first)):
-        assert first not in host_ports("127.0.0.1", 2)
+    with socket.create_server((own, first)):
+        assert first not in host_ports(own, 2)
     for host, count, code in (("192.0.2.7", 1, "BadAddress"), ("127.0.0.1", HOST_PORTS + 1, "NoFreePorts")):
         with pytest.raises(Refused) as refused:
             host_ports(host, count)

@@ -28,6 +28,7 @@ from metaraft.rows.schema import LEVEL
 from tests.load import load_in_threads
 from tests.patience import be_patient
 from tests.polling import block_until
+from tests.ports import move_to_own_ports
 from tests.probe.conftest import Http
 from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, name_of
 from tests.stored.make import IN_EUROPE
@@ -139,6 +140,7 @@ def roles(request: pytest.FixtureRequest, folder: Path, release: Path) -> Iterat
     init = ("init", str(folder), "--transport", "tcp", "--apis", str(len(HOSTS)))
     line = [sys.executable, "-P", "-m", "cluster.cli.main", *init]
     subprocess.run(line, check=True, env=os.environ | {"PYTHONPATH": str(release)}, capture_output=True)
+    move_to_own_ports(folder)
     file, ports = folder / FILE_NAME, iter(free_ports(2 * len(HOSTS)))
     text = re.sub(r'(?<=127\.0\.0\.1:)900[01](?=")', lambda _: str(next(ports)), file.read_text())
     with ExitStack() as held:

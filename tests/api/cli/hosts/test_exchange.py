@@ -25,6 +25,7 @@ from api.cli.hosts.protocol import (
 )
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
+from cluster.ports import free_ports
 from tests.polling import until
 from tests.seeded import random_bytes
 
@@ -80,7 +81,7 @@ class Invited:
     def __init__(self) -> None:
         certificate, key = self_signed("invitation")
         context = make_context(certificate, key)
-        self.token = Token("127.0.0.1", 0, fingerprint(certificate), random_bytes(16), int(time.time()) + 60)
+        self.token = Token("127.0.0.1", 0, fingerprint(certificate), random_bytes(16), int(time.time()) + 3600)
         self.requests: list[Request] = []
         self.complete = trio.Event()
         self.server = InvitationServer(self.token, context, self.respond)
@@ -155,11 +156,9 @@ async def test_the_last_response_arrives_before_the_invitation_ends() -> None:
         assert await ask(invited.token) == Noted()
 
 
-@pytest.mark.parametrize(("age_s", "text"), [(-60, "ConnectionRefusedError|OSError"), (60, "has expired")])
+@pytest.mark.parametrize(("age_s", "text"), [(-3600, "ConnectionRefusedError|OSError"), (60, "has expired")])
 async def test_a_host_learns_that_there_is_no_invitation_any_more(age_s: int, text: str) -> None:
-    [listener] = await trio.open_tcp_listeners(0, host="127.0.0.1")
-    port = listener.socket.getsockname()[1]
-    await listener.aclose()
+    [port] = free_ports(1)
     token = msgspec.structs.replace(TOKEN, host="127.0.0.1", port=port, expires_s=int(time.time()) - age_s)
     with pytest.raises(Unavailable, match=text) as error:
         await ask(token)
