@@ -4,6 +4,7 @@ With the default timings, a process that waits half a second for a core causes a
 seconds fails a request. Tests that measure what the defaults achieve do not use this module, and are not in CI.
 """
 
+from contextlib import contextmanager
 from dataclasses import replace
 
 from cluster.config import FILE_NAME
@@ -32,3 +33,14 @@ def patient(folder, shape=None, **timings):
     create(folder, replace(shape or Shape(), port=port, admin_port=admin_port))
     be_patient(folder, **timings)
     return folder
+
+
+@contextmanager
+def steward_stopped(cluster):
+    """Stop the steward of a `LocalCluster` while the context is open.
+
+    With a `horizon_s` of seconds, the steward deletes the first chunks of a slow upload as orphans.
+    """
+    cluster.command("node", "stop", "steward-1", "--dir", str(cluster.folder))
+    yield
+    cluster.command("node", "start", "steward-1", "--dir", str(cluster.folder))

@@ -20,6 +20,7 @@ from tests.api.s3.signed_client import HOST, Client
 from tests.api.served_cluster import served
 from tests.api.server.local_server import BOTH, edge, read_answer
 from tests.api.whole_cluster import ACCESS, BASIC, KEY, SECRET, WholeCluster, running_cluster
+from tests.polling import PATIENCE_S
 
 FORM = "application/x-www-form-urlencoded"
 V4 = "AWS4-HMAC-SHA256 Credential=a"
@@ -129,7 +130,7 @@ async def test_unauthenticated_clients_get_a_challenge_for_each_scheme() -> None
 
 
 def challenge(url: str) -> list[str]:
-    with pytest.raises(urllib.error.HTTPError) as refused, urllib.request.urlopen(url, timeout=30):
+    with pytest.raises(urllib.error.HTTPError) as refused, urllib.request.urlopen(url, timeout=PATIENCE_S):
         pass
     with refused.value as error:
         assert error.code == 401

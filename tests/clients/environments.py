@@ -4,6 +4,7 @@ An environment is created for each list of requirements, and again when the list
 system packages; `make test-full` runs it first.
 """
 
+import fcntl
 import shutil
 import subprocess
 import sys
@@ -23,11 +24,14 @@ def environment(name: str, requirements: Path | None = None) -> Path:
     folder, requirements = ROOT / name, requirements or FOLDER / "requirements" / f"{name}.txt"
     python, stamp = folder / "bin" / "python", folder / "installed"
     listed = requirements.read_text()
-    if not stamp.exists() or stamp.read_text() != listed:
-        venv.create(folder, clear=True, with_pip=True)
-        quiet = ["--quiet", "--disable-pip-version-check"]
-        subprocess.run([python, "-m", "pip", "install", *quiet, "-r", requirements], check=True, stdout=sys.stderr)
-        stamp.write_text(listed)
+    ROOT.mkdir(exist_ok=True)
+    with (ROOT / f"{name}.lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)  # another worker may be installing the same environment
+        if not stamp.exists() or stamp.read_text() != listed:
+            venv.create(folder, clear=True, with_pip=True)
+            quiet = ["--quiet", "--disable-pip-version-check"]
+            subprocess.run([python, "-m", "pip", "install", *quiet, "-r", requirements], check=True, stdout=sys.stderr)
+            stamp.write_text(listed)
     return python
 
 

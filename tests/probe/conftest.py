@@ -14,7 +14,7 @@ from chaos.harness.signing import Signer
 from tests import folders
 from tests.http_response import HttpResponse
 from tests.patience import patient
-from tests.polling import block_until
+from tests.polling import PATIENCE_S, block_until
 
 
 class Http:
@@ -32,7 +32,7 @@ class Http:
         body: bytes | None = None,
         *,
         key: bool = True,
-        timeout_s: float = 30,
+        timeout_s: float = PATIENCE_S,
         **headers: str,
     ) -> HttpResponse:
         """Send a native request; names of headers are written with underscores."""
@@ -44,7 +44,7 @@ class Http:
     def s3(self, method: str, target: str, body: bytes = b"", headers: Mapping[str, str] | None = None) -> HttpResponse:
         """Send a signed S3 request."""
         signed = dict(line.split(": ", 1) for line in self._signer.headers(method, target, body).splitlines())
-        return self._send(method, target, body, {**signed, **(headers or {})}, 30)
+        return self._send(method, target, body, {**signed, **(headers or {})}, PATIENCE_S)
 
     def _send(
         self, method: str, path: str, body: bytes | None, headers: dict[str, str], timeout_s: float

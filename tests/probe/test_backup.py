@@ -20,8 +20,9 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
 from tests.http_response import HttpResponse
 from tests.load import load_in_threads
-from tests.patience import be_patient
+from tests.patience import be_patient, steward_stopped
 from tests.polling import block_until
+from tests.ports import move_to_own_ports
 from tests.probe.conftest import Http
 from tests.seeded import random_bytes
 
@@ -141,9 +142,11 @@ def restored(short_folder: Path) -> Iterator[Restored]:
     old, new = Site(short_folder / "o"), Site(short_folder / "n")
     file = short_folder / "snapshot"
     old.trilith("init", old.folder, "--transport", "tcp")
+    move_to_own_ports(old.folder)
     be_patient(old.folder, horizon_s=2)  # deleted chunks soon move to the trash
     with old:
-        content = fill(old)
+        with steward_stopped(old):
+            content = fill(old)
         with writing(old) as acknowledged:
             block_until(lambda: len(acknowledged) > 30, logs=old.logs)
             before = dict(acknowledged)

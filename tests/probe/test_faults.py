@@ -28,7 +28,7 @@ from cluster.local.supervisor import role_command
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.queries.objects import GetObject
 from tests.patience import patient
-from tests.polling import block_until, until
+from tests.polling import PATIENCE_S, block_until, until
 from tests.probe.conftest import Http, leader_of
 from tests.seeded import random_bytes
 
@@ -182,7 +182,7 @@ async def wait_for_replicas(config: Config, key: str, count: int) -> set[str]:
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
         found = await until(
-            lambda: client.read(GetObject(bucket="default", key=key), deadline=trio.current_time() + 10),
+            lambda: client.read(GetObject(bucket="default", key=key), deadline=trio.current_time() + PATIENCE_S),
             lambda found: all(len(holders) >= count for holders in found.holders.values()),
         )
         nursery.cancel_scope.cancel()

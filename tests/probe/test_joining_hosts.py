@@ -7,7 +7,7 @@ import signal
 import subprocess
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -83,7 +83,8 @@ class Hosts:
         files = sorted((self.folders[host] / "run").glob("*.pid"), key=lambda file: file.stem != "supervisor")
         for pid in [read_pid(file) for file in files]:
             if pid is not None:
-                os.kill(pid, signal.SIGKILL)
+                with suppress(ProcessLookupError):  # a node ends by itself after its supervisor
+                    os.kill(pid, signal.SIGKILL)
 
     def status(self, host: int) -> dict[str, object]:
         found: dict[str, object] = json.loads(

@@ -1,6 +1,5 @@
 """A running cluster restores replicas that were corrupted or deleted on its disks."""
 
-import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -53,9 +52,12 @@ def test_corrupt_and_missing_replicas_are_restored_when_objects_are_read(cluster
         data[-1] ^= 1
         path.chmod(0o600)
         path.write_bytes(data)
-    deadline = time.monotonic() + 120
-    while replicas(cluster) != whole:  # a read finds a fault only if it chooses that replica
-        assert time.monotonic() < deadline, cluster.status()
+
+    def restored_after_reads() -> bool:
+        """A read finds a fault only if it chooses that replica."""
         for key, body in bodies.items():
             assert http("GET", f"/objects/{key}").body == body
+        return replicas(cluster) == whole
+
+    block_until(restored_after_reads, logs=cluster.logs)
     block_until(lambda: not any(chunkd["bad"] for chunkd in cluster.status()["chunkds"]), logs=cluster.logs)

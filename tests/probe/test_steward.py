@@ -13,7 +13,7 @@ from chaos.harness.local_cluster import LocalCluster
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import RoleExit
 from cluster.local.supervisor import role_command
-from tests.patience import patient
+from tests.patience import patient, steward_stopped
 from tests.polling import block_until
 from tests.probe.conftest import Http
 from tests.seeded import random_bytes
@@ -53,13 +53,14 @@ def rounds(cluster: LocalCluster) -> list[dict[str, object]]:
 def test_chunks_of_deleted_objects_are_deleted_from_the_disks(cluster: LocalCluster) -> None:
     http = Http(cluster.access())
     kept = random_bytes(100_000)
-    assert http("PUT", "/objects/kept", kept).status == 201
-    put_and_delete(cluster, "deleted")
+    with steward_stopped(cluster):
+        assert http("PUT", "/objects/kept", kept).status == 201
+        put_and_delete(cluster, "deleted")
     block_until(lambda: len(files(cluster)) == 3, logs=cluster.logs)
     assert http("GET", "/objects/kept").body == kept
     assert http("DELETE", "/objects/kept").status == 204
     block_until(lambda: files(cluster) == [], logs=cluster.logs)
-    assert sum(int(str(entry["references"])) for entry in rounds(cluster)) == 3 + 1
+    block_until(lambda: sum(entry["references"] for entry in rounds(cluster)), lambda removed: removed == 3 + 1)
     assert "steward-1  running" in cluster.command("status", str(cluster.folder)).stdout
 
 

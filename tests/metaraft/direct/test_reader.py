@@ -15,7 +15,7 @@ import trio
 import trio.lowlevel
 
 from cluster.errors import Refused
-from cluster.limits import Limits
+from cluster.limits import Limits, Timings
 from metaraft.direct.notices import decode_notice, encode_keys, key_bit
 from metaraft.direct.reader import SLOW_PAUSE_S, SLOW_S, DirectReader
 from metaraft.protocol.client import MetaClient
@@ -27,6 +27,7 @@ from metaraft.rows.lmdb import LMDB_MAJOR, LmdbReader
 from metaraft.storage.member_folder import store_directory
 from tests.metaraft.cluster import SMALL, Processes, client_of, cluster_folder, equal_rows, identity, processes_of, soon
 from tests.metaraft.metadata import put
+from tests.patience import PATIENT
 from tests.polling import PATIENCE_S, until
 from tests.seeded import random_bytes
 
@@ -61,8 +62,8 @@ class World:
 
 
 @asynccontextmanager
-async def running(limits: Limits = SMALL) -> AsyncIterator[World]:
-    with cluster_folder(limits=limits) as config, processes_of(config) as processes:
+async def running(limits: Limits = SMALL, timings: Timings | None = None) -> AsyncIterator[World]:
+    with cluster_folder(limits=limits, timings=timings) as config, processes_of(config) as processes:
         processes.start(1, 2, 3)
         reader = DirectReader(config, identity(config), clock=lambda: 0.0)
         client = MetaClient(config, identity(config), direct=reader)
@@ -107,9 +108,8 @@ async def test_a_write_stays_visible_when_its_leader_is_killed_before_its_transa
 
 async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -> None:
     """Followers may apply the write, and show it, before the leader has executed it."""
-
-    async def is_named_without_followers() -> bool:
-        await world.write(b"first")
+    leader_stays = Timings(**PATIENT | {"leader_fallback_s": PATIENCE_S})
+    async with running(timings=leader_stays) as world:
         await world.wait_direct()
         followers = {1, 2, 3} - {world.writer.leader}
         async with trio.open_nursery() as nursery:
@@ -118,10 +118,7 @@ async def test_a_key_is_left_to_the_leader_from_the_proposal_of_its_write_on() -
             await world.wait_direct(direct=False)
             notices = [decode_notice(member.notice[:]) for member in world.reader._members]
             world.processes.signal(signal.SIGCONT, *followers)
-        return any(notice is not None and notice.lacking == encode_keys(key_bit("k")) for notice in notices)
-
-    async with running() as world:  # on a busy machine the leader may step down before it has got the write
-        assert any([await is_named_without_followers() for _ in range(3)])
+        assert any(notice is not None and notice.lacking == encode_keys(key_bit("k")) for notice in notices)
 
 
 async def test_the_database_of_a_paused_leader_is_not_read_once_another_one_leads() -> None:

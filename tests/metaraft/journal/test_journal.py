@@ -13,6 +13,7 @@ from cluster.limits import GIB, KIB, Limits
 from metaraft.journal.entry_cache import EntryCache
 from metaraft.journal.journal import Entry, Journal, JournalFailed
 from tests.disk import FaultyDisk
+from tests.polling import PATIENCE_S
 
 OWNER: dict[str, Any] = {"cluster_id": "a-cluster", "slot": 1, "incarnation": "ef" * 16}
 SMALL = Limits(journal_segment_bytes=4096, journal_cache_bytes=2000)
@@ -297,12 +298,12 @@ def test_changes_during_a_sync_belong_to_the_next_one(folder: Path, segment_byte
     def wait(call: str, _: Path) -> None:
         if call == "fdatasync":
             begun.set()
-            assert ended.wait(10)
+            assert ended.wait(PATIENCE_S)
 
     disk.fault = wait
     syncing = threading.Thread(target=journal.sync)
     syncing.start()
-    assert begun.wait(10)
+    assert begun.wait(PATIENCE_S)
     journal.truncate_from(3)
     journal.add(3, 2, b"second")
     journal.set_term(3, None)

@@ -12,6 +12,7 @@ from click.testing import CliRunner
 from api.cli.main import main
 from api.cli.shell import completion, names
 from tests.api.cli.served import commands
+from tests.polling import PATIENCE_S
 
 assert completion  # registers the classes of the shells, as a shell's request does
 
@@ -48,7 +49,8 @@ def test_commands_options_and_files_are_completed_without_a_cluster(
     assert complete(*words, TRILITH_DIR=str(tmp_path)) == found
 
 
-async def test_buckets_and_keys_are_completed_one_level_at_a_time(tmp_path: Path) -> None:
+async def test_buckets_and_keys_are_completed_one_level_at_a_time(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(names, "PATIENCE_S", PATIENCE_S)
     for name in ("a b", "a:c", "deep/x"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).touch()

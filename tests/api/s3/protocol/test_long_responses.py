@@ -23,6 +23,7 @@ from api.server.server import Server
 from cluster.errors import OutcomeUnknown, Refused
 from tests.api.s3.local_dialect import Pieces
 from tests.api.server.local_server import edge
+from tests.polling import PATIENCE_S
 
 RESULT = Response(200, (("etag", '"x"'),), document("Result", ["done"]))
 
@@ -175,7 +176,7 @@ async def test_without_late_headers_white_space_is_sent(by: Server, version: byt
 @pytest.mark.usefixtures("at_once")
 async def test_the_client_of_python_gets_the_headers_of_the_result() -> None:
     def ask(port: int) -> tuple[int, str | None, bytes]:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=20)) as connection:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
             connection.request("POST", "/a")
             answer = connection.getresponse()
             return answer.status, answer.headers["etag"], answer.read()
@@ -187,7 +188,7 @@ async def test_the_client_of_python_gets_the_headers_of_the_result() -> None:
 @pytest.mark.usefixtures("at_once")
 async def test_truncated_headers_are_an_error_for_the_client() -> None:
     def ask(port: int) -> None:
-        with closing(HTTPConnection("127.0.0.1", port, timeout=20)) as connection:
+        with closing(HTTPConnection("127.0.0.1", port, timeout=PATIENCE_S)) as connection:
             connection.request("POST", "/a")
             with pytest.raises(HTTPException):
                 connection.getresponse().read()
