@@ -2,14 +2,13 @@
 
 import subprocess
 import sys
-from pathlib import Path
 
 import msgspec
 
 from api.cli.check.saving import save_snapshot
-from api.cli.output import command, meter, print_error, print_json, say
+from api.cli.options import config_of
+from api.cli.output import command, meter, print_json, say
 from cluster.config import Config
-from cluster.errors import TrilithError
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.snapshot.references import WrongCounters, compare
 from metaraft.snapshot.snapshot_file import open_snapshot
@@ -18,29 +17,26 @@ from metaraft.snapshot.snapshot_file import open_snapshot
 def compare_counters(config: Config) -> WrongCounters | None:
     """Compare the counters in a temporary snapshot, which is saved in the folder of the cluster's logs. If that fails,
     print the error and return None."""
-    file = config.path(config.run) / "check.snapshot"
-    try:
-        with meter() as progress:
-            save_snapshot(config, file, progress, replace=True)
-            progress.start("comparing references", None)
-            # In a child process: a corrupt page can crash LMDB, and the check of the replicas must still run.
-            line = [sys.executable, "-P", "-m", __name__, file]
-            done = subprocess.run(line, stdout=subprocess.PIPE, check=False)  # noqa: S603 - ourselves
-    except (TrilithError, OSError) as error:
-        print_error(error)
-        return None
-    finally:
-        file.unlink(missing_ok=True)
+    # In a child process: a corrupt page can crash LMDB, and the check of the replicas must still run.
+    line = [sys.executable, "-P", "-m", __name__, config.base]
+    done = subprocess.run(line, stdout=subprocess.PIPE, check=False)  # noqa: S603 - ourselves
     if done.returncode < 0:
         say(f"trilith: the process that read the metadata was ended by signal {-done.returncode}")
     return None if done.returncode else msgspec.json.decode(done.stdout, type=WrongCounters)
 
 
 @command
-def _print_comparison(file: Path) -> None:
-    with open_snapshot(file) as txn:
-        print_json(compare(LmdbReader(txn)))
+def _print_comparison(directory: str) -> None:
+    config = config_of(directory)
+    file = config.path(config.run) / "check.snapshot"
+    with meter() as progress:
+        save_snapshot(config, file, progress, replace=True)
+        with open_snapshot(file) as txn:
+            file.unlink()  # the file stays readable until it is closed
+            progress.start("comparing references", None)
+            found = compare(LmdbReader(txn))
+    print_json(found)
 
 
 if __name__ == "__main__":
-    _print_comparison(Path(sys.argv[1]))
+    _print_comparison(sys.argv[1])
