@@ -33,7 +33,7 @@ class LocalCluster:
     directory: Path
     """The cluster's directory, for `trilith COMMAND --dir`."""
 
-    _WAIT_S = 120.0  # for the start and for the end; far more than either takes on a busy machine
+    _WAIT_S = 150.0  # for the start and the end; after 120 s the supervisor prints what it is waiting for
 
     def __enter__(self) -> Self:
         import subprocess
