@@ -40,7 +40,7 @@ from api.operations.users import Users
 from api.operator.access import access_blueprint
 from api.operator.app import SUBJECTS, operator_app
 from api.operator.health import Health, PortApp, health_blueprint
-from api.operator.history import Events, events_blueprint
+from api.operator.history import History, history_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
@@ -112,7 +112,7 @@ class Apps(ObjectApp):
     operator: PortApp
     operator_connections: Connections
     siblings: Siblings
-    events: Events
+    events: History
     traffic: Traffic
     links: Links
 
@@ -184,7 +184,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity, root: Credentials) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
     status = Status(config, meta, nodes, parts.process)
-    events, traffic = Events(status.read), Traffic(parts.counters, nodes)
+    events, traffic = History(status.read), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
     metrics = Metrics(config, name, meta, status, siblings)
@@ -196,7 +196,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     ]
 
     # The console reaches a second instance of the operator API, which has two more subjects.
-    more = [events_blueprint(events, name), traffic_blueprint(traffic, name)]
+    more = [history_blueprint(events, name), traffic_blueprint(traffic, name)]
     behind_gate = operator_app(Authenticator(keyring), blueprints + more, SUBJECTS | {b"events": (), b"traffic": ()})
     gate = Gate(router.native.handle, behind_gate.respond, router.s3.handle, router.iam.handle)
     sessions = Sessions(keyring, parts.sealer, config.cluster_id, config.timings.console_session_s)

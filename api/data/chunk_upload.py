@@ -43,7 +43,7 @@ class Resources:
     nursery: trio.Nursery
     late_acks: LateAcks
     short: ShortReports
-    stragglers: "dict[Replication, None]"
+    stragglers: "dict[ChunkUpload, None]"
 
 
 @record
@@ -56,7 +56,7 @@ class NamedChunk:
     size: int
 
 
-class Replication:
+class ChunkUpload:
     """The upload of one chunk to its disks, under the revision and with the disks of `info`.
 
     `acks` maps disk id to the `seen` that the replica was stored under. The tasks run in the nursery that all uploads

@@ -7,7 +7,7 @@ are renewed `RENEWALS_FULL` times in that period while any disk is nearly full o
 
 import trio
 
-from api.data.chunk_upload import NamedChunk, Replication, Resources
+from api.data.chunk_upload import ChunkUpload, NamedChunk, Resources
 from api.data.space import METADATA_SHARE
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, Unavailable
@@ -36,7 +36,7 @@ class PendingChunks:
         self._scheme = scheme
         self._space = space
         self._trace_id = trace_id
-        self._chunks: dict[bytes, Replication] = {}
+        self._chunks: dict[bytes, ChunkUpload] = {}
         self._info: SpaceInfo | None = None
 
     async def check_disks(self) -> None:
@@ -50,12 +50,12 @@ class PendingChunks:
         if (error := nodes.too_few(info, quorum)) is not None:
             raise error
 
-    def replicate(self, chunk: NamedChunk) -> Replication:
+    def replicate(self, chunk: NamedChunk) -> ChunkUpload:
         """Send a chunk to its disks, unless this upload has it already."""
         replication = self._chunks.get(chunk.chunk_id)
         if replication is None:
             assert self._info is not None, "the space is read before the first chunk"
-            replication = Replication(
+            replication = ChunkUpload(
                 self._shared, chunk, self._scheme, self._info, space=self._space, trace_id=self._trace_id
             )
             self._chunks[chunk.chunk_id] = replication

@@ -18,7 +18,7 @@ from contextlib import asynccontextmanager
 import trio
 
 from api.data.buffers import TRIM_S, BufferPool
-from api.data.chunk_upload import Replication, Resources
+from api.data.chunk_upload import ChunkUpload, Resources
 from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
@@ -94,7 +94,7 @@ class Writer:
         self._short = ShortReports(nodes, config)
         self._late_acks = LateAcks(meta, config, self._short.add)
         self._shared: Resources | None = None
-        self._stragglers: dict[Replication, None] = {}
+        self._stragglers: dict[ChunkUpload, None] = {}
         self._uploads: dict[BodyReceiver, None] = {}
         buffers.on_shortage = self._free_memory
 

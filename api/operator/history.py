@@ -54,7 +54,7 @@ class Event(msgspec.Struct, frozen=True):
     text: str
 
 
-class Events:
+class History:
     """Records the events. `now` is the wall clock; `counts` has the number of all events by kind."""
 
     def __init__(self, read: Callable[[], Awaitable[StatusFacts]], now: Callable[[], float] = time.time) -> None:
@@ -122,7 +122,7 @@ class Events:
             yield "repair_done", f"The repair has ended; replicas made: {repair.made:,}"
 
 
-def events_blueprint(events: Events, process: str) -> Blueprint:
+def history_blueprint(events: History, process: str) -> Blueprint:
     """The route of the console's list of events. `process` is the name of this API process."""
     blueprint = Blueprint("events", __name__)
 

@@ -59,7 +59,7 @@ _HEAD_READ_BYTES = 32 * 1024
 _CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _BODILESS = frozenset({204, 304})
 
-_log = get_logger("edge")
+_log = get_logger("server")
 
 
 class Connection:

@@ -31,7 +31,7 @@ from cluster.log import get_logger
 _JOIN_BYTES_MAX = 64 * 1024
 """Head and body up to this size are joined: a second send costs more than the copy."""
 
-_log = get_logger("edge")
+_log = get_logger("server")
 
 
 class StrictStream(HTTPStream):

@@ -34,7 +34,7 @@ from cluster.log import get_logger
 _SEND_IDLE_S = 60.0
 """A client that reads nothing for this long is disconnected, because Hypercorn cannot release lent buffers."""
 
-_log = get_logger("edge")
+_log = get_logger("server")
 
 
 class StrictServer(TCPServer):

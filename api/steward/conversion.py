@@ -2,7 +2,7 @@
 
 Each `Convert` command moves a bounded number of references to the bucket's new scheme. The command stores a cursor,
 from which another steward can continue. Conversion moves no data. Afterwards repair
-(`api.steward.repair.re_replication`) makes the missing replicas and drops the surplus ones.
+(`api.steward.repair.reconciler`) makes the missing replicas and drops the surplus ones.
 """
 
 from collections.abc import Callable

@@ -14,7 +14,7 @@ from api.steward.horizon import Horizon, full_s, period_s
 from api.steward.jobs import Job, run_jobs
 from api.steward.lease import StewardLease
 from api.steward.orphans import OrphanSweep
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair.reconciler import Reconciler
 from cluster.config import Config, StewardConfig
 from cluster.identity import NodeIdentity
 from cluster.limits import Timings
@@ -61,15 +61,15 @@ async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes)
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
     orphans = OrphanSweep(meta, nodes, timings)
-    re_replication = ReReplication(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon)
-    conversion = BucketConversion(meta, nodes, timings, re_replication.check_soon)
+    reconciler = Reconciler(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon)
+    conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
     down_disks = DownDisks(meta, nodes, timings)
 
     async def work(epoch: int) -> None:
         jobs = [
             down_disks.job(epoch),
             orphans.job(),
-            *re_replication.jobs(epoch),
+            *reconciler.jobs(epoch),
             conversion.job(epoch),
             garbage.job(epoch),
         ]

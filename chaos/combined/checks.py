@@ -13,7 +13,7 @@ from chaos.harness.http_client import Connection, ConnectionFailed
 
 RECOVERED_S_MAX = 300.0
 """How long the cluster may take to repair everything: several rounds of the steward
-(`api.steward.repair.re_replication`)."""
+(`api.steward.repair.reconciler`)."""
 
 _ATTEMPTS = 20
 

@@ -9,7 +9,7 @@ Rules:
   adds these replicas to the metadata and makes missing replicas (`api.steward.repair.repair`,
   `api.steward.repair.rebuild`).
 * The check stores the number of under-replicated chunks in the metadata. From then on the steward counts them
-  (`api.steward.repair.re_replication`).
+  (`api.steward.repair.reconciler`).
 * A check loses and deletes nothing, and is throttled in favour of clients.
 * The cluster may serve clients during a check. No chunk is deleted within `timings.horizon_s` of its last reference
   (`horizon_full_s` while a disk is nearly full), so a chunk that is found missing was referenced recently.

@@ -19,8 +19,8 @@ import trio
 
 from api.cli.session import silent
 from api.data.nodes import Nodes
-from api.steward.repair.re_replication import SETTLE_S
 from api.steward.repair.rebuild import find_quarantined, read_chunk
+from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Place, Repair
 from api.steward.repair.replicas import find_replicas, read_rows
 from api.steward.repair.throttle import throttled

@@ -6,7 +6,7 @@ from importlib.metadata import version
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.http.counters import RequestCounters
-from api.operator.history import Events
+from api.operator.history import History
 from api.operator.metrics.process import Buffers, Port, ProcessMetrics, Requests
 from api.server.asgi import ObjectPort
 from api.server.connection_limits import Connections
@@ -18,7 +18,7 @@ def metrics_reader(
     ports: Mapping[str, tuple[ObjectPort, Connections]],
     buffers: BufferPool,
     nodes: Nodes,
-    events: Events,
+    events: History,
 ) -> Callable[[], ProcessMetrics]:
     """A function that returns the present metrics. `ports` is keyed by name, and the caller may add ports later."""
     program = version("trilith")

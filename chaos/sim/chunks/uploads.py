@@ -11,7 +11,7 @@ import trio
 from api.access.call import Call
 from api.access.principal import Principal
 from api.data.buffers import SMALL_BYTES, BufferPool
-from api.data.chunk_upload import NamedChunk, Replication, Resources
+from api.data.chunk_upload import ChunkUpload, NamedChunk, Resources
 from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
@@ -42,7 +42,7 @@ class Uploader:
         self._short = ShortReports(nodes, world.config)
         self._late_acks = LateAcks(meta, world.config, self._short.add)
         self._buffers = BufferPool(world.config.limits, wait_s=world.config.timings.memory_wait_s)
-        self._stragglers: dict[Replication, None] = {}
+        self._stragglers: dict[ChunkUpload, None] = {}
         self._commits = Commits(meta, trio.current_time, world.config.timings.metadata_deadline_s)
         self._shared: Resources | None = None
 

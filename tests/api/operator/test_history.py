@@ -6,7 +6,7 @@ import msgspec
 import pytest
 import trio
 
-from api.operator.history import EVENTS_MAX, Events
+from api.operator.history import EVENTS_MAX, History
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from tests.api.console.signed_in import Browser
 from tests.api.operator.test_metrics import scrape, value
@@ -31,14 +31,14 @@ def repair(step: str, done: int, left: int) -> StatusFacts:
     return state(repair=msgspec.structs.replace(made(RepairFacts), step=step, made=done, left=left))
 
 
-async def observed(states: list[StatusFacts]) -> Events:
+async def observed(states: list[StatusFacts]) -> History:
     """The events after these states."""
     left = iter(states)
 
     async def read() -> StatusFacts:
         return next(left)
 
-    events = Events(read)
+    events = History(read)
     for _ in states:
         await events.poll()
     return events

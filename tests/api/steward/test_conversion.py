@@ -10,8 +10,8 @@ import trio
 from api.steward import conversion
 from api.steward.conversion import BucketConversion
 from api.steward.jobs import run_jobs
-from api.steward.repair import re_replication
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair import reconciler
+from api.steward.repair.reconciler import Reconciler
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.model import Replicated
@@ -29,7 +29,7 @@ class Converter:
 
     def __init__(self, o: LocalOperations, epoch: int) -> None:
         self._epoch = epoch
-        self.repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        self.repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         self.conversion = BucketConversion(o.meta, o.disks.nodes, o.disks.config.timings, self.repair.check_soon)
 
     async def settle(self) -> None:
@@ -41,7 +41,7 @@ class Converter:
 
 @pytest.fixture(autouse=True)
 def short(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(conversion, "REFERENCES", 2)
 
 

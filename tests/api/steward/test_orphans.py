@@ -11,8 +11,8 @@ import trio
 from api.steward import orphans
 from api.steward.jobs import run_jobs
 from api.steward.orphans import OrphanSweep
-from api.steward.repair import re_replication
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair import reconciler
+from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
 from cluster.identity import NodeIdentity
@@ -143,14 +143,14 @@ async def test_the_old_replica_of_a_disk_that_is_no_longer_a_holder_is_deleted(t
 async def test_an_orphan_is_kept_and_used_while_its_chunk_has_too_few_replicas(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(tmp_path) as (o, s):
         data, number = await stored_without_a_former_holder(o, s)
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         for other in {0, 1, 2} - {number}:  # as after the restore of a backup: other disks have the data
             o.disks.chunk_file(other, chunk_id).unlink()
         assert await sweep(o) == 0
-        assert await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         assert sorted(replicas(o).values()) == [3]
         await assert_whole(o, "a", data)
 

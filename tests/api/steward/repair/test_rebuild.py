@@ -4,8 +4,8 @@ from pathlib import Path
 
 import trio
 
-from api.steward.repair.re_replication import ReReplication
 from api.steward.repair.rebuild import read_chunk, rebuild
+from api.steward.repair.reconciler import Reconciler
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.chunks import ListedChunk
@@ -65,8 +65,8 @@ async def test_a_chunk_is_rebuilt_on_a_disk_that_takes_it_and_its_row_names_that
 async def test_the_steward_restores_a_chunk_of_which_all_replicas_are_corrupt(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
         chunk, data = await with_corrupt_blocks(o, 19, 0, 17)
-        re_replication = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
-        await until(re_replication.repair_reported)
+        reconciler = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        await until(reconciler.repair_reported)
         for client in o.disks.clients:
             assert await client.report(chunk.chunk_id, deadline=trio.current_time() + 10) == "good"
         assert await o.get("k") == data

@@ -7,8 +7,8 @@ import pytest
 import trio
 
 from api.data import nodes
-from api.steward.repair import re_replication
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair import reconciler
+from api.steward.repair.reconciler import Reconciler
 from chunkd.protocol import failure_detector
 from cluster.errors import Unavailable
 from tests.api.steward.local_steward import replicas, rows, steward, stored
@@ -18,7 +18,7 @@ from tests.polling import until
 async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(nodes, "DOWN_S", 2.0)
     async with steward(tmp_path, nodes=4) as (o, s):
         for key in "abcdefgh":
@@ -37,7 +37,7 @@ async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
         for method in ("have", "copy_from"):
             monkeypatch.setattr(hung, method, no_response)
         await until(lambda: o.disks.nodes.status()[0].silent)
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         found = await repair.count(s.epoch)
         assert (found.short, found.lost, found.to_do) == (0, 0, 0)
         for chunk_id in rows(o):
@@ -49,7 +49,7 @@ async def test_a_daemon_that_hangs_is_not_called_and_its_replicas_count(
 
 
 async def test_a_failed_disk_is_a_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(failure_detector, "DOWN_S", 0.5)
     async with steward(tmp_path) as (o, s):
         await stored(o, "k")
@@ -59,5 +59,5 @@ async def test_a_failed_disk_is_a_source(tmp_path: Path, monkeypatch: pytest.Mon
         await until(lambda: o.disks.nodes.status()[0].liveness == "down")
         for number in (1, 2):
             o.disks.chunk_file(number, chunk_id).unlink()
-        await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         assert replicas(o)[chunk_id.hex()] == 3

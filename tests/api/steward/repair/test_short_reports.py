@@ -10,8 +10,8 @@ import trio
 
 from api.data import late_acks
 from api.steward.jobs import run_jobs
-from api.steward.repair import re_replication
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair import reconciler
+from api.steward.repair.reconciler import Reconciler
 from chunkd.store import short_chunks
 from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from metaraft.protocol.commands.steward import CountUnderReplicated
@@ -25,7 +25,7 @@ from tests.seeded import random_bytes
 async def repairing(root: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[tuple[LocalOperations, list[int]]]:
     """A store whose steward has done its first count, and the results of further counts."""
     for name, value in {"SETTLE_S": 0.0, "POLL_S": 0.02, "PAUSE_S": 3600.0}.items():
-        monkeypatch.setattr(re_replication, name, value)
+        monkeypatch.setattr(reconciler, name, value)
     counts: list[int] = []
 
     async def note(command: object) -> None:
@@ -35,7 +35,7 @@ async def repairing(root: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerat
     async with steward(root) as (o, s), trio.open_nursery() as nursery:
         o.meta.after = note
         nursery.start_soon(
-            run_jobs, ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
+            run_jobs, Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
         )
         await until(lambda: counts)
         counts.clear()

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from api.steward.repair import re_replication
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair import reconciler
+from api.steward.repair.reconciler import Reconciler
 from cluster.errors import Unavailable
 from metaraft.protocol.commands.chunks import AddHolders
 from tests.api.steward.local_steward import replicas, rows, steward, stored
@@ -16,7 +16,7 @@ async def test_single_replicas_come_first_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, interrupted: bool
 ) -> None:
     for name, value in {"SETTLE_S": 0.0, "REPORT_S": 0.0, "_QUERIED_MAX": 2, "REMEMBERED_MAX": 1}.items():
-        monkeypatch.setattr(re_replication, name, value)
+        monkeypatch.setattr(reconciler, name, value)
     async with steward(tmp_path) as (o, s):
         for key in "abcdefg":
             await stored(o, key)
@@ -36,7 +36,7 @@ async def test_single_replicas_come_first_if_they_are_too_many_to_remember(
         o.meta.after = note
         if interrupted:
             with pytest.raises(Unavailable):
-                await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
-        await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+                await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         assert sorted(order[:4]) == single
         assert {*replicas(o).values()} == {3}

@@ -9,8 +9,8 @@ import trio
 
 from api.steward.down_disks import DownDisks
 from api.steward.jobs import run_jobs
-from api.steward.repair import re_replication
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair import reconciler
+from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.replicas import Replicas
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Unavailable
@@ -24,13 +24,13 @@ from tests.api.steward.local_steward import Steward, assert_whole, replicas, row
 from tests.polling import until
 
 
-def repair(o: LocalOperations) -> ReReplication:
-    return ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+def repair(o: LocalOperations) -> Reconciler:
+    return Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
 
 
 @pytest.fixture(autouse=True)
 def _no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
 
 
 @asynccontextmanager
@@ -140,8 +140,8 @@ async def test_chunks_are_counted_again_while_a_disk_is_draining(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An upload that began before the drain may store chunks there after it."""
-    monkeypatch.setattr(re_replication, "DRAINING_S", 0.0)
-    monkeypatch.setattr(re_replication, "POLL_S", 0.01)
+    monkeypatch.setattr(reconciler, "DRAINING_S", 0.0)
+    monkeypatch.setattr(reconciler, "POLL_S", 0.01)
     async with steward(tmp_path, nodes=4) as (o, s):
         await o.meta.commit(ChangeDisk(o.disks.clients[0].disk_id, state="draining"), deadline=trio.current_time() + 30)
 

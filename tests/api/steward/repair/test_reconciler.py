@@ -11,9 +11,9 @@ from structlog.testing import capture_logs
 
 from api.steward.jobs import run_jobs
 from api.steward.orphans import OrphanSweep
-from api.steward.repair import re_replication
+from api.steward.repair import reconciler
 from api.steward.repair import repair as repair_module
-from api.steward.repair.re_replication import ReReplication
+from api.steward.repair.reconciler import Reconciler
 from api.steward.repair.repair import CopyJob
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
@@ -43,13 +43,13 @@ NEW = Disk(b"an empty disk...", "n1", "z", 1)
 @asynccontextmanager
 async def replaced(
     root: Path, monkeypatch: pytest.MonkeyPatch
-) -> AsyncGenerator[tuple[LocalOperations, ReReplication, int]]:
+) -> AsyncGenerator[tuple[LocalOperations, Reconciler, int]]:
     """A store with a chunk whose first disk was replaced, its counter, and the epoch of the lease."""
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(root) as (o, s):
         await stored(o, "k")
         await o.meta.commit(ReplaceDisk(o.disks.clients[0].disk_id, NEW, ()), deadline=trio.current_time() + 5)
-        yield o, ReReplication(o.meta, o.disks.nodes, o.disks.config.timings), s.epoch
+        yield o, Reconciler(o.meta, o.disks.nodes, o.disks.config.timings), s.epoch
 
 
 async def counted(o: LocalOperations) -> UnderReplicated | None:
@@ -118,13 +118,13 @@ async def test_a_replaced_steward_cannot_report_a_count(tmp_path: Path, monkeypa
 
 
 async def test_a_deleted_replica_is_made_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         old = o.disks.clients[0].disk_id
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         o.disks.chunk_file(0, chunk_id).unlink()
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         await repair.repair_all(s.epoch)
         assert replicas(o) == {chunk_id.hex(): 3}
         assert old in rows(o)[chunk_id.hex()].holders
@@ -136,9 +136,9 @@ async def test_a_deleted_replica_is_made_again(tmp_path: Path, monkeypatch: pyte
 async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_remember(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, known_by_name: bool
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
-    monkeypatch.setattr(re_replication, "_QUERIED_MAX", 3)
-    monkeypatch.setattr(re_replication, "REMEMBERED_MAX", 2 if known_by_name else 1)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "_QUERIED_MAX", 3)
+    monkeypatch.setattr(reconciler, "REMEMBERED_MAX", 2 if known_by_name else 1)
     async with steward(tmp_path) as (o, s):
         for key in "abcdefg":
             await stored(o, key)
@@ -153,7 +153,7 @@ async def test_short_chunks_are_searched_for_again_only_if_they_are_too_many_to_
             return await read(query, **options)
 
         monkeypatch.setattr(o.meta, "read", count)
-        await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         assert {*replicas(o).values()} == {3}
         assert pages == 3 * (3 if known_by_name else 4)  # counting, restoring, moving, and counting again
 
@@ -169,7 +169,7 @@ async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path:
             o.disks.chunk_file(1, chunk_id).unlink()
         node = o.disks.clients[1]
         assert await node.report(chunk_id, deadline=trio.current_time() + 5) != "good"
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         await until(lambda: (found := o.disks.nodes.status()[1].status) and (found.bad or found.missing))
         assert await repair.repair_reported() == 1
         status = await node.status(deadline=trio.current_time() + 5)
@@ -182,7 +182,7 @@ async def test_a_replica_that_a_reader_reports_is_repaired_on_its_disk(tmp_path:
 async def test_a_corrupt_source_is_passed_over_and_repaired_next(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
@@ -192,7 +192,7 @@ async def test_a_corrupt_source_is_passed_over_and_repaired_next(
         kept = o.disks.chunk_file(first, chunk_id).read_bytes()
         o.disks.flip(first, chunk_id, 100)
         o.disks.chunk_file(third, chunk_id).unlink()
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         for _ in range(2):  # the corrupt replica is found by the first copy
             await repair.repair_all(s.epoch)
         assert [o.disks.chunk_file(number, chunk_id).read_bytes() for number in (first, second, third)] == 3 * [kept]
@@ -204,7 +204,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("SETTLE_S", "POLL_S"):
-        monkeypatch.setattr(re_replication, name, 0.01)
+        monkeypatch.setattr(reconciler, name, 0.01)
     async with steward(tmp_path) as (o, s):
         data = await stored(o, "k")
         old = o.disks.clients[0].disk_id
@@ -220,7 +220,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
 
         o.meta.after = notice
         async with trio.open_nursery() as nursery:
-            repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+            repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
             nursery.start_soon(run_jobs, repair.jobs(s.epoch), o.disks.config.timings)
             await o.meta.commit(ReplaceDisk(old, Disk(new, "n1", "z", 1), ()), deadline=trio.current_time() + 5)
             with trio.fail_after(60):
@@ -236,7 +236,7 @@ async def test_the_steward_repairs_all_chunks_after_a_disk_was_replaced(
 async def test_chunks_are_repaired_at_level_1_which_has_no_count(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
 
     async def refuse(command: object) -> None:
         if isinstance(command, CountUnderReplicated):
@@ -247,14 +247,14 @@ async def test_chunks_are_repaired_at_level_1_which_has_no_count(
         (chunk_id,) = (bytes.fromhex(name) for name in rows(o))
         o.disks.chunk_file(0, chunk_id).unlink()
         o.meta.before = refuse
-        assert await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         assert replicas(o) == {chunk_id.hex(): 3}
 
 
 async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     monkeypatch.setattr(repair_module, "SMALL_AT_ONCE", 2)
     async with steward(tmp_path) as (o, s):
         for key in "abcde":
@@ -262,7 +262,7 @@ async def test_a_full_disk_is_tried_once_in_each_step_and_the_rest_stays_to_do(
         for chunk_id in rows(o):
             o.disks.chunk_file(0, bytes.fromhex(chunk_id)).unlink()
         o.disks.files[0].full = True
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         with capture_logs() as logs:
             assert not await repair.repair_all(s.epoch)
         refused = [entry for entry in logs if entry["event"] == "replica_not_made"]
@@ -295,8 +295,8 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("SETTLE_S", "POLL_S"):
-        monkeypatch.setattr(re_replication, name, 0.01)
-    monkeypatch.setattr(re_replication, "PAUSE_S", 3600.0)
+        monkeypatch.setattr(reconciler, name, 0.01)
+    monkeypatch.setattr(reconciler, "PAUSE_S", 3600.0)
     copy_from = ChunkClient.copy_from
     held: list[bytes] = []
 
@@ -319,7 +319,7 @@ async def test_what_a_successful_pass_has_left_is_done_without_a_pause(
             o.disks.chunk_file(0, chunk_id).unlink()
         o.meta.after = notice
         nursery.start_soon(
-            run_jobs, ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
+            run_jobs, Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
         )
         await until(lambda: {*replicas(o).values()} == {3})
         assert not held
@@ -334,7 +334,7 @@ async def test_repairs_keep_their_rate(tmp_path: Path) -> None:
             chunk = bytes.fromhex(chunk_id)
             o.disks.chunk_file(0, chunk).unlink()
             await o.disks.clients[0].report(chunk, deadline=trio.current_time() + 5)
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings, bytes_per_s=10 * DATA_BYTES)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, bytes_per_s=10 * DATA_BYTES)
         await until(lambda: (status := o.disks.nodes.status()[0].status) and len(status.missing) >= 4)
         began = trio.current_time()
         assert await repair.repair_reported() == 4
@@ -349,13 +349,13 @@ def holders(o: LocalOperations) -> dict[str, set[bytes]]:
 async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_returns(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(tmp_path, nodes=4) as (o, s):
         for key in "abcdefgh":
             await stored(o, key)
         before, gone = holders(o), o.disks.clients[0].disk_id
         deadline = trio.current_time() + 50
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         await o.disks.stop(0)
         await o.meta.commit(NoteDown(gone, o.meta.state.now_ms), deadline=deadline)
         assert await repair.repair_all(s.epoch)
@@ -368,7 +368,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
             assert disks >= before[chunk_id]
             assert len(disks) == 3 + (chunk_id in affected)
         surplus: list[bool] = []
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=lambda: surplus.append(True))
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=lambda: surplus.append(True))
         await o.disks.start(0)
         await until(lambda: o.disks.nodes.status()[0].status is not None)
         await o.meta.commit(NoteDown(gone, None), deadline=deadline)
@@ -387,7 +387,7 @@ async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_return
 async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(tmp_path, nodes=4) as (o, s):
         data = {key: await stored(o, key) for key in "abcdefgh"}
         drained = o.disks.clients[1].disk_id
@@ -399,13 +399,13 @@ async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues
 
         o.meta.before = fail
         with pytest.raises(Unavailable):
-            await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+            await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         o.meta.before = None
         found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
         assert found is not None
         assert found.step == "moving"
         assert found.draining[drained] > 0
-        assert await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
         assert found is not None
         assert (found.step, found.draining) == ("done", {drained: 0})
@@ -416,7 +416,7 @@ async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues
 
 async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """There, surplus ones could not be dropped."""
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
 
     async def refuse(command: object) -> None:
         if isinstance(command, CountUnderReplicated | ReportRepair | DropSurplus):
@@ -428,16 +428,16 @@ async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path, monkeypat
         await o.disks.start(0)
         before = holders(o)
         o.meta.before = refuse
-        await ReReplication(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
         assert holders(o) == before
 
 
 async def test_a_loss_that_a_read_finds_is_counted_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(re_replication, "SETTLE_S", 0.0)
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
     async with steward(tmp_path) as (o, s), trio.open_nursery() as nursery:
         await stored(o, "k")
         (chunk_id,) = map(bytes.fromhex, rows(o))
-        repair = ReReplication(o.meta, o.disks.nodes, Timings())  # its next count is in four hours
+        repair = Reconciler(o.meta, o.disks.nodes, Timings())  # its next count is in four hours
         await repair.count(s.epoch)
         assert await counted(o) is None
         for number, client in enumerate(o.disks.clients):
@@ -460,7 +460,7 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("SETTLE_S", "REPORT_S"):
-        monkeypatch.setattr(re_replication, name, 0.0)
+        monkeypatch.setattr(reconciler, name, 0.0)
 
     async def fail(command: object) -> None:
         if isinstance(command, ReportRepair) and command.progress.step == "restoring":
@@ -470,7 +470,7 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
         await stored(o, "k")
         (chunk_id,) = map(bytes.fromhex, rows(o))
         o.disks.chunk_file(0, chunk_id).unlink()
-        repair = ReReplication(o.meta, o.disks.nodes, o.disks.config.timings)
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
         o.meta.before = fail
         with pytest.raises(Unavailable):
             await repair.repair_all(s.epoch)

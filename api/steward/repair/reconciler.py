@@ -140,7 +140,7 @@ class _Attempt:
     pause_s: float = PAUSE_S
 
 
-class ReReplication:
+class Reconciler:
     """The repair jobs, and the progress that they share. `on_surplus` is called when replicas have become orphans."""
 
     def __init__(
