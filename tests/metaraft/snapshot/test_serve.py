@@ -187,20 +187,20 @@ async def test_pieces_are_sent_at_the_limited_rate_to_all_members_together(tmp_p
         assert trio.current_time() - began >= 0.5
 
 
-async def test_the_log_after_a_snapshot_is_kept_from_its_start_until_a_while_after_its_use(tmp_path: Path) -> None:
-    async with leading(tmp_path, Limits(snapshot_bytes_per_s=1), keep_s=0.4) as world:
+async def test_the_log_after_a_snapshot_is_kept_from_its_start_until_a_while_after_its_use(tmp_path, clock) -> None:
+    async with leading(tmp_path, Limits(snapshot_bytes_per_s=1)) as world:
         assert world.snapshots.hold is None
         with pytest.raises(Unavailable, match="being created"):
             await world.snapshots.offer(request(encode(SnapshotRequest(1))))
         await until(lambda: world.snapshots.hold is not None)
         assert world.snapshots.hold == ENTRIES
         assert world.snapshots._snapshot is None  # it is still being created, slowly, and is stopped at the end
-    async with leading(tmp_path / "other", keep_s=0.4) as world:
+    async with leading(tmp_path / "other", keep_s=60) as world:
         snapshot = await world.offer()
         await world.done(snapshot)
         await world.until_removed()
         assert world.snapshots.hold == ENTRIES
-        await trio.sleep(0.5)
+        clock.jump(61)
         assert world.snapshots.hold is None
 
 
@@ -218,16 +218,18 @@ async def test_the_log_after_a_snapshot_is_released_when_all_its_users_have_caug
         assert world.snapshots.hold is None
 
 
-async def test_a_snapshot_is_removed_when_the_last_user_has_it_or_is_silent(tmp_path: Path) -> None:
-    async with leading(tmp_path, keep_s=0.4) as world:
+async def test_a_snapshot_is_removed_when_the_last_user_has_it_or_is_silent(tmp_path, clock) -> None:
+    async with leading(tmp_path, keep_s=600) as world:
         snapshot = await world.offer()
         await world.offer(slot=3)
         await world.done(snapshot)
-        await trio.sleep(0.1)
+        await clock.settle()
         assert world.file.exists()
         await world.done(snapshot, slot=3)
         await world.until_removed()
         await world.offer()
+        await clock.settle()
+        clock.jump(601)
         await world.until_removed()
 
 
