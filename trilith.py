@@ -122,7 +122,7 @@ def _find_role() -> None:
     if module in _ROLES and (
         {"--config", "--node"} <= options or (sys.flags.safe_path and find_spec(module.partition(".")[0]) is None)
     ):
-        sys.path.insert(0, _PACKAGES)
+        sys.path.insert(sys.path.index(os.path.dirname(__file__)), _PACKAGES)  # after PYTHONPATH, which may name others
 
 
 if __name__ == "__main__":

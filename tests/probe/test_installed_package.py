@@ -89,6 +89,12 @@ def test_a_role_runs_beside_other_packages_with_the_same_names(installed):
     assert any((installed / "project" / "c" / "chunk-1").iterdir())
 
 
+def test_a_role_runs_from_the_source_that_pythonpath_names(installed):
+    (installed / "project" / "chunkd.py").write_text("print('another release')")
+    line = ("python", "-P", "-m", "chunkd", "--config", "cluster.toml", "--node", "chunk-1")
+    assert run(installed, *line, PYTHONPATH=str(installed / "project")) == "another release\n"
+
+
 def test_no_other_program_finds_our_packages(installed):
     (installed / "project" / "tool.py").write_text(FINDS)
     for line in (("-c", FINDS), ("-m", "tool"), ("-m", "tool", "api"), ("tool.py", "-m", "api", "--config", "--node")):
