@@ -6,6 +6,7 @@ Our five packages have common names (`api`, `chaos`, `chunkd`, `cluster`, `metar
 
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Self
 
@@ -15,6 +16,16 @@ __version__ = "0.1.0"
 _HERE = Path(__file__).absolute().parent
 _PACKAGES = str(_HERE / "trilith" / "lib" if (_HERE / "trilith" / "lib").is_dir() else _HERE)  # else a source tree
 _ROLES = ("api", "api.steward", "chunkd", "metaraft")
+
+_LOCAL_SETTINGS = """
+[timings]  # The only member has no rival in its election, so it need not wait.
+election_timeout_min_s = 0.31
+election_timeout_max_s = 0.32
+
+[limits]  # The store is small, and must also work in a small or nearly full temporary directory.
+free_bytes_min = 67108864
+free_percent_min = 0.0
+"""
 
 
 class LocalCluster:
@@ -95,18 +106,28 @@ def _serve(directory: str) -> None:
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # until the supervisor handles it: leave by `finally`
     threading.Thread(target=end_with_caller, daemon=True).start()
     try:
-        main(["up", "--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0", "--", directory])
+        command = _command()
+        shape = ["--members=1", "--chunkds=1", "--apis=1", "--port=0", "--admin-port=0"]
+        command(["init", *shape, "--", directory], standalone_mode=False)
+        with Path(directory, "cluster.toml").open("a") as config:
+            config.write(_LOCAL_SETTINGS)
+        command(["up", "--", directory])
     finally:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def main(arguments: list[str] | None = None) -> None:
-    """Run the `trilith` command. Our packages come first on its path and on that of the processes that it starts."""
+def main() -> None:
+    """Run the `trilith` command."""
+    _command()()
+
+
+def _command() -> Callable[..., object]:
+    """Import the command. Our packages come first on its path, and on the path of the processes that it starts."""
     sys.path.insert(0, _PACKAGES)
     os.environ["PYTHONPATH"] = os.pathsep.join(filter(None, (_PACKAGES, os.environ.get("PYTHONPATH"))))
     from api.cli.main import main as command
 
-    command(arguments)
+    return command
 
 
 def _find_role() -> None:
