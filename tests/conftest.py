@@ -22,7 +22,7 @@ from xdist.scheduler import LoadScopeScheduling
 
 import tests.examples  # noqa: F401 - registers the profiles of Hypothesis
 from tests.folders import wait_removed
-from tests.parts import GATE, PARTS, runs_in
+from tests.parts import FAULTS, GATE, PARTS, runs_in
 
 SIM_SEED = "TRILITH_SIM_SEED"
 """Environment variable: the first seed of the simulator. Its default is random in the parts of `make test-full`,
@@ -42,6 +42,8 @@ class _ByFile(LoadScopeScheduling):
 
     def _split_scope(self, nodeid: str) -> str:
         file = nodeid.partition("::")[0]
+        if file == FAULTS:  # a part of its own, whose tests share no fixture
+            return nodeid
         return str(_CLIENTS) if PurePosixPath(file).is_relative_to(_CLIENTS) else file
 
 
@@ -50,10 +52,10 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Select the tests of the part. The clients come first, because they are the largest group."""
+    """Select the tests of the part. The groups that take longest come first: the clients, and the idle sockets."""
     if part := config.getoption("part"):
         items[:] = [item for item in items if runs_in(part, item)]
-        items.sort(key=lambda item: not item.nodeid.startswith(str(_CLIENTS)))
+        items.sort(key=lambda item: not item.nodeid.startswith((str(_CLIENTS), "tests/security/test_sockets.py")))
 
 
 @pytest.hookimpl(tryfirst=True)

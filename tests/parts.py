@@ -8,6 +8,8 @@ GATE = ("quick", "guarantees")
 
 PARTS = (*GATE, "cluster", "nodes", "exhaustive", "models", "faults", "long", "clients", "tools")
 
+FAULTS = "tests/probe/test_chaos.py"
+
 _TOOLS = tuple(f"tests/clients/{name}" for name in ("browser", "console", "deployment", "test_helm", "test_prometheus"))
 
 
@@ -17,7 +19,7 @@ def part_of(test_id, markers):
     if "clients" in markers:
         return "tools" if test_id.startswith(_TOOLS) else "clients"
     if "long" in markers and "probe" in markers:
-        return "faults" if test_id.startswith("tests/probe/test_chaos.py") else "long"
+        return "faults" if test_id.startswith(FAULTS) else "long"
     if "long" in markers:
         return "models"
     if "probe" in markers:
