@@ -3,6 +3,7 @@
 import subprocess
 import sys
 
+import click
 import pytest
 from click.testing import CliRunner
 
@@ -24,7 +25,11 @@ from api.cli.main import main
     ],
 )
 @pytest.mark.parametrize("flag", ["-h", "--help"])
-def test_a_name_leads_to_its_command_with_the_arguments(words: str, option: str, flag: str) -> None:
+def test_a_name_leads_to_its_command_with_the_arguments(words: str, option: str, flag: str, monkeypatch) -> None:
+    command = main
+    for word in words.split():
+        command = command.get_command(click.Context(command), word)
+        monkeypatch.setattr(command, "_help_option", None)  # click keeps that of an earlier test, which may lack -h
     done = CliRunner().invoke(main, [*words.split(), flag], prog_name="trilith")
     assert done.exit_code == 0
     assert done.output.startswith(f"Usage: trilith {words} [OPTIONS]")
