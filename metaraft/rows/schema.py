@@ -65,7 +65,7 @@ from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
 SCHEMA = 1
 """Version of the row formats. A store with another schema is refused."""
 
-LEVEL = 2
+LEVEL = 3
 """Highest feature level that this program knows."""
 
 SET_HASH_MODULUS = 1 << 128
