@@ -1,0 +1,55 @@
+"""The rule of durability: which sets of disks keep a chunk through the loss of any one zone. Pure.
+
+The writer, the state machine, the steward and the commands on disks all decide by `Zones.is_durable`.
+
+Rules:
+* A cluster has the zones of all its disks that were not removed. A disk that is down, full, draining or without weight
+  keeps its zone in the count, so that no failure weakens the rule.
+* With three zones or more, a chunk must survive the loss of any one zone.
+* With fewer zones, each disk counts as a zone of its own. Otherwise the loss of one of two zones would stop all writes.
+* A scheme with a single copy survives no loss, and needs only its one disk.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import Self
+
+from metaraft.protocol.model import Disk, Scheme
+
+ZONES_MIN = 3
+"""From this number of zones on, a chunk must survive the loss of a whole zone."""
+
+
+class Zones:
+    """The failure zones of a cluster. `by_disk` maps the id of each disk in use to its zone.
+
+    In all methods, `holders` may repeat a disk, and disks that are not in use are ignored.
+    """
+
+    def __init__(self, by_disk: Mapping[bytes, str]) -> None:
+        self.by_disk = by_disk
+        self.count = len(set(by_disk.values()))
+
+    @classmethod
+    def of(cls, disks: Iterable[Disk]) -> Self:
+        """The zones of the registered disks."""
+        return cls({disk.disk_id: disk.zone for disk in disks if disk.state != "removed"})
+
+    def is_durable(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
+        """Whether a chunk on these disks may be acknowledged: they are a write quorum, and survive a loss."""
+        counted = self.by_disk.keys() & holders
+        return len(counted) >= scheme.write_quorum and (scheme.disks == 1 or self.survives(counted))
+
+    def survives(self, holders: Iterable[bytes]) -> bool:
+        """Whether a replica remains, whichever zone is lost."""
+        per_zone = self._per_zone(holders)
+        largest_loss = max(per_zone.values(), default=0) if self.count >= ZONES_MIN else 1
+        return per_zone.total() > largest_loss
+
+    def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
+        """Whether replicas share a zone although the cluster has a further zone for one of them."""
+        per_zone = self._per_zone(holders)
+        return len(per_zone) < min(per_zone.total(), scheme.disks, self.count)
+
+    def _per_zone(self, holders: Iterable[bytes]) -> Counter[str]:
+        return Counter(self.by_disk[disk_id] for disk_id in self.by_disk.keys() & holders)
