@@ -28,6 +28,7 @@ import msgspec
 from api.client.endpoint import Access
 from api.native.schema import ErrorBody
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
+from cluster.outside_tls import outside_context
 
 PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
@@ -313,12 +314,9 @@ def _context(access: Access) -> ssl.SSLContext:
         context.verify_mode = ssl.CERT_NONE
         return context
     try:
-        context = ssl.create_default_context(cafile=access.ca_file)
-    except (OSError, ssl.SSLError) as error:
-        raise Refused("BadAuthorities", f"AWS_CA_BUNDLE {access.ca_file!r} cannot be used: {error}") from error
-    # Python 3.13 requires key identifiers, which many private authorities omit; curl and botocore do not require them.
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    return context
+        return outside_context(access.ca_file)
+    except OSError as error:
+        raise Refused("BadAuthorities", f"the authorities in {access.ca_file!r} cannot be used: {error}") from error
 
 
 def decode[T](response: Response, shape: type[T]) -> T:

@@ -26,6 +26,7 @@ from api.http.timestamps import iso_time
 from cluster.config import AuditConfig
 from cluster.limits import MIB
 from cluster.log import get_logger
+from cluster.outside_tls import outside_context
 
 FILE_BYTES_MAX = 64 * MIB
 """A file that reaches this size is renamed to `.1`, after `.1` is renamed to `.2`, and so on."""
@@ -212,7 +213,8 @@ def _post(webhook: str, lines: bytes) -> None:
         headers["authorization"] = "Basic " + base64.b64encode(unquote_to_bytes(f"{user}:{password}")).decode()
     request = urllib.request.Request(url._replace(netloc=host).geturl(), lines, headers)  # noqa: S310 - checked at load
     try:
-        urllib.request.build_opener(_NoRedirects).open(request, timeout=WEBHOOK_S).close()
+        secure = urllib.request.HTTPSHandler(context=outside_context())
+        urllib.request.build_opener(_NoRedirects, secure).open(request, timeout=WEBHOOK_S).close()
     except urllib.error.HTTPError as error:
         error.close()
         raise ValueError(f"the response has status {error.code}") from error

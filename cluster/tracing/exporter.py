@@ -9,7 +9,9 @@ import random
 import threading
 import time
 from collections.abc import Mapping
+from typing import Any
 
+import requests
 from opentelemetry.context import Context
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
 from opentelemetry.sdk.resources import Resource
@@ -27,6 +29,8 @@ from opentelemetry.trace import (
     set_span_in_context,
 )
 
+from cluster.outside_tls import outside_context
+
 FLUSH_S = 1.0
 """How long the end of a process may wait for the collector (chosen)."""
 
@@ -41,6 +45,24 @@ class _Ids(IdGenerator):
 
     def generate_trace_id(self) -> int:
         return trace_of(self.request)
+
+
+class _OutsideTls(requests.adapters.HTTPAdapter):
+    """Connects with `outside_context`. The SDK adds the certificates that the `OTEL_*` variables name."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._context = outside_context()
+
+    def build_connection_pool_key_attributes(self, *arguments: Any, **named: Any) -> Any:
+        host, pool = super().build_connection_pool_key_attributes(*arguments, **named)
+        return host, {**pool, "ssl_context": self._context}
+
+
+def _session() -> requests.Session:
+    session = requests.Session()
+    session.mount("https://", _OutsideTls())
+    return session
 
 
 def trace_of(request: int) -> int:
@@ -61,7 +83,7 @@ class SpanExporter:
             id_generator=self._ids,
             shutdown_on_exit=False,  # the shutdown would wait for a collector that does not respond
         )
-        self._processor = BatchSpanProcessor(OTLPSpanExporter())
+        self._processor = BatchSpanProcessor(OTLPSpanExporter(session=_session()))
         provider.add_span_processor(self._processor)
         atexit.register(self.flush)
         self._tracer = provider.get_tracer("trilith")

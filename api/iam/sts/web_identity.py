@@ -7,7 +7,6 @@ again when a token names one that is not among them.
 import base64
 import http.client
 import math
-import ssl
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -20,6 +19,7 @@ from cluster.config import OidcConfig
 from cluster.errors import Refused
 from cluster.limits import KIB
 from cluster.log import get_logger
+from cluster.outside_tls import outside_context
 
 if TYPE_CHECKING:
     from api.iam.sts.tokens import Identity
@@ -47,7 +47,7 @@ def fetch(url: str) -> bytes:
     parts = urlsplit(url)
     host = parts.hostname or ""
     if parts.scheme == "https":
-        context = ssl.create_default_context()
+        context = outside_context()
         connection: http.client.HTTPConnection = http.client.HTTPSConnection(
             host, parts.port, timeout=FETCH_S, context=context
         )

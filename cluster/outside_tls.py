@@ -1,0 +1,39 @@
+"""TLS for connections to services outside the cluster, such as another store, an issuer or a webhook.
+
+A certificate that curl accepts is accepted here. Nodes do not use this module: they trust only the cluster's own
+authority (`cluster.identity`).
+"""
+
+import contextlib
+import os
+import ssl
+
+_BUNDLE_VARIABLES = ("CURL_CA_BUNDLE", "REQUESTS_CA_BUNDLE")
+"""Variables that name further authorities. OpenSSL itself reads SSL_CERT_FILE and SSL_CERT_DIR."""
+
+_SYSTEM_BUNDLES = (
+    "/etc/ssl/certs/ca-certificates.crt",  # Debian, Ubuntu, Alpine, Arch
+    "/etc/pki/tls/certs/ca-bundle.crt",  # Fedora, RHEL
+    "/etc/ssl/ca-bundle.pem",  # SUSE
+)
+"""A Python from conda or uv has its own OpenSSL, which may look for the system's authorities elsewhere."""
+
+
+def outside_context(ca_file: str | None = None) -> ssl.SSLContext:
+    """A client context that verifies the server's certificate and name. It reads files, so it blocks.
+
+    It trusts the authorities in `ca_file` alone. Without that file, it trusts those of the system and of the usual
+    variables. Raises OSError if `ca_file` cannot be used.
+    """
+    context = ssl.create_default_context(cafile=ca_file or None)
+    # Python 3.13 requires key identifiers and key usages, which many private authorities omit.
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # a trusted certificate need not be a root
+    if not ca_file:
+        bundles = {os.environ.get(name, "") for name in _BUNDLE_VARIABLES}
+        if not os.environ.get("SSL_CERT_FILE"):
+            bundles.update(_SYSTEM_BUNDLES)
+        for bundle in filter(None, bundles):
+            with contextlib.suppress(OSError):  # as OpenSSL skips an unusable SSL_CERT_FILE
+                context.load_verify_locations(bundle)
+    return context
