@@ -37,14 +37,28 @@ _SPECIAL = re.compile(r"[*?$]")
 _ESCAPED = re.compile(r"\$\{([*?$])\}")
 
 
-class Rights(msgspec.Struct, frozen=True):
-    """Rights on places."""
+class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The same rights on each of several places."""
 
-    places: tuple[str, ...]
+    places: tuple[str, ...] = msgspec.field(name="buckets")
     rights: tuple[Right, ...]
 
     def __str__(self) -> str:
         return f"{', '.join(self.rights)} on {', '.join(self.places)}"
+
+
+class Rights(msgspec.Struct, frozen=True):
+    """The grants of one policy. No two of them have the same rights."""
+
+    grants: tuple[Grant, ...]
+
+    def __str__(self) -> str:
+        return "; ".join(map(str, self.grants))
+
+    @property
+    def places(self) -> tuple[str, ...]:
+        """The places of all grants, each once."""
+        return tuple(dict.fromkeys(place for grant in self.grants for place in grant.places))
 
     @property
     def buckets(self) -> tuple[str, ...]:
@@ -52,47 +66,57 @@ class Rights(msgspec.Struct, frozen=True):
         return tuple(dict.fromkeys(place.partition("/")[0] for place in self.places))
 
 
-def rights_on(places: Iterable[str], rights: Iterable[Right]) -> Rights:
+def rights_of(*grants: Grant) -> Rights:
     """Rights without repetitions. Raises Refused (InvalidArgument) if something is missing."""
-    named = [place[:-1] if place.find("/") == len(place) - 1 else place for place in places]  # a bucket as `photos/`
-    found = Rights(tuple(dict.fromkeys(named)), tuple(dict.fromkeys(rights)))
-    if not found.places or not found.rights:
+    if not grants or not all(grant.places and grant.rights for grant in grants):
         raise Refused("InvalidArgument", "rights need buckets, and any of read, write, delete, list and all")
-    return found
+    places: dict[tuple[Right, ...], dict[str, None]] = {}
+    for grant in grants:
+        named = (place[:-1] if place.find("/") == len(place) - 1 else place for place in grant.places)  # `photos/`
+        places.setdefault(tuple(dict.fromkeys(grant.rights)), {}).update(dict.fromkeys(named))
+    return Rights(tuple(Grant(tuple(named), rights) for rights, named in places.items()))
 
 
 def policy_of(granted: Rights) -> str:
     """The identity policy that grants the rights, and nothing else."""
-    rights, everything = granted.rights, "all" in granted.rights
-    keys = [_escape(place if "/" in place else f"{place}/") + "*" for place in granted.places]
+    statements = [statement for grant in granted.grants for statement in _statements(grant)]
+    return msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
+
+
+def _statements(grant: Grant) -> list[dict[str, Any]]:
+    rights, everything = grant.rights, "all" in grant.rights
+    keys = [_escape(place if "/" in place else f"{place}/") + "*" for place in grant.places]
     on_objects = dict.fromkeys(action for right in rights for action in _ON_OBJECTS[right])
-    # `rights_in` finds places and rights in the first statement.
+    # `rights_in` finds places and rights in the statements that have a Sid.
     statements = [_allow(on_objects, keys) | {"Sid": "".join(map(str.title, rights))}]
     listing = _LISTING if everything or "list" in rights else ()
-    whole = [place for place in granted.places if "/" not in place]
+    whole = [place for place in grant.places if "/" not in place]
     if whole:
         statements.append(_allow(("s3:*",) if everything else (_LOCATION, *listing), whole))
     prefixes: dict[str, list[str]] = {}
-    for bucket, _, prefix in (place.partition("/") for place in granted.places):
+    for bucket, _, prefix in (place.partition("/") for place in grant.places):
         if bucket not in whole:
             prefixes.setdefault(bucket, []).append(f"{_escape(prefix)}*")
     if prefixes:
         statements.append(_allow((_LOCATION,), prefixes))
     for bucket, patterns in prefixes.items() if listing else ():
         statements.append(_allow(listing, (bucket,)) | {"Condition": {"StringLike": {"s3:prefix": patterns}}})
-    return msgspec.json.encode({"Version": "2012-10-17", "Statement": statements}).decode()
+    return statements
 
 
 def rights_in(document: str) -> Rights | None:
     """The rights that a policy grants, if `policy_of` made it; else None."""
     try:
-        first = msgspec.json.decode(document)["Statement"][0]
-        places = [_ESCAPED.sub(r"\1", arn.removeprefix(_ARN).removesuffix("*")) for arn in first["Resource"]]
-        names = [name.lower() for name in re.findall("[A-Z][a-z]+", first["Sid"])]
-        found = rights_on(places, msgspec.convert(names, tuple[Right, ...]))
+        found = rights_of(*(_grant_in(each) for each in msgspec.json.decode(document)["Statement"] if "Sid" in each))
     except (*UNDECODABLE, LookupError, TypeError, AttributeError, Refused):
         return None
     return found if policy_of(found) == document else None
+
+
+def _grant_in(statement: dict[str, Any]) -> Grant:
+    places = [_ESCAPED.sub(r"\1", arn.removeprefix(_ARN).removesuffix("*")) for arn in statement["Resource"]]
+    names = [name.lower() for name in re.findall("[A-Z][a-z]+", statement["Sid"])]
+    return Grant(tuple(places), msgspec.convert(names, tuple[Right, ...]))
 
 
 def _allow(actions: Iterable[str], resources: Iterable[str]) -> dict[str, Any]:

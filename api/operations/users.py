@@ -18,7 +18,7 @@ from api.access.identities import identity_of
 from api.access.keyring import ACCESS_KEY, Keyring
 from api.access.policies.document import parse
 from api.access.principal import Context
-from api.access.rights import Right, Rights, policy_of
+from api.access.rights import Grant, Right, Rights, policy_of
 from api.operations.commits import commit, read
 from api.operations.names import may_exist
 from cluster.errors import Refused
@@ -127,10 +127,11 @@ class Users:
             await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", new.name, document))
         return user, key
 
-    async def set_rights(self, name: str, rights: Rights, call: Call) -> None:
-        """Replace the rights of a user that was added with rights.
+    async def set_rights(self, name: str, rights: Rights, call: Call) -> list[str]:
+        """Replace the rights of a user that was added with rights. Returns its other policies and its groups, which
+        stay in force.
 
-        Its other policies stay. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument).
+        Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument).
         """
         _check_may_exist(name)
         document = _document(rights, INLINE_CHARACTERS_MAX["user"])
@@ -152,6 +153,11 @@ class Users:
             raise Refused("InvalidArgument", message)
         rule = SetInlinePolicy(Entity("user", account, name), POLICY_NAME, document)
         await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", name, document))
+        return [
+            *(f"policy {inline}" for inline in found.inline if inline != POLICY_NAME),
+            *(f"policy {policy.name}" for policy in found.attached),
+            *(f"group {group.name}" for group in found.groups),
+        ]
 
     async def add_key(self, name: str, new: NewKey, call: Call) -> Credentials:
         """Add a key to a user. Raises Refused (InvalidArgument, NoSuchUser, KeyExists, TooManyKeys, NoSuchBucket,
@@ -164,23 +170,23 @@ class Users:
         await commit(self._meta, AddAccessKey(row), call, commit_key)
         return key
 
-    async def lacking_rights(self, access_key: str, granted: Rights, call: Call, context: Context) -> list[Rights]:
+    async def lacking_rights(self, access_key: str, granted: Rights, call: Call, context: Context) -> list[Grant]:
         """The rights in `granted` that the key's user lacks, by bucket or prefix.
 
         Each right is tested by authorizing one typical request.
         """
         user = replace(identity_of(await read(self._meta, GetIdentity(access_key), call)).caller, key_policy=None)
         authorizer, found = Authorizer(self._meta, self._keyring, may_exist), []
-        for place in granted.places:
+        for place, rights in ((place, grant.rights) for grant in granted.grants for place in grant.places):
             bucket, _, prefix = place.partition("/")
             lacking: list[Right] = []
-            for right in _MAIN_ACTIONS if "all" in granted.rights else granted.rights:
+            for right in _MAIN_ACTIONS if "all" in rights else rights:
                 key, facts = ("", {"s3:prefix": prefix}) if right == "list" else (f"{prefix}*", {})
                 check = Check(_MAIN_ACTIONS[right], bucket, key, context.with_facts(facts))
                 if not (await authorizer.explain(user, check, call)).allowed:
                     lacking.append(right)
             if lacking:
-                found.append(Rights((place,), tuple(lacking)))
+                found.append(Grant((place,), tuple(lacking)))
         return found
 
     async def change_key(

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from api.access.rights import Right
+from api.access.rights import Grant, Right
 
 
 class MemberFacts(msgspec.Struct):
@@ -154,6 +154,7 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     description: str = ""
     buckets: tuple[str, ...] = ()
     rights: tuple[Right, ...] = ()
+    grants: tuple[Grant, ...] = ()
     policy: dict[str, Any] | None = None
 
     def __repr__(self) -> str:
@@ -172,8 +173,9 @@ class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request that changes the rights of a user."""
 
-    buckets: tuple[str, ...]
-    rights: tuple[Right, ...]
+    buckets: tuple[str, ...] = ()
+    rights: tuple[Right, ...] = ()
+    grants: tuple[Grant, ...] = ()
 
 
 class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -230,10 +232,12 @@ class UserEntry(msgspec.Struct):
 
 
 class DetailedUserEntry(UserEntry):
-    """A user in a listing with `details=true`. `rights` is None for an IAM user without keys, who can do nothing."""
+    """A user in a listing with `details=true`. `rights` is None for an IAM user without keys, who can do nothing.
+    `grants` is the part of the rights that `PUT /users/{name}` replaces."""
 
     rights: tuple[str, ...] | None = None
     keys: tuple[KeyDetails, ...] = ()
+    grants: tuple[Grant, ...] = ()
 
 
 class UserPage[T: UserEntry](msgspec.Struct):

@@ -1,9 +1,10 @@
 """Describes the rights of users in a few words, and their access keys with expiry and last use."""
 
 from api.access.call import Call
-from api.access.rights import rights_in
+from api.access.rights import Grant, rights_in
 from api.http.timestamps import iso_time
 from api.operations.commits import read
+from api.operations.users import POLICY_NAME
 from api.operator.schema import KeyDetails
 from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata
@@ -17,9 +18,10 @@ KEYS_MAX = 200
 
 async def read_details(
     meta: AccessMetadata, user: User, access_keys: tuple[str, ...], call: Call
-) -> tuple[tuple[str, ...] | None, tuple[KeyDetails, ...]]:
-    """The `rights` and `keys` of a `DetailedUserEntry`. A key that was removed meanwhile is left out."""
+) -> tuple[tuple[str, ...] | None, tuple[KeyDetails, ...], tuple[Grant, ...]]:
+    """The `rights`, `keys` and `grants` of a `DetailedUserEntry`. A key that was removed meanwhile is left out."""
     keys: list[KeyDetails] = []
+    grants: tuple[Grant, ...] = ()
     rights = None if user.account else ("all in its own account",)
     for access_key in access_keys:
         try:
@@ -35,7 +37,14 @@ async def read_details(
         if user.account:
             limit = () if found.boundary is None else (f"only within policy {found.boundary.name}",)
             rights = (*map(_in_words, found.policies), *limit)
-    return rights, tuple(keys)
+            grants = _own_grants(found.policies)
+    return rights, tuple(keys), grants
+
+
+def _own_grants(policies: tuple[AppliedPolicy, ...]) -> tuple[Grant, ...]:
+    own = (policy for policy in policies if (policy.name, policy.source.kind) == (POLICY_NAME, "user"))
+    rights = next((rights_in(policy.document) for policy in own), None)
+    return () if rights is None else rights.grants
 
 
 def _in_words(policy: AppliedPolicy) -> str:

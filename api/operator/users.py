@@ -11,7 +11,8 @@
 
 Keys and ids that are not given are generated. Only the response to that request has the generated secret. A user with
 `buckets` and `rights` has those rights and no others. A key with `buckets` and `rights`, or with the policy document
-`policy`, is restricted to that part of its user's rights.
+`policy`, is restricted to that part of its user's rights. `grants`, a list of `{buckets, rights}`, gives different
+rights on different buckets. After a change of rights, the header `x-warning` names the policies that stay in force.
 """
 
 import time
@@ -21,7 +22,7 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.access.call import Call
 from api.access.identities import user_arn
-from api.access.rights import Rights, rights_on
+from api.access.rights import Grant, Rights, rights_of
 from api.http.messages import parse_query
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.native.bodies import read_whole
@@ -68,8 +69,8 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     @blueprint.put("/users/<name:name>")
     async def change_user(name: str) -> ResponseReturnValue:
         call, body = _begin("iam:PutUserPolicy"), await _body(UserChange, limits)
-        await users.set_rights(name, rights_on(body.buckets, body.rights), call)
-        return "", 204
+        others = await users.set_rights(name, rights_of(*_grants(body)), call)
+        return "", 204, {"x-warning": f"{name} keeps the rights of {', '.join(others)}"} if others else {}
 
     @blueprint.delete("/users/<name:name>")
     async def remove_user(name: str) -> ResponseReturnValue:
@@ -153,7 +154,12 @@ async def _warning(users: Users, name: str, access_key: str, rights: Rights, cal
 
 
 def _rights(body: KeyBody) -> Rights | None:
-    return rights_on(body.buckets, body.rights) if body.buckets or body.rights else None
+    grants = _grants(body)
+    return rights_of(*grants) if grants else None
+
+
+def _grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:
+    return (Grant(body.buckets, body.rights), *body.grants) if body.buckets or body.rights else body.grants
 
 
 def _new_key(body: KeyBody, rights: Rights | None) -> NewKey:

@@ -48,7 +48,13 @@ class _Rights(click.ParamType[list[str]]):
 def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     """Options of rights on buckets. The command passes them to `rights_body`."""
     for option in (
-        click.option("--rights", type=_Rights(), metavar="RIGHTS", help=f"Any of {','.join(RIGHTS)}."),
+        click.option(
+            "--rights",
+            type=_Rights(),
+            multiple=True,
+            metavar="RIGHTS",
+            help=f"Any of {','.join(RIGHTS)}. Give it once for all buckets, or once for each --bucket.",
+        ),
         click.option(
             "--bucket",
             "buckets",
@@ -153,13 +159,21 @@ def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None
     click.echo("the old one is refused" if revoke else f"the old one works until {until}")
 
 
-def rights_body(buckets: tuple[str, ...], rights: list[str] | None) -> dict[str, Any]:
+def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict[str, Any]:
     """The fields of a request for rights; empty if there are none. Raises click.UsageError."""
     if buckets and not rights:
         raise click.UsageError(f"--bucket needs --rights: any of {','.join(RIGHTS)}")
     if rights and not buckets:
         raise click.UsageError("--rights needs --bucket BUCKET[/PREFIX]: where they apply")
-    return {"buckets": buckets, "rights": rights} if buckets else {}
+    if len(buckets) == 1 or len(rights) == 1:
+        return {"buckets": buckets, "rights": [right for each in rights for right in each]}
+    if len(buckets) != len(rights):
+        raise click.UsageError(
+            f"{len(rights)} --rights cannot be paired with {len(buckets)} --bucket:"
+            " give one --rights for all buckets, or one after each --bucket"
+        )
+    grants = [{"buckets": [bucket], "rights": each} for bucket, each in zip(buckets, rights, strict=True)]
+    return {"grants": grants} if grants else {}
 
 
 def key_body(
@@ -168,7 +182,7 @@ def key_body(
     expires: int | None,
     description: str | None,
     buckets: tuple[str, ...],
-    rights: list[str] | None,
+    rights: tuple[list[str], ...],
 ) -> dict[str, Any]:
     """The fields of a request for a new key. Raises Refused (BadSecret), click.UsageError."""
     granted = rights_body(buckets, rights)

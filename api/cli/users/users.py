@@ -8,7 +8,7 @@ from urllib.parse import quote
 import click
 
 from api.cli.options import TEXT, Aliases, operator_client, reaches_operator
-from api.cli.output import command, print_json
+from api.cli.output import command, print_json, say
 from api.cli.users.keys import (
     key,
     key_body,
@@ -71,17 +71,24 @@ def add(
 def change(
     name: str,
     buckets: tuple[str, ...],
-    rights: list[str] | None,
+    rights: tuple[list[str], ...],
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Replace the rights of user NAME, who was added with --bucket and --rights."""
+    """Replace the rights of user NAME, who was added with --bucket and --rights.
+
+    Policies and groups that were given to the user through IAM stay in force, and a warning names them.
+    """
     body = rights_body(buckets, rights)
     if not body:
         raise click.UsageError("nothing to change; give --bucket and --rights")
     with operator_client(directory, endpoint) as client:
-        send(client, "PUT", f"/users/{quote(name, safe='')}", body).body()
+        response = send(client, "PUT", f"/users/{quote(name, safe='')}", body)
+        response.body()
+    if warning := response.headers.get("x-warning"):
+        body["warning"] = warning
+        say(f"warning: {shown(warning)}")
     print_json({"name": name, **body}) if as_json else click.echo(f"changed {shown(name)}")
 
 

@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from api.access.policies.decision import Attached, Bucket, Caller, decide
 from api.access.policies.document import parse
-from api.access.rights import Right, policy_of, rights_in, rights_on
+from api.access.rights import Grant, Right, Rights, policy_of, rights_in, rights_of
 from cluster.errors import Refused
 
 RIGHTS: tuple[Right, ...] = ("read", "write", "delete", "list", "all")
@@ -27,6 +27,10 @@ NEEDED = {
     "s3:DeleteBucket": set[str](),
 }
 """The rights that allow an action; `all` allows each."""
+
+
+def rights_on(places, rights) -> Rights:
+    return rights_of(Grant(tuple(places), tuple(rights)))
 
 
 def may(document: str, action: str, resource: str, **context: str) -> bool:
@@ -66,13 +70,26 @@ def test_special_characters_in_a_prefix_mean_themselves() -> None:
     assert not may(document, "s3:GetObject", "photos/axbc${x}/cat.jpg")
 
 
-@given(
-    st.lists(st.from_regex(r"[a-z]{3}(/[ -~ü\n]{0,9})?", fullmatch=True), min_size=1, max_size=4),
-    st.lists(st.sampled_from(RIGHTS), min_size=1),
-)
-def test_the_rights_in_a_policy_are_recognized(places: list[str], rights: list[Right]) -> None:
-    granted = rights_on(places, rights)
+PLACES = st.lists(st.from_regex(r"[a-z]{3}(/[ -~ü\n]{0,9})?", fullmatch=True), min_size=1, max_size=4).map(tuple)
+GRANTS = st.builds(Grant, PLACES, st.lists(st.sampled_from(RIGHTS), min_size=1).map(tuple))
+
+
+@given(st.lists(GRANTS, min_size=1, max_size=3))
+def test_the_rights_in_a_policy_are_recognized(grants: list[Grant]) -> None:
+    granted = rights_of(*grants)
     assert rights_in(policy_of(granted)) == granted
+
+
+def test_each_place_has_the_rights_of_its_own_grant() -> None:
+    granted = rights_of(Grant(("in",), ("read",)), Grant(("out",), ("write",)), Grant(("more/",), ("read",)))
+    assert str(granted) == "read on in, more; write on out"
+    allowed = {
+        (action, bucket)
+        for action in ("s3:GetObject", "s3:PutObject")
+        for bucket in ("in", "out")
+        if may(policy_of(granted), action, f"{bucket}/key")
+    }
+    assert allowed == {("s3:GetObject", "in"), ("s3:PutObject", "out")}
 
 
 def test_a_changed_policy_is_not_described_as_rights() -> None:

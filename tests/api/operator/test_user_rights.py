@@ -2,6 +2,11 @@
 
 from typing import Any
 
+import trio
+
+from api.access.rights import Grant, policy_of, rights_of
+from metaraft.protocol.iam.commands import SetInlinePolicy
+from metaraft.protocol.iam.model import Entity
 from tests.api.operations.test_users import ANN, add, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
 
@@ -128,3 +133,21 @@ async def test_invalid_rights_are_refused_and_add_nothing() -> None:
         refused(await operator(cluster, "GET", "/users?details=yes"), 400, "InvalidArgument")
         refused(await operator(cluster, "PUT", "/keys/NOBODY", {"active": False}), 404, "NoSuchAccessKey")
         assert [user["name"] for user in (await operator(cluster, "GET", "/users")).json["users"]] == ["ann", "bob"]
+
+
+async def test_grants_differ_by_bucket_and_a_change_names_the_policies_that_stay() -> None:
+    async with running_cluster() as cluster:
+        await cluster.put("/buckets/photos")
+        await cluster.put("/buckets/photos/objects/cat", b"cat")
+        grants = [{"buckets": ["photos"], "rights": ["read"]}, {"buckets": ["default"], "rights": ["write", "list"]}]
+        made = (await operator(cluster, "POST", "/users", {"name": "app", "grants": grants})).json
+        assert made["rights"] == "read on photos; write, list on default"
+        assert await statuses(cluster, bearer(made)) == NOTHING | {"get": 200, "other": 200}
+        assert "x-warning" not in (await operator(cluster, "PUT", "/users/app", {"grants": grants})).headers
+        wide = policy_of(rights_of(Grant(("photos",), ("all",))))
+        rule = SetInlinePolicy(Entity("user", "", "app"), "Wide", wide)
+        await cluster.apps.meta.commit(rule, deadline=trio.current_time() + 60)
+        changed = await operator(cluster, "PUT", "/users/app", {"grants": grants[:1]})
+        assert changed.headers["x-warning"] == "app keeps the rights of policy Wide"
+        (user,) = (await operator(cluster, "GET", "/users?details=true")).json["users"]
+        assert user["grants"] == grants[:1]

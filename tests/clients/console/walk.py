@@ -106,12 +106,22 @@ def add_user(visitor: Visitor) -> tuple[str, str]:
     visitor.go("users")
     visitor.press("New user")
     visitor.field("Name").fill("ann")
-    visitor.field("Buckets or folders").fill("pictures")
+    visitor.field("Bucket or folder").fill("pictures")
     visitor.finish("New user", "Create")
     visitor.page.get_by_role("dialog", name="The new access key").wait_for()
     key = visitor.field("Access key").input_value(), visitor.field("Secret key").input_value()
     visitor.finish("The new access key", "I have stored it")
     visitor.press("ann", "link")
+    visitor.see("read, list on pictures")
+    visitor.press("Change")
+    assert visitor.field("Bucket or folder").input_value() == "pictures"
+    visitor.field("Store and replace").check()
+    visitor.finish("Change rights", "Save")
+    visitor.see("read, write, list on pictures")
+    visitor.press("Change")
+    assert visitor.field("Store and replace").is_checked(), "the form starts from the present rights"
+    visitor.field("Store and replace").uncheck()
+    visitor.finish("Change rights", "Save")
     visitor.see("read, list on pictures")
     return key
 

@@ -34,17 +34,21 @@ const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}
 
 // ---- rights
 
-// The buckets and rights of a form, {} for none.
+// The grants of a form, {} for none.
 function rightsIn(form) {
   if (form.get("kind") === "all") return {};
-  const buckets = form.get("buckets").split(/[\s,]+/).filter(Boolean);
-  return { buckets, rights: form.getAll("rights") };
+  const grants = form.getAll("place").map((place, row) => ({ buckets: [place.trim()], rights: form.getAll(`rights-${row}`) }));
+  return { grants: grants.filter(({ buckets }) => buckets[0]) };
 }
 
-function RightsFields({ all, isNarrow = false, fixed }) {
-  const [kind, setKind] = useState(isNarrow || fixed ? "some" : "all");
+const NEW_ROW = { place: "", rights: ["read", "list"] };
+
+// One row for each bucket or folder. `present` has the grants to start from; with it, the choice `all` is not offered.
+function RightsFields({ all, isNarrow = false, present }) {
+  const [kind, setKind] = useState(isNarrow || present ? "some" : "all");
+  const [rows, setRows] = useState(present?.flatMap(({ buckets, rights }) => buckets.map((place) => ({ place, rights }))) ?? [NEW_ROW]);
   return html`
-    ${!fixed && html`
+    ${!present && html`
       <fieldset class="options">
         <legend>May do</legend>
         <label><input type="radio" name="kind" value="all" checked=${kind === "all"} onChange=${() => setKind("all")} /><span>${all}</span></label>
@@ -52,12 +56,15 @@ function RightsFields({ all, isNarrow = false, fixed }) {
       </fieldset>
     `}
     ${kind === "some" && html`
-      <label>Buckets or folders
-        <input name="buckets" required placeholder="photos, documents/2026/" spellcheck="false" autocapitalize="off" />
-      </label>
-      <fieldset><legend>Rights</legend><div class="choices">
-        ${RIGHTS.map(([value, text]) => html`<label><input type="checkbox" name="rights" value=${value} defaultChecked=${value === "read" || value === "list"} /> ${text}</label>`)}
-      </div></fieldset>
+      ${rows.map(({ place, rights }, row) => html`
+        <label>Bucket or folder
+          <input name="place" required=${rows.length === 1} defaultValue=${place} placeholder="photos, or documents/2026/" spellcheck="false" autocapitalize="off" />
+        </label>
+        <fieldset><legend>Rights</legend><div class="choices">
+          ${RIGHTS.map(([value, text]) => html`<label><input type="checkbox" name=${`rights-${row}`} value=${value} defaultChecked=${rights.includes(value)} /> ${text}</label>`)}
+        </div></fieldset>
+      `)}
+      <button type="button" class="link" onClick=${() => setRows([...rows, NEW_ROW])}>Add a bucket or folder</button>
     `}
   `;
 }
@@ -108,7 +115,7 @@ function User({ user, onChange, onClose }) {
   return html`
     <${Dialog} side title=${user.name} onClose=${onClose}>
       <section>
-        <h3>May do ${user.rights?.some((text) => text.includes(" on ")) && html`<button class="link" onClick=${() => setDialog("rights")}>Change</button>`}</h3>
+        <h3>May do ${user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("rights")}>Change</button>`}</h3>
         ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="soft">Nothing yet: <a href="#/policies">give it a policy</a>.</p>`}
       </section>
       <section>
@@ -121,8 +128,8 @@ function User({ user, onChange, onClose }) {
 
       ${dialog === "rights" && html`
         <${FormDialog} title="Change rights" action="Save" onClose=${close} onSubmit=${async (form) => { await call("PUT", path("users", user.name), rightsIn(form)); onChange(); }}>
-          <p class="soft">They replace the present ones.</p>
-          <${RightsFields} fixed />
+          <p class="soft">Empty a name to remove its rights.${user.rights.length > 1 && " The user's other policies stay in force."}</p>
+          <${RightsFields} present=${user.grants} />
         <//>
       `}
       ${dialog === "key" && html`

@@ -238,3 +238,28 @@ def test_a_warning_about_a_key_goes_to_standard_error() -> None:
     with scripted(created(access_key="a", warning="app lacks read")) as script:
         done = trilith(script, "key", "add", "app")
     assert (done.exit_code, done.stderr, "lacks" in done.stdout) == (0, "warning: app lacks read\n", False)
+
+
+@pytest.mark.parametrize(
+    ("words", "body"),
+    [
+        ("--bucket a --bucket b --rights read", {"buckets": ["a", "b"], "rights": ["read"]}),
+        ("--bucket a --rights read --rights list", {"buckets": ["a"], "rights": ["read", "list"]}),
+        (
+            "--bucket a --rights read --bucket b --rights write,list",
+            {"grants": [{"buckets": ["a"], "rights": ["read"]}, {"buckets": ["b"], "rights": ["write", "list"]}]},
+        ),
+    ],
+)
+def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) -> None:
+    with scripted(answering(204, headers="x-warning: ann keeps the rights of policy Wide\r\n")) as script:
+        done = trilith(script, "set", "ann", *words.split())
+    assert sent(script) == body
+    assert done.stderr == "warning: ann keeps the rights of policy Wide\n"
+
+
+def test_rights_that_cannot_be_paired_are_refused() -> None:
+    with scripted() as script:
+        done = trilith(script, "add", "ann", "--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all")
+    assert done.exit_code == 2
+    assert "2 --rights cannot be paired with 3 --bucket" in done.stderr
