@@ -6,6 +6,9 @@
 4. For commands that use the object port: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with
    the keys of the environment. That endpoint may be another store, which must not receive the secret key: the client
    first checks that Trilith answers there.
+
+If the endpoint of 4 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
+key. Whoever exported them expects to have that user's rights, as with any S3 client.
 """
 
 import os
@@ -15,10 +18,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import FILE_NAME, Config, TcpAddress, address, load
 from cluster.errors import Refused
 from cluster.local.endpoints import read_endpoints
-from cluster.local.hosts import local_nodes_only
+from cluster.local.hosts import is_this_host, local_nodes_only
 
 DEFAULT_DIRECTORY = "./data"
 
@@ -65,18 +68,55 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
     if endpoint is not None:
         return with_environment_keys(endpoint, "--endpoint")
     folder = directory_of(directory)
-    if not (directory or operator or os.environ.get("TRILITH_DIR") or (folder / FILE_NAME).exists()):
-        profile = _read_profile()
-        for source in _ENDPOINT_VARIABLES:
-            if url := os.environ.get(source):
-                return replace(with_environment_keys(url, source), confirmed=False)
-        if url := profile.get("endpoint_url"):
-            return replace(with_environment_keys(url, "endpoint_url of AWS_PROFILE"), confirmed=False)
+    may_be_exported = not (directory or operator)
+    if may_be_exported and not (os.environ.get("TRILITH_DIR") or (folder / FILE_NAME).exists()):
+        url, source = _exported_endpoint()
+        if url:
+            return replace(with_environment_keys(url, source), confirmed=False)
     endpoints = read_endpoints(folder)
     endpoint = endpoints.operator if operator else endpoints.object
     config = load(folder / FILE_NAME)
     access = local(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
+    if may_be_exported and any(os.environ.get(name) for name in (*_KEY_VARIABLES, "AWS_PROFILE")):
+        url, source = _exported_endpoint(must_exist=False)
+        if url and _leads_to(url, endpoint, config):
+            access = replace(with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate)
     return replace(access, directory=folder)
+
+
+def _exported_endpoint(*, must_exist: bool = True) -> tuple[str, str]:
+    """The endpoint that the environment gives to S3 clients, or an empty string, and the name of its source. Raises
+    Refused (NoProfile) if the profile cannot be read and `must_exist` is set."""
+    for source in _ENDPOINT_VARIABLES:
+        if url := os.environ.get(source):
+            return url, source
+    try:
+        return _read_profile().get("endpoint_url", ""), "endpoint_url of AWS_PROFILE"
+    except Refused:
+        if must_exist:
+            raise
+        return "", ""
+
+
+def _leads_to(url: str, endpoint: str, config: Config) -> bool:
+    """Whether a URL names the cluster whose object port on this host is `endpoint`, by any of its hosts or names."""
+    try:
+        given = urlsplit(require_endpoint(url))
+    except Refused:
+        return False
+    host = given.hostname or ""
+    if host in config.s3.domains and not host.endswith("localhost"):
+        return True
+    if config.s3.public_url and _place(url) == _place(config.s3.public_url):
+        return True
+    members = (address(member.dial or member.listen, config.base) for member in config.member)
+    hosts = {*(each.host for each in members if isinstance(each, TcpAddress)), *config.s3.domains}
+    return _place(url)[1] == _place(endpoint)[1] and (host in hosts or is_this_host(host))
+
+
+def _place(url: str) -> tuple[str | None, int]:
+    parts = urlsplit(url)
+    return parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
 
 
 def local(config: Config, endpoint: str) -> Access:

@@ -79,6 +79,32 @@ def test_keys_in_the_environment_are_not_sent_to_a_local_cluster(
     assert found.access_key != "AK"
 
 
+@pytest.mark.parametrize(
+    ("url", "is_own"),
+    [
+        ("http://127.0.0.1:9000", True),
+        ("http://localhost:9000/", True),
+        ("http://s3.localhost:9000", True),
+        ("https://s3.example.com:443", True),
+        ("http://127.0.0.1:9100", False),
+        ("no url", False),
+    ],
+)
+@pytest.mark.parametrize("folder", ["data", "elsewhere"])
+def test_exported_keys_win_if_the_exported_endpoint_is_that_of_the_local_cluster(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, folder: str, url: str, is_own: bool
+) -> None:
+    with (make_folder(tmp_path / folder) / FILE_NAME).open("a") as file:
+        file.write('[s3]\npublic_url = "https://s3.example.com"\n')
+    monkeypatch.setenv("TRILITH_DIR", "" if folder == "data" else folder)
+    monkeypatch.setenv("AWS_ENDPOINT_URL", url)
+    root = access.find(None, None).access_key
+    keys_in_environment(monkeypatch)
+    found = access.find(None, None)
+    assert (found.endpoint, found.access_key) == ("http://127.0.0.1:9000", "AK" if is_own else root)
+    assert access.find(folder, None).access_key == access.find(None, None, operator=True).access_key == root
+
+
 def test_an_endpoint_needs_keys_from_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(Refused, match="AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY") as raised:
         access.find(None, "http://h:9000")
