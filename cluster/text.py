@@ -1,9 +1,11 @@
 """Decodes text files as editors save them: UTF-8, with or without a byte-order mark, and UTF-16 (Notepad, PowerShell).
 
-Errors in JSON name the line; msgspec gives the offset in bytes.
+Errors in JSON name the line; msgspec gives the offset in bytes. JSON that people read has unprintable characters
+escaped.
 """
 
 import codecs
+import json
 import re
 
 import msgspec
@@ -12,6 +14,7 @@ from cluster.errors import UNDECODABLE
 
 _UTF_16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _AT_BYTE = re.compile(r" \(byte (\d+)\)")
+_BEYOND_ASCII = re.compile(r"[^\x00-~]")
 
 
 class NotJson(ValueError):
@@ -35,6 +38,20 @@ def decode_json[T](raw: bytes, shape: type[T]) -> T:
         raise ValueError(str(error)) from None
     except UNDECODABLE as error:
         raise NotJson(_AT_BYTE.sub(lambda match: f" (line {_line(text, int(match[1]))})", str(error))) from None
+
+
+def printable_json(document: bytes) -> bytes:
+    """The same JSON value, without the characters that control a terminal, end a line or reverse its direction.
+
+    JSON itself requires an escape only below U+0020.
+    """
+    if document.isascii() and b"\x7f" not in document:
+        return document
+    return _BEYOND_ASCII.sub(_escaped, document.decode("utf-8-sig")).encode()
+
+
+def _escaped(match: re.Match[str]) -> str:
+    return match[0] if match[0].isprintable() else json.dumps(match[0])[1:-1]
 
 
 def _line(text: bytes, position: int) -> int:

@@ -1,6 +1,6 @@
 """Output of the commands: text or JSON on standard output, messages and progress on standard error.
 
-Text has unprintable characters escaped; JSON is exact. A progress bar appears only on a terminal. An error ends the
+Text and JSON have unprintable characters escaped. A progress bar appears only on a terminal. An error ends the
 command with a code of `CommandExit` and a one-line message, with `--json` also as JSON.
 """
 
@@ -17,6 +17,7 @@ import msgspec
 from api.client.progress import Meter, shown
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.text import printable_json
 
 
 @contextlib.contextmanager
@@ -139,7 +140,7 @@ def print_json(value: Any) -> None:
         document = msgspec.json.encode(value)
     except UnicodeEncodeError:
         document = msgspec.json.encode(_as_utf8(msgspec.to_builtins(value)))
-    click.echo(msgspec.json.format(document))
+    click.echo(printable_json(msgspec.json.format(document)))
 
 
 def _as_utf8(value: Any) -> Any:

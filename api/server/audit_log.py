@@ -7,6 +7,7 @@ line written to that destination has their number. No line contains a secret, a 
 """
 
 import base64
+import errno
 import http.client
 import os
 import time
@@ -27,6 +28,7 @@ from cluster.config import AuditConfig
 from cluster.limits import MIB
 from cluster.log import get_logger
 from cluster.outside_tls import outside_context
+from cluster.text import printable_json
 
 FILE_BYTES_MAX = 64 * MIB
 """A file that reaches this size is renamed to `.1`, after `.1` is renamed to `.2`, and so on."""
@@ -155,7 +157,7 @@ class _Destination:
             return
         self._queue[0] = _after_dropped(self._queue[0], self._failed)
         count = sum(1 + line.dropped for line in self._queue)
-        lines = b"".join(_encode(line) + b"\n" for line in self._queue)
+        lines = b"".join(printable_json(_encode(line)) + b"\n" for line in self._queue)
         self._queue.clear()
         self._queued_objects = 0
         self._queued = trio.Event()
@@ -178,8 +180,11 @@ def _append(file: Path, lines: bytes) -> None:
     file.parent.mkdir(mode=0o700, exist_ok=True)
     fd = os.open(file, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
     try:
-        os.write(fd, lines)
+        written = os.write(fd, lines)
         size = os.fstat(fd).st_size
+        if written < len(lines):
+            os.ftruncate(fd, size - written)  # half a line would spoil the next one
+            raise OSError(errno.ENOSPC, f"{file} took only {written} of {len(lines)} bytes")
     finally:
         os.close(fd)
     if size >= FILE_BYTES_MAX:

@@ -16,6 +16,7 @@ import structlog
 
 from api.server.http1 import SHOWN_BYTES_MAX
 from cluster.log import LineLogger
+from cluster.text import printable_json
 
 encode = msgspec.json.Encoder().encode
 
@@ -67,7 +68,8 @@ class RequestLog:
         shown, ms = path[:SHOWN_BYTES_MAX].decode("latin-1"), int(seconds * 100_000 + 0.5) / 100
         facts = _Facts(request_id, method, shown, status, size, ms, client, user, code)
         second, micros = divmod(time.time_ns() // 1000, 1_000_000)
-        self._out.msg(b'%b,%b,"time":"%b.%06dZ"}' % (encode(facts)[:-1], self._common, _second(second), micros))
+        line = b'%b,%b,"time":"%b.%06dZ"}' % (encode(facts)[:-1], self._common, _second(second), micros)
+        self._out.msg(printable_json(line))
 
 
 @lru_cache(maxsize=2)

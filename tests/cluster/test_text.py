@@ -3,7 +3,7 @@
 import msgspec
 import pytest
 
-from cluster.text import decode_json, decode_text
+from cluster.text import decode_json, decode_text, printable_json
 
 
 class Pair(msgspec.Struct):
@@ -36,3 +36,10 @@ def test_text_is_read_in_the_encodings_of_editors(encoding: str) -> None:
 def test_errors_name_the_line(raw: bytes, says: str) -> None:
     with pytest.raises(ValueError, match=says):
         decode_json(raw, Pair)
+
+
+def test_json_has_no_character_that_controls_a_terminal() -> None:
+    value = {"key": "a\x7f\x9b\x85\u2028\u202e\U000e0001 é😀\\"}
+    shown = printable_json(msgspec.json.encode(value))
+    assert shown.decode() == r'{"key":"a\u007f\u009b\u0085\u2028\u202e\udb40\udc01 é😀\\"}'
+    assert msgspec.json.decode(shown) == value

@@ -20,6 +20,7 @@ from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.operator.schema import Explanation, PolicyChecked
+from cluster.text import printable_json
 
 
 @click.group(cls=Aliases)
@@ -54,7 +55,7 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
     """Print the policy of BUCKET, as it was set."""
     with client_of(directory, endpoint) as client:
         document = client.call("GET", _path(bucket)).body()
-    click.echo(document.decode("utf-8-sig").rstrip("\n") if not as_json else document)
+    click.echo(printable_json(document if as_json else document.rstrip(b"\n")))
 
 
 @policy.command()

@@ -93,6 +93,25 @@ async def test_lines_beyond_the_queue_are_counted(tmp_path: Path, monkeypatch: p
     assert [line.get("dropped") for line in lines(tmp_path / "api-1.jsonl")] == [None, None, 3]
 
 
+async def test_a_name_cannot_control_a_terminal_or_end_a_line(tmp_path: Path) -> None:
+    log, name = AuditLog(AuditConfig(), tmp_path, "api-1"), "a\x9b\x85\u2028\u202e"
+    log.note(request(user=name), 200, "")
+    await written(log)
+    assert (tmp_path / "api-1.jsonl").read_bytes().isascii()
+    assert lines(tmp_path / "api-1.jsonl")[0]["user"] == name
+
+
+async def test_a_short_write_leaves_no_half_line(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    log, write = AuditLog(AuditConfig(), tmp_path, "api-1"), audit_log.os.write
+    with monkeypatch.context() as patch:
+        patch.setattr(audit_log.os, "write", lambda fd, data: write(fd, data[:20]))
+        log.note(request(), 200, "")
+        await written(log)
+    log.note(request(), 200, "")
+    await written(log)
+    assert [line["dropped"] for line in lines(tmp_path / "api-1.jsonl")] == [1]
+
+
 async def test_a_few_files_are_kept(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(audit_log, "FILE_BYTES_MAX", 1)
     log = AuditLog(AuditConfig(), tmp_path, "api-1")

@@ -3,6 +3,7 @@
 import json
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner, Result
 
 from api.cli.main import main
@@ -31,6 +32,12 @@ def test_a_policy_is_sent_as_the_file_has_it(tmp_path: Path) -> None:
     with scripted(answering(204)) as script:
         policy(script, "set", "photos", str(file), "--confirm-remove-self-bucket-access")
     assert script.seen[0].header("x-amz-confirm-remove-self-bucket-access") == "true"
+
+
+@pytest.mark.parametrize("options", [[], ["--json"]])
+def test_a_shown_policy_cannot_control_the_terminal(options: list[str]) -> None:
+    with scripted(answering(200, '{"Id": "\x9b\x85\u2028\u202e"}'.encode())) as script:
+        assert policy(script, "show", "photos", *options).stdout == '{"Id": "\\u009b\\u0085\\u2028\\u202e"}\n'
 
 
 def test_a_policy_is_shown_and_removed() -> None:
