@@ -91,15 +91,17 @@ class ListingHandlers:
     async def uploads(self, request: S3Request) -> Response:
         """ListMultipartUploads: uploads after one upload of a key, or after all uploads of it."""
         query, call = request.query, request.call
-        parameters = parse_parameters(query, "max-uploads")
+        parameters = parse_parameters(query, "max-uploads").readable()
         key_marker = parse_marker(query, "key-marker")
         id_marker = query.get("upload-id-marker", "") if key_marker else ""  # S3 ignores it without a key
-        after_id = _upload_marker(id_marker) if id_marker else b""
+        named_id, _, exact_key = id_marker.partition(".")  # see `listing_xml.uploads`
+        after_id = _upload_marker(named_id) if named_id else b""
+        after = decode_token(exact_key) if exact_key else key_marker
         if parameters.limit == 0:
             found = UploadsFound((await self.buckets.find(request.bucket, call)).bucket, (), (), None)
         else:
             found = await self.listing.uploads(
-                request.bucket, parameters.prefix, parameters.delimiter, key_marker, after_id, parameters.limit, call
+                request.bucket, parameters.prefix, parameters.delimiter, after, after_id, parameters.limit, call
             )
         return xml_response(listing_xml.uploads(request, parameters, key_marker, id_marker, found))
 

@@ -5,7 +5,7 @@ Source: S3 API reference, ListObjectsV2, ListObjectVersions, ListMultipartUpload
 
 import re
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from urllib.parse import quote
 
 from api.s3.protocol import xml
@@ -30,6 +30,10 @@ class ListParameters:
     def element(self, name: str, text: str | None) -> str:
         """An XML element with encoded text, '' for None."""
         return "" if text is None else f"<{name}>{self.text(text)}</{name}>"
+
+    def readable(self) -> "ListParameters":
+        """The parameters for a listing of uploads or parts, which SDKs request without an encoding (`xml.readable`)."""
+        return self if self.encoding else replace(self, text=lambda text: xml.escape(xml.readable(text)))
 
 
 def parse_parameters(query: Mapping[str, str], limit_name: str) -> ListParameters:

@@ -13,6 +13,7 @@ from api.http.timestamps import iso_second, iso_time
 from api.http.version_ids import version_id
 from api.operations.listings import Page
 from api.operations.values import upload_id
+from api.s3.formats.continuation_tokens import encode_token
 from api.s3.formats.listing_parameters import ListParameters
 from api.s3.formats.owners import owner_element
 from api.s3.protocol import xml
@@ -92,7 +93,10 @@ def uploads(
     next_markers = ""
     if found.next_after is not None:
         key, raw_id = found.next_after
-        next_markers = parameters.element("NextKeyMarker", key) + xml.element("NextUploadIdMarker", upload_id(raw_id))
+        next_id = upload_id(raw_id)
+        if not parameters.encoding and xml.readable(key) != key:  # the client cannot send the exact key back
+            next_id += f".{encode_token(key)}"
+        next_markers = parameters.element("NextKeyMarker", key) + xml.element("NextUploadIdMarker", next_id)
     inner = [
         xml.element("Bucket", request.bucket),
         parameters.element("KeyMarker", key_marker),

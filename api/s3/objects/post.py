@@ -225,7 +225,8 @@ def _response(written: Written, fields: Mapping[str, str], url: str) -> Response
         case "200":
             return Response(200, tuple(headers))
         case "201":
-            facts = [("Location", url), ("Bucket", written.bucket), ("Key", written.key), ("ETag", f'"{written.etag}"')]
+            key = xml.readable(written.key)
+            facts = [("Location", url), ("Bucket", written.bucket), ("Key", key), ("ETag", f'"{written.etag}"')]
             body = xml.document("PostResponse", [xml.element(*fact) for fact in facts], namespace=False)
             return Response(201, (("content-type", "application/xml"), *headers), body)
         case _:

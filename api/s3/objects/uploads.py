@@ -58,7 +58,7 @@ class UploadHandlers:
         upload = await self.uploads.create(*target, new, parse_checksum(headers), request.call)
         elements = [
             xml.element("Bucket", request.bucket),
-            xml.element("Key", request.key),
+            xml.element("Key", xml.readable(request.key)),
             xml.element("UploadId", upload_id(upload.upload_id)),
         ]
         checksum = () if upload.checksum is None else zip((_ALGORITHM, _TYPE), upload.checksum, strict=True)
@@ -93,7 +93,7 @@ class UploadHandlers:
         elements = [
             xml.element("Location", url),
             xml.element("Bucket", written.bucket),
-            xml.element("Key", written.key),
+            xml.element("Key", xml.readable(written.key)),
             xml.element("ETag", f'"{written.etag}"'),
             elements_of(written.checksums, len(parts)),
         ]
@@ -126,7 +126,7 @@ class UploadHandlers:
     async def list_parts(self, request: S3Request) -> Response:
         """ListParts."""
         upload = parse_upload_id(request.query["uploadId"])
-        page = parse_parameters(request.query, "max-parts")
+        page = parse_parameters(request.query, "max-parts").readable()
         after = parse_integer(request.query, "part-number-marker", 0)
         if page.limit:
             listed = await self.reads.parts(request.bucket, request.key, upload, after, page.limit, request.call)

@@ -4,8 +4,6 @@ Source: S3 API reference, 'Error responses' and 'List of error codes'. The messa
 names what was wrong and what is allowed, which S3's fixed messages do not. The exceptions are in MESSAGES.
 """
 
-import re
-
 from api.http.messages import Response
 from api.s3.protocol import xml
 from cluster.errors import Kind, Refused, TrilithError
@@ -171,8 +169,8 @@ def error_response(
     named = [(_DETAIL_ELEMENTS.get(name, name), _PREFIXES.get(name, "") + value) for name, value in detail.items()]
     elements = [
         xml.element("Code", code),
-        xml.element("Message", _readable(s3_message(error))),
-        *(xml.element(name, _readable(value)) for name, value in named if name[:1].isupper()),
+        xml.element("Message", xml.readable(s3_message(error))),
+        *(xml.element(name, xml.readable(value)) for name, value in named if name[:1].isupper()),
         xml.element("Resource", resource),
         xml.element("RequestId", request_id),
         xml.element("HostId", host_id),
@@ -204,10 +202,3 @@ _DETAIL_ELEMENTS = {
 """Details of an error that are elements of its XML; so are those named like one (`ArgumentName`)."""
 
 _PREFIXES = {"source_condition": "x-amz-copy-source-"}
-
-_INVALID_XML = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff\ud800-\udfff]")
-
-
-def _readable(text: str) -> str:
-    """Text without the characters that XML does not allow, so that every client can parse the error."""
-    return _INVALID_XML.sub("\ufffd", text)

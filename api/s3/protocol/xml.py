@@ -29,12 +29,19 @@ TOKEN_BYTES_MAX = 64 * KIB
 _FEED_BYTES = 64 * KIB
 
 _SPECIAL = re.compile(r'[<>&"\x00-\x1f\x7f-\x9f\ufffe\uffff\ud800-\udfff]')
+_INVALID = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\ufffe\uffff\ud800-\udfff]")
 _REFERENCES = {"<": "&lt;", ">": "&gt;", "&": "&amp;", '"': "&quot;"}
 
 
 def escape(text: str) -> str:
     """Text as the content of an element."""
     return _SPECIAL.sub(_reference, text)
+
+
+def readable(text: str) -> str:
+    """Text with U+FFFD for each character that XML 1.0 does not allow, because many clients cannot parse a reference to
+    one. It is for responses that clients do not request with `encoding-type=url`."""
+    return _INVALID.sub("\ufffd", text)
 
 
 def _reference(match: re.Match[str]) -> str:

@@ -270,3 +270,19 @@ async def test_an_upload_marker_without_a_key_marker_is_ignored() -> None:
 async def test_a_page_of_uploads_can_have_a_limit_of_zero() -> None:
     page = await filled().call("GET", "/bucket?uploads&max-uploads=0")
     assert (page.tree.value("MaxUploads"), truncated(page)) == ("0", False)
+
+
+async def test_uploads_with_control_characters_in_their_keys_can_be_parsed_and_paged() -> None:
+    s3 = MemoryDialect()
+    s3.bucket()
+    keys = ["a\x01", "a\x01", "a\x02", "ab"]
+    ids = [upload(s3, key) for key in keys]
+    found, begin = [], ""
+    for _ in keys:
+        page = await s3.call("GET", f"/bucket?uploads&max-uploads=1{begin}")
+        found += zip(page.texts("Upload"), page.texts("Upload", "UploadId"), strict=True)
+        begin = f"&key-marker={quote(page.tree.value('NextKeyMarker') or '')}"
+        begin += f"&upload-id-marker={page.tree.value('NextUploadIdMarker')}"
+    assert found == list(zip(["a\ufffd"] * 3 + ["ab"], ids, strict=True))
+    exact = await s3.call("GET", "/bucket?uploads&encoding-type=url")
+    assert list(map(unquote, exact.texts("Upload"))) == keys

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
+from api.s3.protocol import xml
 from api.s3.protocol.long_responses import LongResponses
 from tests.api.s3.local_dialect import Caller, crc32, md5
 from tests.api.whole_cluster import WholeCluster, running_cluster
@@ -92,3 +93,16 @@ async def test_only_one_of_several_conditional_completions_succeeds() -> None:
             for number in range(8):
                 nursery.start_soon(race, number)
         assert sorted(statuses) == [200] + [412] * 7
+
+
+async def test_each_response_to_an_upload_with_a_control_character_is_valid_xml() -> None:
+    async with running_cluster() as cluster, calling(cluster) as s3:
+        created = xml.parse((await s3.call("POST", "/bucket/a%07?uploads")).body, "InitiateMultipartUploadResult")
+        target = f"/bucket/a%07?uploadId={created.value('UploadId')}"
+        etag = (await s3.call("PUT", f"{target}&partNumber=1", body=b"x")).headers["etag"]
+        listed = xml.parse((await s3.call("GET", target)).body, "ListPartsResult")
+        parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+        answer = await s3.call("POST", target, body=f"{parts}</CompleteMultipartUpload>".encode())
+        completed = xml.parse(answer.body, "CompleteMultipartUploadResult")
+        assert {each.value("Key") for each in (created, listed, completed)} == {"a\ufffd"}
+        assert (await s3.call("GET", "/bucket/a%07")).body == b"x"
