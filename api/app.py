@@ -137,7 +137,8 @@ def _data_path(config: Config, me: NodeIdentity) -> DataPath:
 
 def _with_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
     meta, operations, limits, deadline_s = data.meta, data.operations, config.limits, _deadline_s(config)
-    sealer, cursors, key_uses = Sealer(cluster_key), Cursors(cluster_key), KeyUses(meta, deadline_s)
+    sealer, key_uses = Sealer(cluster_key), KeyUses(meta, deadline_s)
+    cursors = Cursors(cluster_key, root.secret_key.encode())
     keyring = Keyring(meta, sealer, root, trio.current_time, uses=key_uses)
     key_updates = KeyUpdates(config, name, keyring, sealer, cursors)
     authorizer = Authorizer(meta, keyring, may_exist, Regions(config.s3.region).of)

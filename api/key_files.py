@@ -61,9 +61,9 @@ class KeyUpdates:
     def _use(self, root: Credentials, accepted: tuple[str, ...], cluster_keys: tuple[bytes, ...]) -> None:
         if self._keyring.replace_root(root, accepted):
             _log.info("root_key_replaced", accepted=len({root.secret_key, *accepted}))
+        self._cursors.replace(*cluster_keys, root.secret_key.encode())
         if cluster_keys != self._cluster_keys:
             self._sealer.replace(*cluster_keys)
-            self._cursors.replace(*cluster_keys)
             self._cluster_keys = cluster_keys
             _log.info("cluster_keys_read", keys=len(cluster_keys))
 

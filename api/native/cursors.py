@@ -2,7 +2,8 @@
 
 A cursor is the marker and a keyed BLAKE3 of it and of the listing's parameters, so it is valid for that listing only.
 All API processes of a cluster share the key, which is derived from the cluster key. While that is replaced there are
-several: the first one authenticates new cursors, and all are accepted.
+several: the first one authenticates new cursors, and all are accepted. The first release derived its key from the root
+key, so that is accepted too.
 """
 
 import base64
@@ -26,7 +27,7 @@ class Cursors:
         self.replace(*secrets)
 
     def replace(self, *secrets: bytes) -> None:
-        """Use other cluster keys from now on."""
+        """Use other secrets from now on."""
         self._keys = [blake3(secret, derive_key_context=_CONTEXT).digest(32) for secret in secrets]
 
     def seal(self, scope: tuple[str, ...], marker: str) -> str:

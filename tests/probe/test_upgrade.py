@@ -12,6 +12,7 @@ from botocore.exceptions import ClientError
 from api.client.endpoint import Access
 from chaos.harness.local_cluster import LocalCluster
 from cluster.exit_codes import CommandExit
+from metaraft.rows.schema import LEVEL
 from tests.patience import be_patient
 from tests.polling import block_until
 from tests.probe.conftest import Http
@@ -53,9 +54,10 @@ def test_an_earlier_folder_keeps_all_data_and_its_level_can_be_raised(upgraded: 
     assert http("GET", f"/objects/{make.UNFINISHED}").body == make.LONG
 
     assert upgraded.command("level", "--dir", str(upgraded.folder)).stdout.startswith("level 1\n")
-    assert "level 2 is available" in upgraded.command("status", str(upgraded.folder)).stdout
+    assert f"level {LEVEL} is available" in upgraded.command("status", str(upgraded.folder)).stdout
     assert "trilith level --raise" in root.s3("PUT", "/europe", make.IN_EUROPE, refused=501)
     assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith("level 2\n")
+    assert upgraded.command("level", "--raise", "--dir", str(upgraded.folder)).stdout.startswith("level 3\n")
     assert "is available" not in upgraded.command("status", str(upgraded.folder)).stdout
     root.s3("PUT", "/europe", make.IN_EUROPE)
     assert ">EU<" in root.s3("GET", "/europe?location=")
