@@ -15,6 +15,8 @@ Type=notify
 User={user}
 ExecStart={program} up {argument}
 Restart=on-failure
+# If the kernel kills one process for lack of memory, the supervisor restarts it and the others keep serving.
+OOMPolicy=continue
 # Recovery of a large database may take minutes.
 TimeoutStartSec=infinity
 # The supervisor ends the others in order; at once, requests in progress would be cut off.

@@ -21,6 +21,7 @@ def test_the_unit_is_valid_for_any_folder(tmp_path: Path, name: str) -> None:
     done = subprocess.run(line, capture_output=True, text=True, check=False)
     ours = [line for line in done.stderr.splitlines() if "trilith" in line]
     assert (done.returncode, ours) == (0, [])
+    assert "\nOOMPolicy=continue\n" in file.read_text(), "one killed process must not stop the others"
 
 
 @pytest.mark.parametrize("abstract", [False, True])
