@@ -15,6 +15,6 @@ VOLUME /data
 EXPOSE 9000 9001
 STOPSIGNAL SIGTERM
 HEALTHCHECK --start-period=2m CMD ["python3", "-c", \
-  "import urllib.request as r; r.urlopen('http://127.0.0.1:9000/minio/health/ready', timeout=5)"]
+  "import urllib.request as r; r.urlopen('http://127.0.0.1:9000/minio/health/cluster/read', timeout=5)"]
 ENTRYPOINT ["trilith"]
 CMD ["up", "--listen", "0.0.0.0", "--insecure-listen"]

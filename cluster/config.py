@@ -247,7 +247,11 @@ def load(file: Path) -> Config:
         raise Refused("BadConfig", f"{file} is not TOML: {error}") from error
     if raw.get("format") != FORMAT:
         raise Refused("BadConfig", f"{file}: format is {raw.get('format')!r}; this version reads {FORMAT}")
-    raw["base"] = str(file.resolve().parent)
+    return checked(raw | {"base": str(file.resolve().parent)}, file)
+
+
+def checked(raw: dict[str, Any], file: Path) -> Config:
+    """The configuration with these values, which come from `file`. Raises as `load`."""
     reason = _use_present_names(raw) or _unknown_key(raw, Config, "")
     try:
         config = msgspec.convert(raw, Config)

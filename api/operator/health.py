@@ -5,6 +5,7 @@
 | `live` | this process runs |
 | `cluster` | there is a quorum of members, and by their last status enough disks can take a write |
 | `ready` | the same, and this process has reached the cluster since its start |
+| `cluster/read` | this process reaches a quorum of members and a disk, so it can serve reads and deletes |
 
 A check that fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the
 limit on requests in progress, so a busy process still passes them.
@@ -36,7 +37,7 @@ CACHE_S = 1.0
 
 PROBE_S = 3.0
 
-_PATHS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster")
+_PATHS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
@@ -85,6 +86,8 @@ class Health:
         found = await self._space()
         if isinstance(found, str):
             return found
+        if check == "read":
+            return None if self._nodes.up() else "this process reaches no disk"
         too_few = self._nodes.too_few(found, self._write_quorum)
         return None if too_few is None else f"{too_few.message} ({too_few.code})"
 
@@ -105,6 +108,7 @@ def health_blueprint(health: Health, ids: Iterator[str]) -> Blueprint:
     blueprint, log = Blueprint("health", __name__), RequestLog()
 
     @blueprint.get("/minio/health/<any(live, ready, cluster):check>")
+    @blueprint.get("/minio/health/cluster/<any(read):check>")
     async def probe(check: str) -> Response:
         request_id, began, found = next(ids), trio.current_time(), messages.Response(200)
         try:

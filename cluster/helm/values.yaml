@@ -6,8 +6,14 @@ image:
   tag: ""  # default: the chart's appVersion
   pullPolicy: IfNotPresent
 
-# A secret with the key `secret`, of 32 characters or more, by which the pods know each other; empty: one is made.
+# A secret with the key `secret`, of 32 characters or more, by which the pods know each other; empty: a job makes one.
 existingSecret: ""
+
+# Sections of cluster.toml as text, for all pods: copies, [s3], [[oidc]], [audit], [metrics], [limits] and [timings].
+# settings: |
+#   [s3]
+#   trusted_proxies = ["10.0.0.0/8"]
+settings: ""
 
 storage:
   size: 100Gi
@@ -23,13 +29,23 @@ ingress:
   className: ""
   host: s3.example.com
   tlsSecret: ""
-  annotations: {}
+  # By default ingress-nginx refuses bodies over 1 MB, and stores each body before it passes it on.
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-body-size: "0"
+    nginx.ingress.kubernetes.io/proxy-request-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-read-timeout: "300"
+    nginx.ingress.kubernetes.io/proxy-send-timeout: "300"
 
 resources:
   requests: {cpu: 500m, memory: 1Gi}
 
 # More environment variables, such as those of OpenTelemetry: [{name: OTEL_EXPORTER_OTLP_ENDPOINT, value: http://...}]
 env: []
+
+# More volumes of the pods, such as one with the certificate of a private authority that `settings` names.
+volumes: []
+volumeMounts: []
 
 nodeSelector: {}
 tolerations: []

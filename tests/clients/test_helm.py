@@ -1,5 +1,7 @@
 """The Helm chart: Helm accepts it, and Kubernetes its manifests. They name what the product has."""
 
+import base64
+import importlib
 import json
 import subprocess
 from pathlib import Path
@@ -54,3 +56,25 @@ def test_the_pods_run_a_command_that_exists_with_the_names_of_all_of_them(tmp_pa
     assert variables.keys() < {variable["name"] for variable in container["env"]}
     done = CliRunner(env=variables).invoke(host, [str(tmp_path / folder.strip("/")), *options])
     assert "BadHosts" in done.output, "the options are known, and the list was read"
+
+
+def test_each_rendering_is_the_same_and_has_the_settings_and_the_probe_for_reads(tmp_path: Path) -> None:
+    (tmp_path / "settings").write_text(settings := '[s3]\ntrusted_proxies = ["10.0.0.0/8"]\n')
+    line = (
+        "template",
+        "store",
+        str(CHART),
+        "--set",
+        "ingress.enabled=true",
+        f"--set-file=settings={tmp_path}/settings",
+    )
+    text = run("helm", *line)
+    assert run("helm", *line) == text
+    found = {one["kind"]: one for one in json.loads(run("python", "-c", _AS_JSON, given=text))}
+    assert base64.b64decode(found["Secret"]["data"]["settings.toml"]).decode() == settings
+    assert found["Ingress"]["metadata"]["annotations"]["nginx.ingress.kubernetes.io/proxy-body-size"] == "0"
+    pod, job = (found[kind]["spec"]["template"]["spec"] for kind in ("StatefulSet", "Job"))
+    assert pod["containers"][0]["readinessProbe"]["httpGet"]["path"] == "/minio/health/cluster/read"
+    *_, module, secret = job["containers"][0]["command"]
+    assert importlib.import_module(module).create_secret
+    assert {"name": "secret", "secret": {"secretName": secret}} in pod["volumes"]

@@ -49,7 +49,7 @@ OBJECT_ROUTES = [
 ]
 """Routes of the REST API, which takes the same keys."""
 
-HEALTH_ROUTES = [("GET", f"/minio/health/{name}") for name in ("live", "ready", "cluster")]
+HEALTH_ROUTES = [("GET", f"/minio/health/{name}") for name in ("live", "ready", "cluster", "cluster/read")]
 
 
 def keyed_routes(cluster: WholeCluster) -> Iterator[tuple[Any, str, str]]:

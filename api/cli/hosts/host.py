@@ -24,6 +24,7 @@ from api.cli.hosts.invite import prepared_invitation
 from api.cli.hosts.join import STATE_FILE, is_admitted, join_cluster
 from api.cli.hosts.places import hosts_of_disks, read_members
 from api.cli.hosts.protocol import PORTS, Token
+from api.cli.hosts.settings import apply_settings
 from api.cli.hosts.shared_secret import read_secret, shared_token
 from api.cli.local.up import create_cluster, stop_cluster, supervisor_command
 from api.cli.options import directory_argument
@@ -68,6 +69,13 @@ EXPIRES_S = 3600
     type=click.Path(dir_okay=False, path_type=Path),
     help="File with a secret of at least 32 characters, the same on all hosts (or TRILITH_SECRET_FILE).",
 )
+@click.option(
+    "--settings",
+    envvar="TRILITH_SETTINGS",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="File with sections of cluster.toml, such as [s3], that replace this host's at each start (or "
+    "TRILITH_SETTINGS).",
+)
 @click.option("--listen", help="Address of the object port (default 127.0.0.1).")
 @click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
 @click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
@@ -76,6 +84,7 @@ def host(
     directory: str | None,
     hosts: str,
     secret_file: Path,
+    settings: Path | None,
     listen: str | None,
     admin_listen: str | None,
     insecure_listen: bool,
@@ -96,6 +105,8 @@ def host(
     with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this command
         own = _own(hosts)
         _become_part(folder, hosts, own, secret_file)
+        if settings is not None:
+            apply_settings(folder, settings)
         invites = partial(_invite_missing, folder, hosts, secret_file) if own == read_hosts(hosts)[0] else None
         sys.exit(trio.run(_supervise, supervisor_command(folder, shape), invites))
 

@@ -14,16 +14,12 @@ spec:
   template:
     metadata:
       labels: {{- include "trilith.labels" . | nindent 8 }}
+      annotations:
+        checksum/settings: {{ sha256sum .Values.settings }}  # a change restarts the pods, one at a time
     spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: 90
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 1000
-        runAsGroup: 1000
-        fsGroup: 1000
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "trilith.pod" . | nindent 6 }}
       {{- if .Values.spread }}
       affinity:
         podAntiAffinity:
@@ -32,21 +28,15 @@ spec:
               labelSelector:
                 matchLabels: {{- include "trilith.selector" . | nindent 18 }}
       {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
       containers:
         - name: trilith
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "trilith.container" . | nindent 10 }}
           args: [host, /data/store, --listen, 0.0.0.0, --admin-listen, 0.0.0.0, --insecure-listen]
           env:
             - {name: TRILITH_DIR, value: /data/store}
             - {name: TRILITH_HOSTS, value: /etc/trilith/hosts/hosts}
             - {name: TRILITH_SECRET_FILE, value: /etc/trilith/secret/secret}
+            - {name: TRILITH_SETTINGS, value: /etc/trilith/settings/settings.toml}
             {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
@@ -62,18 +52,18 @@ spec:
             timeoutSeconds: 10
             failureThreshold: 6
           readinessProbe:
-            httpGet: {path: /minio/health/ready, port: objects}
+            httpGet: {path: /minio/health/cluster/read, port: objects}
             timeoutSeconds: 5
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           resources: {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
             - {name: data, mountPath: /data}
             - {name: tmp, mountPath: /tmp}
             - {name: hosts, mountPath: /etc/trilith/hosts, readOnly: true}
             - {name: secret, mountPath: /etc/trilith/secret, readOnly: true}
+            - {name: settings, mountPath: /etc/trilith/settings, readOnly: true}
+            {{- with .Values.volumeMounts }}
+            {{- toYaml . | nindent 12 }}
+            {{- end }}
       volumes:
         - name: tmp
           emptyDir: {}
@@ -81,6 +71,11 @@ spec:
           configMap: {name: {{ $name }}}
         - name: secret
           secret: {secretName: {{ include "trilith.secret" . }}}
+        - name: settings
+          secret: {secretName: {{ $name }}-settings}
+        {{- with .Values.volumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -368,7 +368,7 @@ async def test_a_retry_with_the_same_idempotency_key_has_one_effect_and_returns_
 async def test_health_needs_no_credentials_and_status_does() -> None:
     async with running_cluster() as cluster:
         for app in (cluster.apps.object, cluster.apps.operator):
-            for name in ("live", "ready", "cluster"):
+            for name in ("live", "ready", "cluster", "cluster/read"):
                 assert (await cluster.call("GET", f"/minio/health/{name}", key=None, app=app)).status == 200
         operator = cluster.apps.operator
         assert (await cluster.call("GET", "/status", key=None, app=operator)).status == 401
@@ -392,6 +392,7 @@ async def test_without_a_quorum_reads_writes_and_health_are_503_before_the_deadl
             assert answer.status == 503
             assert answer.headers["retry-after"]
         assert (await cluster.call("GET", "/minio/health/cluster", key=None)).status == 503
+        assert (await cluster.call("GET", "/minio/health/cluster/read", key=None)).status == 503
         assert (await cluster.call("GET", "/minio/health/live", key=None)).status == 200
         facts = (await cluster.call("GET", "/status", app=cluster.apps.operator)).json
         assert (facts["leader"], facts["state"]) == (None, "unavailable")
@@ -408,6 +409,7 @@ async def test_with_one_daemon_down_everything_works_and_with_two_writes_are_ref
         answer = await cluster.call("PUT", "/objects/c", LARGE[1:])
         assert answer.status == 503
         assert (await cluster.call("GET", "/minio/health/cluster", key=None)).status == 503
+        assert (await cluster.call("GET", "/minio/health/cluster/read", key=None)).status == 200
         assert (await cluster.get("/objects/a")).body == LARGE
         refused(await cluster.get("/objects/c"), 404, "NoSuchKey")
 
@@ -425,3 +427,11 @@ async def test_random_bodies_are_read_back() -> None:
             body = random_bytes(size)
             await cluster.put("/objects/x", body)
             assert (await cluster.get("/objects/x")).body == body
+
+
+async def test_a_cursor_of_the_first_release_continues_its_listing() -> None:
+    async with running_cluster() as cluster:
+        for key in "ab":
+            await cluster.put(f"/objects/{key}", SMALL)
+        page = (await cluster.get("/objects?cursor=D_JvYr-lpszy3Iqs7GGkeGE")).json  # made by 4288a60, after `a`
+        assert [entry["key"] for entry in page["objects"]] == ["b"]

@@ -18,6 +18,7 @@ async def test_with_full_disks_health_is_503_and_a_write_507() -> None:
         answer = await cluster.call("GET", "/minio/health/cluster", key=None)
         assert answer.status == 503
         assert answer.headers["x-unhealthy"] == "3 disks are up, of them 3 full; a write needs 2 (NoSpace)"
+        assert (await cluster.call("GET", "/minio/health/cluster/read", key=None)).status == 200
         refused(await cluster.call("PUT", "/objects/a", LARGE), 507, "NoSpace")
         await cluster.put("/objects/b", SMALL)  # stored inline in the metadata
 

@@ -1,0 +1,8 @@
+# A secret, because the address of a webhook may have a password.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ include "trilith.name" . }}-settings
+  labels: {{- include "trilith.labels" . | nindent 4 }}
+data:
+  settings.toml: {{ .Values.settings | b64enc | quote }}
