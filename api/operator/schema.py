@@ -173,9 +173,13 @@ class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The body of a request that changes the rights of a user."""
 
-    buckets: tuple[str, ...] = ()
-    rights: tuple[Right, ...] = ()
-    grants: tuple[Grant, ...] = ()
+    buckets: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
+    rights: tuple[Right, ...] | msgspec.UnsetType = msgspec.UNSET
+    grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
+
+    def __post_init__(self) -> None:
+        if self.grants is msgspec.UNSET and msgspec.UNSET in (self.buckets, self.rights):
+            raise ValueError("it needs buckets and rights, or grants")
 
 
 class KeyChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -159,7 +159,8 @@ def _rights(body: KeyBody) -> Rights | None:
 
 
 def _grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:
-    return (Grant(body.buckets, body.rights), *body.grants) if body.buckets or body.rights else body.grants
+    first = (Grant(body.buckets or (), body.rights or ()),) if body.buckets or body.rights else ()
+    return (*first, *(body.grants or ()))
 
 
 def _new_key(body: KeyBody, rights: Rights | None) -> NewKey:
