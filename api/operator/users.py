@@ -64,7 +64,7 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
         new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights)
         user, key = await users.add(new, call)
         added = {"name": user.name, "id": user.canonical_id, "display_name": user.display_name, "email": user.email}
-        return _key_added(key, body, rights, **added, arn=user_arn(user))
+        return _key_added(key, new.key, rights, **added, arn=user_arn(user))
 
     @blueprint.put("/users/<name:name>")
     async def change_user(name: str) -> ResponseReturnValue:
@@ -81,10 +81,11 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     async def add_key(name: str) -> ResponseReturnValue:
         call, body = _begin("iam:CreateAccessKey"), await _body(KeyBody, limits)
         rights = _rights(body)
-        key = await users.add_key(name, _new_key(body, rights), call)
+        new = _new_key(body, rights)
+        key = await users.add_key(name, new, call)
         call.notes.resource = f"/users/{name}/keys/{key.access_key}"
         warning = None if rights is None else await _warning(users, name, key.access_key, rights, call)
-        return _key_added(key, body, rights, user=name, warning=warning)
+        return _key_added(key, new, rights, user=name, warning=warning)
 
     @blueprint.put("/keys/<name:access_key>")
     async def change_key(access_key: str) -> ResponseReturnValue:
@@ -180,12 +181,12 @@ def _expires_ms(text: str | None) -> int:
     return expires_ms
 
 
-def _key_added(key: Credentials, body: KeyBody, rights: Rights | None, **fields: str | None) -> ResponseReturnValue:
+def _key_added(key: Credentials, new: NewKey, rights: Rights | None, **fields: str | None) -> ResponseReturnValue:
     """The response with a new key. It has the secret only if that was generated here."""
     added = KeyAdded(
         access_key=key.access_key,
-        secret_key=key.secret_key if body.secret_key is None else None,
-        expires=body.expires and iso_time(_expires_ms(body.expires)),
+        secret_key=key.secret_key if new.secret_key is None else None,
+        expires=iso_time(new.expires_ms) if new.expires_ms else None,
         rights=None if rights is None else str(rights),
         **fields,
     )

@@ -1,7 +1,10 @@
 """Users and keys with rights on buckets, on the operator port of a whole cluster."""
 
+from itertools import chain, repeat
+from types import SimpleNamespace
 from typing import Any
 
+import pytest
 import trio
 
 from api.access.rights import Grant, policy_of, rights_of
@@ -98,6 +101,17 @@ async def test_a_key_narrows_its_user_until_it_is_deactivated() -> None:
         assert (await operator(cluster, "PUT", path, {"expires": None})).status == 204
         (user,) = (await operator(cluster, "GET", "/users?details=true")).json["users"]
         assert [key["expires"] for key in user["keys"]] == [None, None]
+
+
+@pytest.mark.parametrize(("path", "body"), [("/users", {"name": "app"}), ("/users/ann/keys", {})])
+async def test_the_secret_of_a_key_is_returned_even_if_the_key_expires_meanwhile(path, body, monkeypatch):
+    async with running_cluster() as cluster:
+        await add_ann_and_bob(cluster)
+        times = chain([0.0], repeat(2e9))
+        monkeypatch.setattr("api.operator.users.time", SimpleNamespace(time=lambda: next(times)))
+        made = await operator(cluster, "POST", path, body | {"expires": "2020-01-01T00:00Z"})
+        assert (made.status, made.json["expires"]) == (201, "2020-01-01T00:00:00.000Z")
+        assert made.json["secret_key"]
 
 
 async def test_a_retry_adds_a_user_with_rights_once() -> None:
