@@ -125,6 +125,16 @@ class Buckets:
         command = SetBucketSetting(bucket=name, name=setting, value=value)
         await commit(self._meta, command, call, call.commit_key("SetBucketSetting", name, "", (setting, value)))
 
+    async def replace_setting(
+        self, name: str, setting: str, before: bytes | None, after: bytes | None, call: Call, change: object
+    ) -> None:
+        """As `set_setting`, if the setting still has the value `before`. `change` identifies the request among retries.
+
+        Also raises Refused (LevelTooLow), Unavailable (SettingChanged).
+        """
+        command = SetBucketSetting(bucket=name, name=setting, value=after, replaces=before or b"")
+        await commit(self._meta, command, call, call.commit_key("ReplaceBucketSetting", name, "", (setting, change)))
+
     async def access(self, name: str, call: Call) -> BucketAccessFound:
         """A bucket's policy, ACL and other access settings. Raises Refused (NoSuchBucket)."""
         _check_may_exist(name)

@@ -20,6 +20,7 @@ from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
 from api.s3.auth.authentication import SignatureAuthentication
+from api.s3.control import ControlApi, is_control_call
 from api.s3.cross_origin import CorsHandlers
 from api.s3.formats.multipart_form import is_form
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
@@ -61,11 +62,14 @@ class S3Dialect:
 
     def __init__(self, parts: Components) -> None:
         self._components = parts
+        self._control = ControlApi(parts.authentication, parts.authorizer, parts.buckets, parts.now)
 
     async def handle(self, request: Request) -> Response:
         """The response to a request, also for an error."""
         if is_admin_call(request):
             return no_admin_api(request.request_id)
+        if is_control_call(request):
+            return self._with_ids(await self._control.handle(request), request.request_id)
         try:
             response = await self._dispatch(request)
         except TrilithError as error:

@@ -129,6 +129,8 @@ def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSet
         return refused("BadSetting", reason)
     row_key = setting_key(bucket.space, bucket.bucket_id, command.name)
     before = counters.rows.get(row_key)
+    if command.replaces not in (None, before or b""):
+        return Failed("unavailable", "SettingChanged", f"the setting {command.name!r} has just been changed; try again")
     if before == command.value:
         return Done(counters.revision(bucket.space))
     if command.value is None:

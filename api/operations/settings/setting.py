@@ -3,11 +3,13 @@
 Reads are linearizable, so a change applies from the next request on.
 """
 
+from collections.abc import Callable
+
 import msgspec
 
 from api.access.call import Call
 from api.operations.buckets import Buckets
-from cluster.errors import UNDECODABLE, Corrupt
+from cluster.errors import UNDECODABLE, Corrupt, Unavailable
 
 
 class Setting[T]:
@@ -19,15 +21,32 @@ class Setting[T]:
 
     async def get(self, buckets: Buckets, bucket: str, call: Call) -> T | None:
         """The value, None if it is not set. Raises Refused (NoSuchBucket), Corrupt (UnreadableSetting)."""
-        found = await buckets.setting(bucket, self._name, call)
-        if found.value is None:
-            return None
-        try:
-            return self._decode(found.value)
-        except UNDECODABLE as error:
-            raise Corrupt("UnreadableSetting", f"setting {self._name!r} of bucket {bucket!r} is unreadable") from error
+        return self._decoded(bucket, (await buckets.setting(bucket, self._name, call)).value)
 
     async def put(self, buckets: Buckets, bucket: str, value: T | None, call: Call) -> None:
         """Set the value; None removes it. Raises Refused (NoSuchBucket, BadSetting)."""
-        encoded = None if value is None else msgspec.msgpack.encode(value)
-        await buckets.set_setting(bucket, self._name, encoded, call)
+        await buckets.set_setting(bucket, self._name, _encoded(value), call)
+
+    async def update(
+        self, buckets: Buckets, bucket: str, changed: Callable[[T | None], T | None], call: Call, change: object
+    ) -> None:
+        """Replace the value by what `changed` returns for it, without losing a concurrent change. `change` identifies
+        the request among its retries. Raises as `get` and `put`, and Refused (LevelTooLow)."""
+        while True:  # ends at the deadline of the call
+            before = (await buckets.setting(bucket, self._name, call)).value
+            after = _encoded(changed(self._decoded(bucket, before)))
+            try:
+                return await buckets.replace_setting(bucket, self._name, before, after, call, change)
+            except Unavailable as error:
+                if error.code != "SettingChanged":
+                    raise
+
+    def _decoded(self, bucket: str, stored: bytes | None) -> T | None:
+        try:
+            return None if stored is None else self._decode(stored)
+        except UNDECODABLE as error:
+            raise Corrupt("UnreadableSetting", f"setting {self._name!r} of bucket {bucket!r} is unreadable") from error
+
+
+def _encoded(value: object) -> bytes | None:
+    return None if value is None else msgspec.msgpack.encode(value)

@@ -76,7 +76,15 @@ class SignatureAuthentication:
 
     async def authenticate(self, request: Request, bucket: str | None) -> Authenticated:
         """The sender and the body. `bucket` is the one in the Host header. Raises Refused, Unavailable, Corrupt."""
-        claim = parse(request, v2=self._v2)
+        return await self._verify(parse(request, v2=self._v2), request, bucket)
+
+    async def authenticate_control(self, request: Request) -> Authenticated:
+        """As `authenticate`, for S3 Control: only Version 4 counts, and the query may repeat a parameter if the
+        signature is in the header. The signature still covers the query."""
+        claim = parse(replace(request, query=b"") if "authorization" in request.headers else request)
+        return await self._verify(claim, request, None)
+
+    async def _verify(self, claim: Claim | None, request: Request, bucket: str | None) -> Authenticated:
         if claim is None:
             body = open_body(request, payload_of(request.headers), None)
             return Authenticated(ANONYMOUS, SignedPayload(body), request)

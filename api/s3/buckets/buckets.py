@@ -10,10 +10,12 @@ from api.access.call import Call
 from api.http.messages import Response
 from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
+from api.operations.settings.tags import TAGS
 from api.s3.formats.continuation_tokens import decode_token, encode_token
 from api.s3.formats.listing_parameters import parse_integer, parse_text
 from api.s3.formats.owners import owner_element
 from api.s3.formats.regions import US_EAST_1, Regions
+from api.s3.formats.tagging import BUCKET_TAGS_MAX, parse_tags
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
@@ -79,25 +81,28 @@ class BucketHandlers:
         return xml_response(xml.document("ListAllMyBucketsResult", inner))
 
     async def create(self, request: S3Request) -> Response:
-        """Create a bucket. Authorized here, because policies may depend on the region in the body.
+        """Create a bucket. Authorized here, because policies may depend on the region and the tags in the body.
 
         Raises Refused (AccessDenied, BucketAlreadyExists, BucketAlreadyOwnedByYou, ...).
         """
         body = await read_body(request)
-        constraint = _constraint(xml.parse(body, "CreateBucketConfiguration")) if body else ""
-        access = await self.new_buckets.authorize(request, constraint)
+        constraint, tags = _configuration(xml.parse(body, "CreateBucketConfiguration")) if body else ("", {})
+        access = await self.new_buckets.authorize(request, constraint, tags)
         region = self.regions.parse_constraint(constraint)
         try:
             await self.buckets.create(request.bucket, request.call, region=region)
         except Refused as error:
             if error.code != "BucketAlreadyExists":
                 raise
-            await self._check_existing(request.bucket, region, request.call)
+            await self._check_existing(request.bucket, request.call, configured=bool(region or tags))
+        if tags:
+            await TAGS.put(self.buckets, request.bucket, tags, request.call)
         await self.new_buckets.apply(request, access)
         return empty_response(("location", f"/{request.bucket}"))
 
-    async def _check_existing(self, name: str, region: str, call: Call) -> None:
-        """Raises Refused unless the caller may create this existing bucket again."""
+    async def _check_existing(self, name: str, call: Call, *, configured: bool) -> None:
+        """Raises Refused unless the caller may create this existing bucket again. `configured`: the request has a
+        region or tags, which only a new bucket can get."""
         try:
             existing = (await self.buckets.find(name, call)).bucket
         except Refused as error:
@@ -106,7 +111,7 @@ class BucketHandlers:
         if existing.owner != call.principal.name:
             message = "The requested bucket name is not available: it belongs to another user. Select another name."
             raise Refused("BucketAlreadyExists", message, detail=detail)
-        if region or self.regions.of(existing) != US_EAST_1:
+        if configured or self.regions.of(existing) != US_EAST_1:
             message = "Your previous request to create the named bucket succeeded and you already own it."
             raise Refused("BucketAlreadyOwnedByYou", message, detail=detail)
 
@@ -158,13 +163,12 @@ class BucketHandlers:
         return empty_response()
 
 
-def _constraint(configuration: xml.Node) -> str:
-    """The LocationConstraint of a new bucket, '' if it has none."""
+def _configuration(configuration: xml.Node) -> tuple[str, dict[str, str]]:
+    """The LocationConstraint of a new bucket ('' if it has none), and its tags."""
     xml.check_children(configuration, "LocationConstraint", "Location", "Bucket", "Tags")
     if xml.optional_child(configuration, "Location") or xml.optional_child(configuration, "Bucket"):
         raise not_implemented("a directory bucket")
     tags = xml.optional_child(configuration, "Tags")
-    if tags is not None and tags.children:
-        raise not_implemented("tags with CreateBucket (PutBucketTagging sets them)")
     constraint = xml.optional_child(configuration, "LocationConstraint")
-    return "" if constraint is None else constraint.text
+    region = "" if constraint is None else constraint.text
+    return region, {} if tags is None else parse_tags(tags, most=BUCKET_TAGS_MAX)

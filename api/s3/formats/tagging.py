@@ -27,7 +27,11 @@ _RESERVED = "aws:"
 def parse_tagging(document: xml.Node, *, most: int) -> dict[str, str]:
     """The tags of a `Tagging` document, at most `most`. Raises Refused (MalformedXML, InvalidTag)."""
     xml.check_children(document, "TagSet")
-    tag_set = xml.required_child(document, "TagSet")
+    return parse_tags(xml.required_child(document, "TagSet"), most=most)
+
+
+def parse_tags(tag_set: xml.Node, *, most: int) -> dict[str, str]:
+    """The tags in an element with `Tag` children, at most `most`. Raises Refused (MalformedXML, InvalidTag)."""
     xml.check_children(tag_set, "Tag")
     tags: dict[str, str] = {}
     for tag in tag_set.children:
@@ -36,7 +40,7 @@ def parse_tagging(document: xml.Node, *, most: int) -> dict[str, str]:
         if key in tags:
             raise Refused("InvalidTag", f"Cannot provide multiple Tags with the same key: {key[:80]!r}")
         tags[key] = value
-    return _validate(tags, most)
+    return check_tags(tags, most)
 
 
 def parse_tagging_header(value: str) -> dict[str, str]:
@@ -49,16 +53,21 @@ def parse_tagging_header(value: str) -> dict[str, str]:
             " without tag name duplicates."
         )
         raise invalid_argument("x-amz-tagging", value, message) from None
-    return _validate(tags, OBJECT_TAGS_MAX)
+    return check_tags(tags, OBJECT_TAGS_MAX)
 
 
 def write_tagging(tags: Mapping[str, str]) -> bytes:
     """The `Tagging` document of these tags."""
-    inner = [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in tags.items()]
-    return xml.document("Tagging", [xml.group("TagSet", *inner)])
+    return xml.document("Tagging", [xml.group("TagSet", *tag_elements(tags))])
 
 
-def _validate(tags: dict[str, str], most: int) -> dict[str, str]:
+def tag_elements(tags: Mapping[str, str]) -> list[str]:
+    """A `Tag` element for each tag."""
+    return [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in tags.items()]
+
+
+def check_tags(tags: dict[str, str], most: int) -> dict[str, str]:
+    """The tags, if S3 allows them and there are at most `most`. Raises Refused (InvalidTag)."""
     if len(tags) > most:
         raise Refused("InvalidTag", f"There are {len(tags)} tags; at most {most} are allowed")
     for key, value in tags.items():

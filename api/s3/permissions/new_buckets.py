@@ -4,6 +4,7 @@ Source: S3 API reference, 'CreateBucket'. A new bucket exists for a moment befor
 that moment only its owner has access.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import cast, get_args
 
@@ -12,6 +13,7 @@ from api.access.policies.acl import accepts_acl
 from api.access.policies.public_access import blocks_acl
 from api.s3.formats.acl import acl_in_headers
 from api.s3.permissions.acls import Acls
+from api.s3.permissions.bucket_tags import request_tag_facts, require_tagging
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
@@ -34,8 +36,8 @@ class NewBuckets:
 
     acls: Acls
 
-    async def authorize(self, request: S3Request, constraint: str) -> NewAccess:
-        """Authorize a CreateBucket request with its ownership and ACL. `constraint` is the requested region.
+    async def authorize(self, request: S3Request, constraint: str, tags: Mapping[str, str]) -> NewAccess:
+        """Authorize a CreateBucket request with its ownership, ACL and tags. `constraint` is the requested region.
 
         Raises Refused (AccessDenied, InvalidArgument, InvalidBucketAclWithObjectOwnership,
         InvalidBucketAclWithBlockPublicAccessError; as `acl_in_headers` and `Acls.resolve`).
@@ -43,7 +45,9 @@ class NewBuckets:
         bucket, call = request.bucket, request.call
         require = self.acls.access.authorizer.require
         context = request.context.with_facts({"s3:locationconstraint": constraint} if constraint else {})
-        await require("s3:CreateBucket", bucket, "", call, context)
+        if tags:
+            await require_tagging(self.acls.access.authorizer, "s3:TagResource", request, tags, new=True)
+        await require("s3:CreateBucket", bucket, "", call, context.with_facts(request_tag_facts(tags)))
         ownership = request.headers.get(_OWNERSHIP)
         if ownership is not None:
             if ownership not in get_args(Ownership.__value__):

@@ -53,12 +53,18 @@ class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
 
 class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
     """Write a bucket's setting (its content is defined by the API), or delete it (None). Refused: NoSuchBucket,
-    BadSetting (a name of over 64 bytes, a value of over 64 KiB, more than 64 settings)."""
+    BadSetting (a name of over 64 bytes, a value of over 64 KiB, more than 64 settings).
+
+    Unless `replaces` is None, the setting must have that value; empty means that it must not be set. Unavailable:
+    SettingChanged.
+    """
 
     bucket: str
     name: str
     value: bytes | None
+    replaces: bytes | None = None
 
+    added: ClassVar = {"replaces": 3}
     level_min, heavy = 1, False
 
     @property

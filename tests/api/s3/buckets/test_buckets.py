@@ -172,7 +172,7 @@ async def test_the_location_constraint_is_the_region_and_empty_for_us_east_1() -
         (bucket_configuration("a").replace("</Create", "<LocationConstraint/></Create"), "MalformedXML"),
         ("<CreateBucketConfiguration><Location/></CreateBucketConfiguration>", "NotImplemented"),
         ("<CreateBucketConfiguration><Bucket/></CreateBucketConfiguration>", "NotImplemented"),
-        ("<CreateBucketConfiguration><Tags><Tag/></Tags></CreateBucketConfiguration>", "NotImplemented"),
+        ("<CreateBucketConfiguration><Tags><Tag/></Tags></CreateBucketConfiguration>", "MalformedXML"),
     ],
 )
 async def test_the_configuration_of_a_new_bucket_is_validated(body: str, code: str) -> None:
