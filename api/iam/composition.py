@@ -5,7 +5,8 @@ from collections.abc import Callable
 
 from api.access.keyring import Keyring
 from api.iam.dialect import IamDialect
-from api.iam.entities import access_keys, account, identity_policies, policies, roles, users
+from api.iam.entities import absent, access_keys, account, identity_policies, instance_profiles, policies, roles, users
+from api.iam.entities.providers import ProviderHandlers
 from api.iam.protocol.authorization import Gate
 from api.iam.protocol.request import Services
 from api.iam.sts import credentials
@@ -29,6 +30,6 @@ def compose_iam(
     of an issuer."""
     services = Services(meta, keyring, sealer, Gate(meta, keyring), now)
     assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get))
-    tables = (users, access_keys, roles, identity_policies, policies, account, credentials)
+    tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}
-    return IamDialect(services, {**operations, **assumption.table()})
+    return IamDialect(services, {**operations, **assumption.table(), **ProviderHandlers(issuers).table()})

@@ -1,4 +1,4 @@
-"""The entry point of IAM and STS: `POST /` with a form, or `GET /` with the same parameters.
+"""The entry point of IAM and STS: `POST /` with a form, or `GET /` or `POST /` with the same parameters in the query.
 
 A request is signed for the service that its action belongs to, `iam` or `sts`, and a signature for S3 is refused here.
 The body is read before the signature is verified, because that covers its hash; so it is small and its memory bounded.
@@ -12,7 +12,7 @@ from dataclasses import replace
 from api.access.call import Call, invocation_id
 from api.access.principal import ANONYMOUS, Principal, common_facts
 from api.http.messages import Request, Response, parse_query
-from api.iam.protocol.request import IamRequest, Operation, Operations, Services
+from api.iam.protocol.request import ANY_PARAMETERS, IamRequest, Operation, Operations, Services
 from api.iam.protocol.responses import VERSIONS, Service, error_response, result_response
 from api.s3.auth.authentication import match_key
 from api.s3.auth.payload import HEADER
@@ -35,10 +35,10 @@ def is_query_request(method: str, path: bytes, query: bytes, headers: Mapping[st
     """Whether a request is for IAM or STS. S3 has no forms of this type, and no such parameters."""
     if path not in (b"/", b""):
         return False
-    if method == "POST":
-        return headers.get("content-type", "").partition(";")[0].strip().lower() == _FORM
+    if method == "POST" and headers.get("content-type", "").partition(";")[0].strip().lower() == _FORM:
+        return True
     names = {item.partition(b"=")[0] for item in query.split(b"&")}
-    return method == "GET" and names >= {b"Action", b"Version"}
+    return method in ("GET", "POST") and names >= {b"Action", b"Version"}
 
 
 class IamDialect:
@@ -85,7 +85,9 @@ class IamDialect:
         operation = self._operations.get(action)
         if operation is None or version != VERSIONS[operation.service]:
             raise Refused("InvalidAction", f"Could not find operation {action[:80]} for version {version[:40]}")
-        for name in given:
+        if ANY_PARAMETERS in operation.parameters:
+            return action, operation
+        for name in filter(given.get, given):  # SDKs send an empty list as a parameter without a value
             first = name.partition(".")[0]
             if first not in operation.parameters | _OTHER_PARAMETERS and not first.lower().startswith("x-amz-"):
                 raise Refused("ValidationError", f"the parameter {name[:80]!r} of {action} is not supported")
@@ -116,11 +118,15 @@ class IamDialect:
 
 
 def _parameters(request: Request, body: bytes) -> dict[str, str]:
-    """The parameters in query and body. Raises Refused (ValidationError)."""
+    """The parameters in query and body. One may be in both, with the same value. Raises Refused (ValidationError)."""
     try:
-        return parse_query(b"&".join(part for part in (request.query, body) if part))
+        in_query, in_body = parse_query(request.query), parse_query(body)
     except Refused as error:
         raise Refused("ValidationError", error.message) from None
+    for name, value in in_query.items():
+        if in_body.get(name, value) != value:
+            raise Refused("ValidationError", f"the parameter {name[:80]!r} has different values in query and body")
+    return in_query | in_body
 
 
 def _too_large() -> Refused:

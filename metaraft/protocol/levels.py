@@ -9,6 +9,7 @@ command that uses the addition enters the log only at that level.
 | a command | `level_min = 2` in its class |
 | a field of a command, a result, a row, or a struct inside one | `added: ClassVar = {"acl": 2}` in its class |
 | a checksum algorithm | an entry in `ADDED_ALGORITHMS` |
+| a kind of IAM entity | an entry in `ADDED_KINDS` |
 
 An added field follows all older fields, and its default means what the program did before. While the field has its
 default it needs no level, and `metaraft.rows.encoding` leaves it out of the row.
@@ -23,7 +24,10 @@ from msgspec.structs import fields, replace
 
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
 from metaraft.protocol.model import ADDED_ALGORITHMS, Checksum, ChecksumAlgorithm
+
+_ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS}
 
 
 def version_needed(command: AnyCommand) -> int:
@@ -51,7 +55,7 @@ def version_needed(command: AnyCommand) -> int:
         elif kind is dict:
             values += (*value, *value.values())
         elif kind is str:
-            level = max(level, ADDED_ALGORITHMS.get(value, 1))
+            level = max(level, _ADDED_WORDS.get(value, 1))
     return level
 
 
@@ -91,5 +95,5 @@ def _fields_to_check(kind: type) -> tuple[list[tuple[str, object, int]], list[st
     if not issubclass(kind, Struct):
         return None
     checksums = [field.name for field in fields(kind) if field.type == dict[ChecksumAlgorithm, Checksum]]
-    nested = fields_containing(kind, lambda one: one is ChecksumAlgorithm or hasattr(one, "added"))
+    nested = fields_containing(kind, lambda one: one is ChecksumAlgorithm or one is EntityKind or hasattr(one, "added"))
     return added_fields(kind), checksums, [name for name in nested if name not in checksums]

@@ -1,9 +1,20 @@
 """Reads of users, groups, roles and policies, for their administration. Pure."""
 
+from collections.abc import Iterable
+
 import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.iam.model import Entity, Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import (
+    IGNORED_CASE_LEVEL,
+    Entity,
+    Group,
+    InstanceProfile,
+    ManagedPolicy,
+    Role,
+    User,
+    name_order,
+)
 from metaraft.protocol.iam.queries import (
     AccessKeysFound,
     EntitiesFound,
@@ -34,10 +45,13 @@ from metaraft.rows.access import (
     members_key,
     names_key,
     policy_by_id,
+    profiles_of,
     user_of,
     uses_key,
 )
+from metaraft.rows.lookups import feature_level
 from metaraft.rows.schema import Reader, access_key_key
+from metaraft.rows.spellings import stored_name
 
 
 def _no_entity(entity: Entity) -> Failed:
@@ -46,11 +60,14 @@ def _no_entity(entity: Entity) -> Failed:
 
 def get_entity(rows: Reader, _space: int, query: GetEntity, _rows_max: int) -> QueryResult:
     """An entity and what belongs to it."""
-    entity = find_entity(rows, query.entity)
+    entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
         return _no_entity(query.entity)
     if isinstance(entity, ManagedPolicy):
         return EntityFound(policy=entity)
+    if isinstance(entity, InstanceProfile):
+        return EntityFound(profile=entity)
+    profiles = profiles_of(rows, entity) if isinstance(entity, Role) else ()
     boundary = "" if isinstance(entity, Group) else entity.boundary
     return EntityFound(
         user=entity if isinstance(entity, User) else None,
@@ -60,6 +77,7 @@ def get_entity(rows: Reader, _space: int, query: GetEntity, _rows_max: int) -> Q
         attached=tuple(policy_by_id(rows, one) for one in entity.attached),
         boundary=policy_by_id(rows, boundary) if boundary else None,
         inline=tuple(name for name, _ in inline_policies(rows, entity)),
+        profiles=tuple(msgspec.structs.replace(one, tags={}) for one in profiles),
     )
 
 
@@ -94,6 +112,7 @@ class _Page:
             roles=tuple(one for one in self._found if isinstance(one, Role)),
             policies=tuple(one for one in self._found if isinstance(one, ManagedPolicy)),
             next_after=next_after,
+            profiles=tuple(one for one in self._found if isinstance(one, InstanceProfile)),
         )
 
 
@@ -102,20 +121,29 @@ def list_entities(rows: Reader, _space: int, query: ListEntities, rows_max: int)
     page = _Page(query.limit, rows_max)
     if not is_possible(query.account):
         return page.result(None)
-    start, last = names_key(query.kind, query.account), ""
-    for key, value in scan_after(rows, start, _cursor(query.after)):
+    last = ""
+    for name, value in _names_after(rows, names_key(query.kind, query.account), query.after):
         if page.is_full:
             return page.result(last)
         entity = entity_by_id(rows, query.kind, decode_name(value))
         assert entity is not None, "a name leads to an entity"
         page.add(entity, query.path)
-        last = key[len(start) :].decode()
+        last = name
     return page.result(None)
+
+
+def _names_after(rows: Reader, start: bytes, after: str) -> Iterable[tuple[str, bytes]]:
+    """The names that follow `after` in a list, with the values of their rows."""
+    if feature_level(rows) < IGNORED_CASE_LEVEL:
+        return ((key[len(start) :].decode(), value) for key, value in scan_after(rows, start, _cursor(after)))
+    # The rows are in byte order, so all names are read. The quotas limit them to 10,000.
+    names = sorted((name_order(key[len(start) :].decode()), value) for key, value in scan_after(rows, start, b""))
+    return ((order[1], value) for order, value in names if order > name_order(after))
 
 
 def list_members(rows: Reader, _space: int, query: ListMembers, rows_max: int) -> QueryResult:
     """A page of a group's users, or of the users, groups and roles that use a policy."""
-    entity = find_entity(rows, query.entity)
+    entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
         return _no_entity(query.entity)
     if not isinstance(entity, Group | ManagedPolicy):
@@ -139,7 +167,7 @@ def _cursor(after: str) -> bytes:
 
 def get_policy_document(rows: Reader, _space: int, query: GetPolicyDocument, _rows_max: int) -> QueryResult:
     """The document of an inline policy, or of a version of a managed one."""
-    entity = find_entity(rows, query.entity)
+    entity = find_entity(rows, query.entity, feature_level(rows))
     if entity is None:
         return _no_entity(query.entity)
     if isinstance(entity, ManagedPolicy):
@@ -147,7 +175,10 @@ def get_policy_document(rows: Reader, _space: int, query: GetPolicyDocument, _ro
         if number in {version.number for version in entity.versions}:
             return PolicyDocumentFound(document_of(rows, entity.policy_id, number), number)
         return refused("NoSuchEntity", f"the policy {entity.name!r} has no version {number}")
-    document = rows.get(inline_key(entity) + query.inline.encode()) if is_possible(query.inline) else None
+    document = None
+    if is_possible(query.inline) and not isinstance(entity, InstanceProfile):
+        start = inline_key(entity)
+        document = rows.get(start + stored_name(rows, start, query.inline, feature_level(rows)).encode())
     if document is None:
         return refused("NoSuchEntity", f"{entity.name!r} has no inline policy {query.inline!r}")
     return PolicyDocumentFound(document.decode())
@@ -155,7 +186,7 @@ def get_policy_document(rows: Reader, _space: int, query: GetPolicyDocument, _ro
 
 def list_access_keys(rows: Reader, _space: int, query: ListAccessKeys, _rows_max: int) -> QueryResult:
     """The access keys of a user, without secrets and policies."""
-    user = find_entity(rows, query.user)
+    user = find_entity(rows, query.user, feature_level(rows))
     if not isinstance(user, User):
         return _no_entity(query.user)
     stored = [rows.get(access_key_key(name)) for name in keys_of(rows, user.name)]

@@ -7,41 +7,48 @@ fits in the key of a row.
 
 import struct
 from collections.abc import Callable, Iterator
+from typing import ClassVar
 
 import msgspec
 
-from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, InstanceProfile, ManagedPolicy, Role, User
 from metaraft.rows.schema import Kind, Reader, successor, user_id_key, user_key
+from metaraft.rows.spellings import stored_name
 
 NAME_BYTES_MAX = 255
 """Limit of a name or id in the key of a row. No valid name or id is longer."""
 
-type AnyEntity = User | Group | Role | ManagedPolicy
+type AnyEntity = User | Group | Role | ManagedPolicy | InstanceProfile
 
 type Identity = User | Group | Role
 """An entity that can have attached and inline policies."""
 
 
 class AccountCounts(msgspec.Struct, array_like=True):
-    """How many IAM users, groups, roles and policies an account has."""
+    """How many IAM users, groups, roles, policies and instance profiles an account has."""
 
     user: int = 0
     group: int = 0
     role: int = 0
     policy: int = 0
+    profile: int = 0
+
+    added: ClassVar = {"profile": 3}
 
 
 _NUMBER = struct.Struct(">I")
-_LETTERS: dict[EntityKind, bytes] = {"user": b"u", "group": b"g", "role": b"r", "policy": b"p"}
+_LETTERS: dict[EntityKind, bytes] = {"user": b"u", "group": b"g", "role": b"r", "policy": b"p", "profile": b"i"}
 _KINDS = {letter: kind for kind, letter in _LETTERS.items()}
 decode_user = msgspec.msgpack.Decoder(User).decode
 decode_group = msgspec.msgpack.Decoder(Group).decode
 decode_role = msgspec.msgpack.Decoder(Role).decode
 decode_policy = msgspec.msgpack.Decoder(ManagedPolicy).decode
+decode_profile = msgspec.msgpack.Decoder(InstanceProfile).decode
 _ROWS: dict[EntityKind, tuple[Kind, Callable[[bytes], AnyEntity]]] = {
     "group": (Kind.GROUP, decode_group),
     "role": (Kind.ROLE, decode_role),
     "policy": (Kind.POLICY, decode_policy),
+    "profile": (Kind.PROFILE, decode_profile),
 }
 decode_access_key = msgspec.msgpack.Decoder(AccessKey).decode
 decode_name = msgspec.msgpack.Decoder(str).decode
@@ -70,9 +77,9 @@ def account_key(account: str) -> bytes:
     return bytes([Kind.ACCOUNT]) + account.encode()
 
 
-def members_key(group_id: str) -> bytes:
-    """Prefix of the rows that list a group's users."""
-    return bytes([Kind.MEMBER]) + group_id.encode() + b"\x00"
+def members_key(entity_id: str) -> bytes:
+    """Prefix of the rows that list a group's users, or a role's instance profiles."""
+    return bytes([Kind.MEMBER]) + entity_id.encode() + b"\x00"
 
 
 def uses_key(policy_id: str, *, boundary: bool) -> bytes:
@@ -108,6 +115,8 @@ def kind_of(entity: AnyEntity) -> EntityKind:
             return "role"
         case ManagedPolicy():
             return "policy"
+        case InstanceProfile():
+            return "profile"
 
 
 def id_of(entity: AnyEntity) -> str:
@@ -121,6 +130,8 @@ def id_of(entity: AnyEntity) -> str:
             return entity.role_id
         case ManagedPolicy():
             return entity.policy_id
+        case InstanceProfile():
+            return entity.profile_id
 
 
 def account_of(entity: AnyEntity) -> str:
@@ -138,8 +149,14 @@ def is_possible(*names: str) -> bool:
     return all("\x00" not in name and 0 < len(name.encode()) <= NAME_BYTES_MAX for name in names)
 
 
-def find_entity(rows: Reader, entity: Entity) -> AnyEntity | None:
-    """The entity with that name. A root user is found only if `entity.account` is empty."""
+def find_entity(rows: Reader, entity: Entity, level: int) -> AnyEntity | None:
+    """The entity with that name, at a feature level. A root user is found only if `entity.account` is empty.
+
+    Letter case counts without an account, and for a managed policy: that is named by its ARN, which conditions compare.
+    """
+    if entity.kind != "policy" and is_possible(entity.account, entity.name):
+        name = stored_name(rows, names_key(entity.kind, entity.account), entity.name, level)
+        entity = Entity(entity.kind, entity.account, name)
     if entity.kind == "user":
         row = rows.get(user_key(entity.name)) if is_possible(entity.name) else None
         user = None if row is None else decode_user(row)
@@ -178,7 +195,7 @@ def user_of(rows: Reader, place: bytes) -> Identity:
     """The user, group or role that the end of a POLICY_USE key names."""
     found = entity_by_id(rows, _KINDS[place[:1]], place[1:].decode())
     assert found is not None, "what uses a policy exists"
-    assert not isinstance(found, ManagedPolicy), "a policy has no policies"
+    assert isinstance(found, User | Group | Role), "only an identity has policies"
     return found
 
 
@@ -193,6 +210,15 @@ def inline_policies(rows: Reader, identity: Identity) -> Iterator[tuple[str, str
     """Name and document of each inline policy, by name."""
     start = inline_key(identity)
     return ((key[len(start) :].decode(), value.decode()) for key, value in rows.scan(start, successor(start)))
+
+
+def profiles_of(rows: Reader, role: Role) -> Iterator[InstanceProfile]:
+    """The instance profiles that have a role."""
+    start = members_key(role.role_id)
+    for key, _ in rows.scan(start, successor(start)):
+        profile = entity_by_id(rows, "profile", key[len(start) :].decode())
+        assert isinstance(profile, InstanceProfile), "an instance profile with a role exists"
+        yield profile
 
 
 def account_counts(rows: Reader, account: str) -> AccountCounts:

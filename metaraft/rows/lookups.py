@@ -44,6 +44,12 @@ def access_revision(rows: Reader) -> int:
     return 0 if row is None else _decode_state(row).access_revision
 
 
+def feature_level(rows: Reader) -> int:
+    """The feature level, for queries. Commands must use their counters: this row changes only with the transaction."""
+    row = rows.get(STATE_KEY)
+    return 1 if row is None else _decode_state(row).level
+
+
 def bucket_row(rows: Reader, name: str) -> bytes | None:
     """The encoded row of a bucket, by its name."""
     if not 0 < len(name) <= BUCKET_NAME_CHARACTERS_MAX:

@@ -16,10 +16,10 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | USER_EMAIL | email | name of the user |
 | ACCESS_KEY | access key | `AccessKey` |
 | USER_KEY | user's name, `0x00`, access key | empty: the keys of a user |
-| GROUP, ROLE, POLICY | unique id | `Group`, `Role`, `ManagedPolicy` |
-| ENTITY_NAME | account, `0x00`, `u`, `g`, `r` or `p`, name | unique id of the IAM user, group, role or policy |
+| GROUP, ROLE, POLICY, PROFILE | unique id | `Group`, `Role`, `ManagedPolicy`, `InstanceProfile` |
+| ENTITY_NAME | account, `0x00`, `u`, `g`, `r`, `p` or `i`, name | unique id of the IAM user, group, role, ... |
 | ACCOUNT | account | `AccountCounts`, unless all are 0 |
-| MEMBER | group's id, `0x00`, user's id | empty: the users of a group |
+| MEMBER | group's or role's id, `0x00`, id | empty: the users of a group, the instance profiles of a role |
 | POLICY_USE | policy's id, `0x00`, `a` or `b`, `u`, `g` or `r`, id | empty: who has it attached, or as boundary |
 | INLINE_POLICY | `u`, `g` or `r`, id, `0x00`, name | document of an inline policy |
 | POLICY_DOCUMENT | policy's id, `0x00`, number | document of a version of a managed policy |
@@ -107,6 +107,7 @@ class Kind(enum.IntEnum):
     POLICY_USE = 0x19
     INLINE_POLICY = 0x1A
     POLICY_DOCUMENT = 0x1B
+    PROFILE = 0x1F
     VERSION = 0x20
     TRASH = 0x21
     NULL = 0x22

@@ -1,7 +1,6 @@
 """Checks that the rows of access control in a snapshot are consistent. Pure reads.
 
-Each user, group, role, policy and access key must have its rows for names, members, uses and documents. No other such
-rows may exist.
+Each entity and access key must have its rows for names, members, uses and documents. No other such rows may exist.
 """
 
 from collections import Counter
@@ -9,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import msgspec
 
-from metaraft.protocol.iam.model import Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import Group, InstanceProfile, ManagedPolicy, Role, User
 from metaraft.rows.access import (
     AccountCounts,
     AnyEntity,
@@ -17,6 +16,7 @@ from metaraft.rows.access import (
     decode_access_key,
     decode_group,
     decode_policy,
+    decode_profile,
     decode_role,
     decode_user,
     document_key,
@@ -28,6 +28,7 @@ from metaraft.rows.access import (
     name_key,
     use_key,
 )
+from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Kind, Reader, prefix, successor, user_email_key, user_id_key, user_keys_key
 
 _ENTITIES: dict[Kind, Callable[[bytes], AnyEntity]] = {
@@ -35,6 +36,7 @@ _ENTITIES: dict[Kind, Callable[[bytes], AnyEntity]] = {
     Kind.GROUP: decode_group,
     Kind.ROLE: decode_role,
     Kind.POLICY: decode_policy,
+    Kind.PROFILE: decode_profile,  # after the roles, which profiles name
 }
 _NAMES = (Kind.USER_ID, Kind.USER_EMAIL, Kind.ENTITY_NAME, Kind.ACCOUNT, Kind.USER_KEY, Kind.MEMBER, Kind.POLICY_USE)
 _REMOVED = msgspec.msgpack.encode("")
@@ -70,6 +72,7 @@ class _Expected:
         self._inline: set[bytes] = set()
         self._uses: Counter[tuple[str, bool]] = Counter()
         self._policies: list[ManagedPolicy] = []
+        self._role_ids: dict[tuple[str, str], str] = {}
 
     def add(self, entity: AnyEntity) -> None:
         """Add the rows of an entity."""
@@ -87,6 +90,13 @@ class _Expected:
             self._policies.append(entity)
             self._documents |= {document_key(entity.policy_id, version.number) for version in entity.versions}
             return
+        if isinstance(entity, InstanceProfile):
+            if entity.role:
+                role_id = self._role_ids.get((entity.account, entity.role), "")
+                self.rows[members_key(role_id) + entity.profile_id.encode()] = b""
+            return
+        if isinstance(entity, Role):
+            self._role_ids[entity.account, entity.name] = entity.role_id
         self._inline.add(inline_key(entity))
         for policy_id in entity.attached:
             self._use(policy_id, entity, boundary=False)
@@ -99,7 +109,7 @@ class _Expected:
 
     def differences(self, rows: Reader) -> Iterator[str]:
         """Describe each difference between the stored rows and the expected rows."""
-        self.rows |= {account_key(account): _encode(counts) for account, counts in self._accounts.items()}
+        self.rows |= {account_key(account): encode_row(counts) for account, counts in self._accounts.items()}
         stored = {key: value for kind in _NAMES for key, value in _scan(rows, kind)}
         for key in sorted(stored.keys() | self.rows.keys()):
             found, right = stored.get(key), self.rows.get(key)

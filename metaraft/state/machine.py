@@ -137,6 +137,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     access.CreateGroup: entities.create_group,
     access.CreateRole: entities.create_role,
     access.CreatePolicy: entities.create_policy,
+    access.CreateProfile: entities.create_profile,
+    access.SetProfileRole: entities.set_profile_role,
     access.DeleteEntity: entities.delete_entity,
     access.RenameEntity: entities.rename_entity,
     access.ChangeRole: entities.change_role,

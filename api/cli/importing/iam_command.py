@@ -152,6 +152,29 @@ class Creation:
                 raise
             self.existing.append(what)
 
+    def _new_entity(self, kind: str, name: str) -> None:
+        """Create a `User` or `Group`, unless it exists."""
+        self._refuse_namesake(kind, name)
+        create = partial(self._call, f"Create{kind}", **{f"{kind}Name": name})
+        self._new(f"{kind.lower()} {name}", f"{kind.lower()}s", create)
+
+    def _refuse_namesake(self, kind: str, name: str) -> None:
+        """Raises Refused if the name means a user or group that is spelt otherwise. MinIO tells such names apart and
+        IAM does not, so the one would get the rights of the other."""
+        try:
+            result = xml.required_child(self._call(f"Get{kind}", **{f"{kind}Name": name}), f"Get{kind}Result")
+        except Refused as error:
+            if error.code == "NoSuchEntity":
+                return
+            raise
+        stored = xml.required_child(result, kind).value(f"{kind}Name")
+        if stored != name:
+            raise Refused("NameTaken", f"its name differs only in letter case from the {kind.lower()} {stored}")
+
+    def _add_member(self, group: str, user: str) -> None:
+        self._refuse_namesake("User", user)
+        self._call("AddUserToGroup", GroupName=group, UserName=user)
+
     def _policy(self, name: str, document: Mapping[str, Any], account: str) -> None:
         text, dropped = convert_policy(document)
         if dropped:
@@ -181,14 +204,14 @@ class Creation:
                 self._missing_denies |= dict.fromkeys(users, policy)
 
     def _user(self, name: str) -> None:
-        self._new(f"user {name}", "users", lambda: self._call("CreateUser", UserName=name))
+        self._new_entity("User", name)
         self._attach_all("User", name, self._export.user_policies.get(name, ()), (name,))
 
     def _group(self, name: str) -> None:
         group, policies = self._export.groups[name], self._group_policies(name)
-        self._new(f"group {name}", "groups", lambda: self._call("CreateGroup", GroupName=name))
+        self._new_entity("Group", name)
         for member in group.members or ():
-            add = partial(self._call, "AddUserToGroup", GroupName=name, UserName=member)
+            add = partial(self._add_member, name, member)
             if not self._try(f"member {member} of group {name}", add):
                 self._note_missing((member,), policies)
         self._attach_all("Group", name, policies, group.members or ())
@@ -221,7 +244,7 @@ class Creation:
         owner, parent = key.parent, self._export.users.get(key.parent)
         if parent is None:
             owner = access_key
-            self._new(f"user {owner}", "users", lambda: self._call("CreateUser", UserName=owner))
+            self._new_entity("User", owner)
             if text:
                 self._call("PutUserPolicy", UserName=owner, PolicyName=_POLICY_NAME, PolicyDocument=text)
             else:

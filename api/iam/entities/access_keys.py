@@ -50,7 +50,7 @@ async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *
         if gives:
             gate, call = request.services.gate, request.call
             caller = (await gate.caller(call)).caller
-            is_own = owner.name == caller.facts.get("aws:username")
+            is_own = found.user.name == caller.facts.get("aws:username")
             if not is_own or caller.key_policy is not None or caller.session_policies:
                 given = await gate.policies_of(owner, call)
         return Resource(arn_of(found.user), {}, given)

@@ -1,10 +1,6 @@
-"""The account as a whole (IAM: GetAccountSummary, ListAccountAliases), and lists of what users cannot have here, which
-tools read before they delete a user or role."""
+"""The account as a whole (IAM: GetAccountSummary)."""
 
-from functools import partial
-
-from api.iam.protocol.request import IamRequest, Operations, more, operation
-from api.iam.protocol.responses import members
+from api.iam.protocol.request import IamRequest, Operations, operation
 from api.s3.protocol.xml import element, group
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.iam.model import (
@@ -58,30 +54,4 @@ async def _count(request: IamRequest, kind: EntityKind) -> int:
         after = found.next_after
 
 
-async def list_nothing(name: str, request: IamRequest) -> str:
-    """An empty list."""
-    if "UserName" in request.given or "RoleName" in request.given:
-        await request.authorize(request.entity("role" if "RoleName" in request.given else "user"))
-    else:
-        await request.authorize_arn()
-    return members(name, []) + more(None)
-
-
-_EMPTY = {
-    "ListAccountAliases": "AccountAliases",
-    "ListInstanceProfilesForRole": "InstanceProfiles",
-    "ListMFADevices": "MFADevices",
-    "ListSSHPublicKeys": "SSHPublicKeys",
-    "ListServiceSpecificCredentials": "ServiceSpecificCredentials",
-    "ListSigningCertificates": "Certificates",
-    "ListVirtualMFADevices": "VirtualMFADevices",
-}
-"""Their lists by action."""
-
-OPERATIONS: Operations = {
-    "GetAccountSummary": operation(get_account_summary),
-    **{
-        action: operation(partial(list_nothing, name), "UserName RoleName ServiceName AssignmentStatus Marker MaxItems")
-        for action, name in _EMPTY.items()
-    },
-}
+OPERATIONS: Operations = {"GetAccountSummary": operation(get_account_summary)}

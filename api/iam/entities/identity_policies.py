@@ -8,14 +8,14 @@ from api.access.identities import compiled
 from api.access.policies.document import EVERYTHING, Policy, parse
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import managed_policy, own_policy, read_policy, store_aws_policy
-from api.iam.protocol.arns import check_name, parse_policy_arn
+from api.iam.protocol.arns import check_name, parse_policy_arn, word_for
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.protocol.responses import members, tags
 from api.iam.protocol.rights import denies
 from api.s3.protocol.xml import element, escape
 from cluster.errors import Refused
 from metaraft.protocol.iam.commands import AttachPolicy, SetBoundary, SetInlinePolicy, TagEntity
-from metaraft.protocol.iam.model import Entity, EntityKind, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import Entity, EntityKind, Group
 from metaraft.protocol.iam.queries import EntityFound, GetEntity, GetPolicyDocument
 
 # ---- inline policies
@@ -160,12 +160,8 @@ async def list_tags(kind: EntityKind, request: IamRequest) -> str:
     is_policy = kind == "policy"
     entity = parse_policy_arn(request.text("PolicyArn"), request.account) if is_policy else request.entity(kind)
     await request.authorize(entity)
-    if kind == "policy":
-        one: User | Role | ManagedPolicy | None = await read_policy(request, entity)
-    else:
-        found = await request.read(GetEntity(entity))
-        one = found.user or found.role
-    assert one is not None, "users, roles and policies have tags"
+    one = await read_policy(request, entity) if is_policy else (await request.read(GetEntity(entity))).entity
+    assert not isinstance(one, Group), "no action lists the tags of a group"
     pairs, end = request.page(list(one.tags.items()), lambda pair: pair[0])
     return tags(dict(pairs)) + end
 
@@ -175,15 +171,15 @@ async def list_tags(kind: EntityKind, request: IamRequest) -> str:
 
 def _operations() -> Operations:
     found: Operations = {}
-    kinds: tuple[EntityKind, ...] = ("user", "group", "role", "policy")
+    kinds: tuple[EntityKind, ...] = ("user", "group", "role", "policy", "profile")
     for kind in kinds:
-        name = kind.capitalize()
+        name = word_for(kind)
         of, page = "PolicyArn" if kind == "policy" else f"{name}Name", "Marker MaxItems"
         if kind != "group":
             found[f"Tag{name}"] = operation(partial(tag, kind), f"{of} Tags")
             found[f"Untag{name}"] = operation(partial(untag, kind), f"{of} TagKeys")
             found[f"List{name}Tags"] = operation(partial(list_tags, kind), f"{of} {page}")
-        if kind == "policy":
+        if kind in ("policy", "profile"):
             continue
         found[f"Put{name}Policy"] = operation(partial(put_inline, kind), f"{of} PolicyName PolicyDocument")
         found[f"Get{name}Policy"] = operation(partial(get_inline, kind), f"{of} PolicyName")

@@ -4,9 +4,18 @@ from urllib.parse import quote
 
 from api.access.identities import document_of
 from api.iam.protocol.arns import arn_of
-from api.iam.protocol.responses import tags, time
+from api.iam.protocol.responses import members, tags, time
 from api.s3.protocol.xml import element, group
-from metaraft.protocol.iam.model import AWS_ACCOUNT, AccessKey, Group, ManagedPolicy, PolicyVersion, Role, User
+from metaraft.protocol.iam.model import (
+    AWS_ACCOUNT,
+    AccessKey,
+    Group,
+    InstanceProfile,
+    ManagedPolicy,
+    PolicyVersion,
+    Role,
+    User,
+)
 
 
 def user(shown: User, boundary: ManagedPolicy | None = None) -> str:
@@ -45,6 +54,19 @@ def role(shown: Role, boundary: ManagedPolicy | None = None) -> str:
         + (element("Description", shown.description) if shown.description else "")
         + element("MaxSessionDuration", shown.session_s_max)
         + _boundary(boundary)
+        + (tags(shown.tags) if shown.tags else "")
+    )
+
+
+def profile(shown: InstanceProfile, its_role: Role | None) -> str:
+    """The content of `InstanceProfile`."""
+    return (
+        element("Path", shown.path)
+        + element("InstanceProfileName", shown.name)
+        + element("InstanceProfileId", shown.profile_id)
+        + element("Arn", arn_of(shown))
+        + time("CreateDate", shown.created_ms)
+        + members("Roles", [] if its_role is None else [role(its_role)])
         + (tags(shown.tags) if shown.tags else "")
     )
 

@@ -8,10 +8,12 @@ from api.access.principal import Facts
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import store_aws_policy
 from api.iam.protocol.arns import arn, check_name, check_path, new_id, parse_policy_arn
+from api.iam.protocol.authorization import Resource
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
 from api.iam.protocol.rights import denies
 from api.s3.protocol.xml import element, group
+from cluster.errors import Refused
 from metaraft.protocol.iam.commands import (
     CreateGroup,
     CreateUser,
@@ -97,13 +99,23 @@ async def rename(kind: EntityKind, request: IamRequest) -> None:
         check_name(field, name, kind)
     if path is not None:
         check_path(path)
+
+    async def renamed() -> Resource:
+        try:
+            present = (await request.peek(GetEntity(entity))).entity
+        except Refused as error:
+            if error.code != "NoSuchEntity":
+                raise
+            return Resource(arn(kind, request.account, path or "/", name or entity.name), {})
+        return Resource(arn(kind, request.account, path or present.path, name or present.name), {})
+
     await request.authorize(entity)
-    await request.authorize_arn(arn(kind, request.account, path or "/", name or entity.name))
+    await request.decide(renamed)
     await request.commit(RenameEntity(entity, name, path))
 
 
 async def delete(kind: EntityKind, request: IamRequest) -> None:
-    """DeleteUser, DeleteGroup, DeleteRole."""
+    """DeleteUser, DeleteGroup, DeleteRole, DeleteInstanceProfile."""
     entity = request.entity(kind)
     await request.authorize(entity)
     await request.commit(DeleteEntity(entity))

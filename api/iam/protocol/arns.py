@@ -1,4 +1,4 @@
-"""Names, paths and ARNs of users, groups, roles and managed policies (IAM User Guide, 'IAM identifiers')."""
+"""Names, paths and ARNs of entities such as users and managed policies (IAM User Guide, 'IAM identifiers')."""
 
 import re
 import secrets
@@ -13,6 +13,7 @@ from metaraft.protocol.iam.model import (
     Entity,
     EntityKind,
     Group,
+    InstanceProfile,
     ManagedPolicy,
     Role,
     User,
@@ -21,8 +22,13 @@ from metaraft.protocol.iam.model import (
 _NAME = re.compile(r"[A-Za-z0-9_+=,.@-]+")
 _PATH = re.compile(r"/|/[!-~]+/")
 _ARN = re.compile(r"arn:aws:iam::(aws|[0-9]{12}):(policy|role)(/(?:[!-~]*/)?)([A-Za-z0-9_+=,.@-]+)")
-_PREFIXES = {"user": "AIDA", "group": "AGPA", "role": "AROA", "policy": "ANPA"}
+_PREFIXES = {"user": "AIDA", "group": "AGPA", "role": "AROA", "policy": "ANPA", "profile": "AIPA"}
 _ID_ALPHABET = "ABCDEFGHIJKLMNOPQRSTUVWXYZ234567"
+
+
+def word_for(kind: EntityKind) -> str:
+    """A kind as the names of actions and parameters have it."""
+    return "InstanceProfile" if kind == "profile" else kind.capitalize()
 
 
 def check_name(field: str, name: str, kind: EntityKind) -> str:
@@ -53,10 +59,11 @@ def new_id(kind: EntityKind) -> str:
 def arn(kind: EntityKind, account: str, path: str, name: str) -> str:
     """The ARN of an entity in an account (a canonical id)."""
     number = AWS_ACCOUNT if account == AWS_ACCOUNT else account_id(account)
-    return f"arn:aws:iam::{number}:{kind}{path}{name}"
+    resource = "instance-profile" if kind == "profile" else kind
+    return f"arn:aws:iam::{number}:{resource}{path}{name}"
 
 
-def arn_of(entity: User | Group | Role | ManagedPolicy) -> str:
+def arn_of(entity: User | Group | Role | ManagedPolicy | InstanceProfile) -> str:
     """The ARN of an entity."""
     match entity:
         case User():
@@ -67,6 +74,8 @@ def arn_of(entity: User | Group | Role | ManagedPolicy) -> str:
             return arn("role", entity.account, entity.path, entity.name)
         case ManagedPolicy():
             return arn("policy", entity.account, entity.path, entity.name)
+        case InstanceProfile():
+            return arn("profile", entity.account, entity.path, entity.name)
 
 
 def parse_policy_arn(text: str, account: str) -> Entity:

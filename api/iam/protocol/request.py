@@ -9,7 +9,7 @@ from api.access.keyring import Keyring, KnownKey
 from api.access.policies.decision import Caller
 from api.access.policies.document import Policy
 from api.access.principal import Facts
-from api.iam.protocol.arns import arn, arn_of, check_name, invalid
+from api.iam.protocol.arns import arn, arn_of, check_name, invalid, word_for
 from api.iam.protocol.authorization import FindResource, Gate, Resource
 from api.iam.protocol.responses import Service
 from api.operations.commits import commit, read
@@ -18,11 +18,22 @@ from cluster.errors import Refused
 from cluster.sealing import Sealer
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
-from metaraft.protocol.iam.model import TAG_KEY_CHARACTERS_MAX, Entity, EntityKind
+from metaraft.protocol.iam.model import (
+    TAG_KEY_CHARACTERS_MAX,
+    Entity,
+    EntityKind,
+    Role,
+    User,
+    name_order,
+    tag_keys_meant,
+)
 from metaraft.protocol.iam.queries import EntityFound, GetEntity
 
 ITEMS_MAX = 1000
 """Items of a page (IAM: MaxItems)."""
+
+ANY_PARAMETERS = "*"
+"""In place of the parameters of an operation whose result no parameter could change."""
 
 _ITEMS_DEFAULT = 100
 _NUMBER = re.compile(r"[0-9]{1,9}")
@@ -85,8 +96,8 @@ class IamRequest:
         return value
 
     def entity(self, kind: EntityKind) -> Entity:
-        """The user, group or role that the parameter `UserName`, `GroupName` or `RoleName` names."""
-        field = f"{kind.capitalize()}Name"
+        """The entity that the parameter for its kind names, such as `UserName`."""
+        field = f"{word_for(kind)}Name"
         return Entity(kind, self.account, check_name(field, self.text(field), kind))
 
     def number(self, name: str, default: int, least: int, most: int) -> int:
@@ -120,6 +131,9 @@ class IamRequest:
         for name in names:
             if not 0 < len(name) <= TAG_KEY_CHARACTERS_MAX:
                 raise invalid(f"Tags: a Key has 1 to {TAG_KEY_CHARACTERS_MAX} characters, not {len(name)}")
+        ignores_case = self.action.endswith(("User", "Role"))
+        if ignores_case and len({name.lower() for name in names}) != len(names):
+            raise Refused("InvalidInput", "Tags: two keys differ only in letter case, which users and roles ignore")
         return dict(zip(names, values, strict=True))
 
     # ---- pages
@@ -136,7 +150,8 @@ class IamRequest:
 
     def page[T](self, items: Sequence[T], name: Callable[[T], str]) -> tuple[list[T], str]:
         """A page of a short list by name, and the elements that say whether there are more."""
-        left = sorted((item for item in items if name(item) > self.marker), key=name)
+        after = name_order(self.marker)
+        left = sorted((item for item in items if name_order(name(item)) > after), key=lambda one: name_order(name(one)))
         page = left[: self.items_max]
         return page, more(name(page[-1]) if len(page) < len(left) else None)
 
@@ -174,13 +189,15 @@ class IamRequest:
                 if error.code != "NoSuchEntity":
                     raise
                 return Resource(arn(entity.kind, entity.account, "/", entity.name), facts or {})
-            one = found.user or found.group or found.role or found.policy
-            assert one is not None, "a query for an entity returns it"
+            one = found.entity
             tags = getattr(one, "tags", {})
             of_tags = {
                 f"{key}:resourcetag/{name.lower()}": value for name, value in tags.items() for key in ("aws", "iam")
             }
-            return Resource(arn_of(one), {**of_tags, **(facts or {})}, await gives(found) if gives else ())
+            known = {**of_tags, **(facts or {})}
+            if isinstance(keys := known.get("aws:tagkeys"), tuple) and isinstance(one, User | Role):
+                known["aws:tagkeys"] = tuple({*keys, *tag_keys_meant(tags, keys)})  # also in their stored spelling
+            return Resource(arn_of(one), known, await gives(found) if gives else ())
 
         await self.decide(find)
 

@@ -9,6 +9,7 @@ from api.http.messages import Response
 from api.http.timestamps import iso_second
 from api.s3.protocol import xml
 from cluster.errors import Kind, TrilithError
+from metaraft.protocol.iam.model import name_order
 
 type Service = Literal["iam", "sts"]
 
@@ -118,5 +119,5 @@ def time(name: str, time_ms: int) -> str:
 
 def tags(given: dict[str, str]) -> str:
     """The element `Tags`."""
-    pairs = sorted(given.items())
+    pairs = sorted(given.items(), key=lambda pair: name_order(pair[0]))
     return members("Tags", [xml.element("Key", key) + xml.element("Value", value) for key, value in pairs])

@@ -81,7 +81,8 @@ class Accounts:
         """The user or role in an ARN, if the account has it."""
         kind, _, path = arn.split(":", 5)[5].partition("/")
         if kind == "assumed-role":
-            return await self._entity("role", account, path.partition("/")[0], call)
+            role = await self._entity("role", account, path.partition("/")[0], call)
+            return role if role is not None and role.name == path.partition("/")[0] else None
         found = await self._entity("user" if kind == "user" else "role", account, path.rpartition("/")[2], call)
         return found if found is not None and found.path[1:] + found.name == path else None
 

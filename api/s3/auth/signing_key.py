@@ -149,7 +149,7 @@ def parse_credential(
         raise malformed(
             f'incorrect date format "{date[:40]}". This date in the credential must be in the format "yyyyMMdd".'
         )
-    if not region:
+    if not region and service in S3_ALONE:  # clients of MinIO sign for STS without a region
         raise malformed("a non-empty region must be provided in the credential.")
     if service not in services:
         raise malformed(f'incorrect service "{service[:40]}". This endpoint belongs to "{services[0]}".')

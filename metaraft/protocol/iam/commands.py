@@ -1,4 +1,4 @@
-"""Commands on users, access keys, groups, roles and policies. The first four need feature level 1, the others level 2.
+"""Commands on users, access keys, groups, roles, policies and instance profiles.
 
 One command serves several IAM calls. The state machine sets every `created_ms`. These commands use the following
 refusals:
@@ -15,7 +15,7 @@ refusals:
 from typing import ClassVar
 
 from metaraft.protocol.base import Command, Done
-from metaraft.protocol.iam.model import AccessKey, Entity, Group, KeyUse, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import AccessKey, Entity, Group, InstanceProfile, KeyUse, ManagedPolicy, Role, User
 
 
 class AddUser(Command[Done], frozen=True, tag="add_user"):
@@ -96,6 +96,29 @@ class CreatePolicy(Command[Done], frozen=True, tag="create_policy"):
     level_min, heavy, grows = 2, False, True
 
 
+class CreateProfile(Command[Done], frozen=True, tag="create_profile"):
+    """Create an instance profile without a role. Refused as CreateUser."""
+
+    profile: InstanceProfile
+
+    level_min, heavy, grows = 3, False, True
+
+
+class SetProfileRole(Command[Done], frozen=True, tag="set_profile_role"):
+    """Put a role into an instance profile of its account, or take it out (IAM: AddRoleToInstanceProfile, ...).
+    Refused: NoSuchEntity, also if the role to be taken out is not in it; LimitExceeded if the profile has a role."""
+
+    profile: Entity
+    role: str
+    member: bool = True
+
+    level_min, heavy = 3, False
+
+    @property
+    def grows(self) -> bool:
+        return self.member
+
+
 class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
     """Delete an entity that is not in use (IAM: DeleteUser, DeleteGroup, DeleteRole, DeletePolicy).
 
@@ -103,6 +126,7 @@ class DeleteEntity(Command[Done], frozen=True, tag="delete_entity"):
 
     * a user with access keys or groups,
     * a group with users,
+    * a role in an instance profile, and that profile,
     * a user, group or role with attached or inline policies,
     * a policy that is attached, is a permissions boundary, or has more than one version,
     * a root user whose account has IAM users, groups, roles or policies.
@@ -138,8 +162,8 @@ class ChangeRole(Command[Done], frozen=True, tag="change_role"):
 
 
 class TagEntity(Command[Done], frozen=True, tag="tag_entity"):
-    """Change the tags of a user, role or policy (IAM: TagUser, UntagUser, ...). The command first removes the tags in
-    `removed`, then adds or replaces `tags`. Refused: NoSuchEntity, BadEntity, LimitExceeded."""
+    """Change the tags of an entity other than a group (IAM: TagUser, UntagUser, ...). The command first removes the
+    tags in `removed`, then adds or replaces `tags`. Refused: NoSuchEntity, BadEntity, LimitExceeded."""
 
     entity: Entity
     tags: dict[str, str] = {}
@@ -268,6 +292,8 @@ type AccessCommand = (
     | CreateGroup
     | CreateRole
     | CreatePolicy
+    | CreateProfile
+    | SetProfileRole
     | DeleteEntity
     | RenameEntity
     | ChangeRole

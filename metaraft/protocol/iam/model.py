@@ -9,6 +9,7 @@ canonical ids. Groups, roles and managed policies are identified by unique ids t
 PolicyId), so a rename changes no reference.
 """
 
+from collections.abc import Collection
 from typing import ClassVar, Literal
 
 import msgspec
@@ -81,10 +82,11 @@ USER_GROUPS_MAX = 10
 ACCOUNT_GROUPS_MAX = 300
 ACCOUNT_ROLES_MAX = 1000
 ACCOUNT_POLICIES_MAX = 1500
+ACCOUNT_PROFILES_MAX = 1000
 TAGS_MAX = 50
 TAG_KEY_CHARACTERS_MAX = 128
 TAG_VALUE_CHARACTERS_MAX = 256
-NAME_CHARACTERS_MAX = {"user": 64, "group": 128, "role": 64, "policy": 128}
+NAME_CHARACTERS_MAX = {"user": 64, "group": 128, "role": 64, "policy": 128, "profile": 128}
 PATH_CHARACTERS_MAX = 512
 DESCRIPTION_CHARACTERS_MAX = 1000
 SESSION_S_MIN = 3600
@@ -94,11 +96,17 @@ AWS_ACCOUNT = "aws"
 """The account of policies that every account may attach (`arn:aws:iam::aws:policy/NAME`). The API creates them from its
 own table when one is attached for the first time."""
 
-type EntityKind = Literal["user", "group", "role", "policy"]
+IGNORED_CASE_LEVEL = 3
+"""From this feature level on, names in an account and the keys of a user's or role's tags ignore letter case."""
+
+type EntityKind = Literal["user", "group", "role", "policy", "profile"]
+
+ADDED_KINDS = {"profile": 3}
+"""The feature level of each kind that is younger than the commands on entities."""
 
 
 class Entity(msgspec.Struct, frozen=True, array_like=True):
-    """Names a user, group, role or managed policy in an account. `account` is a canonical id.
+    """Names a user, group, role, managed policy or instance profile in an account. `account` is a canonical id.
 
     User names are unique in the whole cluster, so for a user an empty `account` means any account. A root user is found
     only with an empty `account`, because IAM does not count root users among the users of an account.
@@ -107,6 +115,17 @@ class Entity(msgspec.Struct, frozen=True, array_like=True):
     kind: EntityKind
     account: str
     name: str
+
+
+def name_order(name: str) -> tuple[str, str]:
+    """Sorts names as IAM lists them: letter case decides only between names that are equal otherwise."""
+    return name.lower(), name
+
+
+def tag_keys_meant(tags: Collection[str], keys: Collection[str]) -> set[str]:
+    """The keys among the tags of a user or role that `keys` refer to: each key itself, or else its other spellings."""
+    absent = {key.lower() for key in keys if key not in tags}
+    return {tag for tag in tags if tag in keys or tag.lower() in absent}
 
 
 class KeyUse(msgspec.Struct, frozen=True, array_like=True):
@@ -194,6 +213,18 @@ class Role(msgspec.Struct, frozen=True, array_like=True):
     created_ms: int = 0
     attached: tuple[str, ...] = ()
     boundary: str = ""
+    tags: dict[str, str] = {}
+
+
+class InstanceProfile(msgspec.Struct, frozen=True, array_like=True):
+    """An instance profile. `role` is the name of its role, or empty: a role cannot be renamed."""
+
+    profile_id: str
+    account: str
+    name: str
+    path: str = "/"
+    created_ms: int = 0
+    role: str = ""
     tags: dict[str, str] = {}
 
 

@@ -10,7 +10,7 @@ be cached then.
 import msgspec
 
 from metaraft.protocol.base import Query
-from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, InstanceProfile, ManagedPolicy, Role, User
 
 # ---- results
 
@@ -47,9 +47,9 @@ class RoleIdentityFound(msgspec.Struct, frozen=True, tag="role_identity_found"):
 
 
 class EntityFound(msgspec.Struct, frozen=True, tag="entity_found"):
-    """The entity that the query named, in one of `user`, `group`, `role` and `policy`. The other fields have the
-    `groups` of a user, the `attached` managed policies, the permissions `boundary`, and the names of the `inline`
-    policies."""
+    """The entity that the query named, in one of `user`, `group`, `role`, `policy` and `profile`. The other fields
+    have the `groups` of a user, the `attached` managed policies, the permissions `boundary`, the names of the `inline`
+    policies, and the instance `profiles` of a role without their tags."""
 
     user: User | None = None
     group: Group | None = None
@@ -59,6 +59,15 @@ class EntityFound(msgspec.Struct, frozen=True, tag="entity_found"):
     attached: tuple[ManagedPolicy, ...] = ()
     boundary: ManagedPolicy | None = None
     inline: tuple[str, ...] = ()
+    profile: InstanceProfile | None = None
+    profiles: tuple[InstanceProfile, ...] = ()
+
+    @property
+    def entity(self) -> User | Group | Role | ManagedPolicy | InstanceProfile:
+        """The entity that the query named."""
+        found = self.user or self.group or self.role or self.policy or self.profile
+        assert found is not None, "a query for an entity returns it"
+        return found
 
 
 class EntitiesFound(msgspec.Struct, frozen=True, tag="entities_found"):
@@ -69,6 +78,7 @@ class EntitiesFound(msgspec.Struct, frozen=True, tag="entities_found"):
     roles: tuple[Role, ...] = ()
     policies: tuple[ManagedPolicy, ...] = ()
     next_after: str | None = None
+    profiles: tuple[InstanceProfile, ...] = ()
 
 
 class PolicyDocumentFound(msgspec.Struct, frozen=True, tag="policy_document_found"):
@@ -114,9 +124,9 @@ class GetEntity(Query[EntityFound], frozen=True, tag="get_entity"):
 
 
 class ListEntities(Query[EntitiesFound], frozen=True, tag="list_entities"):
-    """The entities of one kind in an account, sorted by name and starting after the name `after`. Only entities whose
-    path starts with `path` are listed, and no root users. A page may have fewer than `limit` (at most 1,000) entries
-    without being the last page."""
+    """The entities of one kind in an account, sorted by `name_order` and starting after the name `after`. Only entities
+    whose path starts with `path` are listed, and no root users. A page may have fewer than `limit` (at most 1,000)
+    entries without being the last page."""
 
     kind: EntityKind
     account: str

@@ -16,12 +16,13 @@ from metaraft.protocol.iam.model import (
     Entity,
 )
 from metaraft.protocol.results import Failed, Result, refused
-from metaraft.rows.access import decode_access_key, find_entity
+from metaraft.rows.access import decode_access_key
 from metaraft.rows.schema import access_key_key, successor, user_keys_key
 from metaraft.state.iam.documents import invalid_document
 from metaraft.state.iam.writer import (
     Writer,
     changed,
+    find,
     invalid_name,
     invalid_text,
     put_access_key,
@@ -111,8 +112,10 @@ def add_access_key(writer: Writer, space: int, command: AddAccessKey) -> Result:
     reason = invalid_key(key)
     if reason is not None:
         return refused("BadUser", reason)
-    if find_entity(writer.rows, Entity("user", command.account, key.user)) is None:
+    user = find(writer, Entity("user", command.account, key.user))
+    if user is None:
         return refused("NoSuchUser", f"there is no user {key.user!r}")
+    key = msgspec.structs.replace(key, user=user.name)
     failed = taken_key(writer, key)
     if failed is not None:
         return failed

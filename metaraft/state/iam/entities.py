@@ -1,5 +1,5 @@
-"""Commands that create, change and delete groups, roles and managed policies. Commands that apply to several kinds of
-entities, including users, are here too. Pure: see `metaraft.state.machine`.
+"""Commands that create, change and delete groups, roles, managed policies and instance profiles. Commands that apply
+to several kinds of entities, including users, are here too. Pure: see `metaraft.state.machine`.
 
 Rules: names are unique in an account, and ids are unique in the cluster. An entity that is in use cannot be deleted
 (IAM: DeleteConflict).
@@ -11,17 +11,21 @@ from metaraft.protocol.iam.commands import (
     ChangeRole,
     CreateGroup,
     CreatePolicy,
+    CreateProfile,
     CreateRole,
     DeleteEntity,
     RenameEntity,
     SetMembership,
+    SetProfileRole,
     TagEntity,
 )
 from metaraft.protocol.iam.model import (
     ACCOUNT_GROUPS_MAX,
     ACCOUNT_POLICIES_MAX,
+    ACCOUNT_PROFILES_MAX,
     ACCOUNT_ROLES_MAX,
     DESCRIPTION_CHARACTERS_MAX,
+    IGNORED_CASE_LEVEL,
     NAME_CHARACTERS_MAX,
     POLICY_CHARACTERS_MAX,
     SESSION_S_MAX,
@@ -30,9 +34,11 @@ from metaraft.protocol.iam.model import (
     USER_GROUPS_MAX,
     Entity,
     Group,
+    InstanceProfile,
     ManagedPolicy,
     Role,
     User,
+    tag_keys_meant,
 )
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
@@ -43,12 +49,12 @@ from metaraft.rows.access import (
     entity_by_id,
     entity_key,
     entity_of,
-    find_entity,
     id_of,
     inline_key,
     kind_of,
     members_key,
     name_key,
+    profiles_of,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import successor, user_key
@@ -60,24 +66,31 @@ from metaraft.state.iam.writer import (
     Writer,
     changed,
     count_entity,
+    find,
     invalid_account,
     invalid_name,
     invalid_path,
     invalid_tags,
     invalid_text,
+    namesakes,
     no_such_entity,
     put_entity,
     unchanged,
 )
 
-_ACCOUNT_MAX = {"group": ACCOUNT_GROUPS_MAX, "role": ACCOUNT_ROLES_MAX, "policy": ACCOUNT_POLICIES_MAX}
+_ACCOUNT_MAX = {
+    "group": ACCOUNT_GROUPS_MAX,
+    "role": ACCOUNT_ROLES_MAX,
+    "policy": ACCOUNT_POLICIES_MAX,
+    "profile": ACCOUNT_PROFILES_MAX,
+}
 
 
 # ---- creating
 
 
-def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy) -> Failed | None:
-    """Why a group, role or policy cannot be created, or None."""
+def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> Failed | None:
+    """Why an entity cannot be created, or None."""
     kind = kind_of(entity)
     reason = (
         invalid_name(f"a {kind}'s name", entity.name, 1, NAME_CHARACTERS_MAX[kind])
@@ -87,8 +100,8 @@ def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy) -> Failed
     )
     if reason is not None:
         return refused("BadEntity", reason)
-    if find_entity(writer.rows, entity_of(entity)) is not None:
-        return refused("EntityAlreadyExists", f"there is a {kind} {entity.name!r} in this account already")
+    if taken := namesakes(writer, entity):
+        return refused("EntityAlreadyExists", f"there is a {kind} {taken[0]!r} in this account already")
     if entity_by_id(writer.rows, kind, id_of(entity)) is not None:
         return refused("EntityAlreadyExists", f"there is a {kind} with the id {id_of(entity)!r} already")
     count = getattr(account_counts(writer.rows, entity.account), kind)
@@ -97,7 +110,7 @@ def _uncreatable(writer: Writer, entity: Group | Role | ManagedPolicy) -> Failed
     return None
 
 
-def _insert(writer: Writer, entity: Group | Role | ManagedPolicy) -> None:
+def _insert(writer: Writer, entity: Group | Role | ManagedPolicy | InstanceProfile) -> None:
     writer.rows.insert(name_key(entity_of(entity)), encode_row(id_of(entity)))
     count_entity(writer, kind_of(entity), entity.account, 1)
     put_entity(writer, entity)
@@ -164,12 +177,24 @@ def create_policy(writer: Writer, space: int, command: CreatePolicy) -> Result:
     return changed(writer, space)
 
 
+def create_profile(writer: Writer, space: int, command: CreateProfile) -> Result:
+    """Create an instance profile."""
+    profile = command.profile
+    if profile.role:
+        return refused("BadEntity", "a new instance profile has no role")
+    failed = _uncreatable(writer, profile) or invalid_tags(profile.tags)
+    if failed is not None:
+        return failed
+    _insert(writer, msgspec.structs.replace(profile, created_ms=writer.state.state_time_ms))
+    return changed(writer, space)
+
+
 # ---- deleting
 
 
 def delete_entity(writer: Writer, space: int, command: DeleteEntity) -> Result:
     """Delete a user, group, role or managed policy that is not in use."""
-    entity = find_entity(writer.rows, command.entity)
+    entity = find(writer, command.entity)
     if entity is None:
         return no_such_entity(command.entity)
     use = _use_of(writer, entity)
@@ -184,7 +209,7 @@ def delete_entity(writer: Writer, space: int, command: DeleteEntity) -> Result:
         return changed(writer, space)
     if isinstance(entity, ManagedPolicy):
         writer.rows.delete(document_key(entity.policy_id, entity.default))
-    else:
+    elif not isinstance(entity, InstanceProfile):
         release_policies(writer, entity)
     writer.rows.delete(name_key(entity_of(entity)))
     writer.rows.delete(entity_key(kind_of(entity), id_of(entity)))
@@ -198,12 +223,16 @@ def _use_of(writer: Writer, entity: AnyEntity) -> str | None:
         if entity.attachments or entity.boundaries:
             return "is attached, or is a permissions boundary"
         return "has versions besides the default one" if len(entity.versions) > 1 else None
+    if isinstance(entity, InstanceProfile):
+        return "has a role" if entity.role else None
     if entity.attached:
         return "has attached policies"
     if _any(writer, inline_key(entity)):
         return "has inline policies"
     if isinstance(entity, Group) and _any(writer, members_key(entity.group_id)):
         return "has users"
+    if isinstance(entity, Role) and next(profiles_of(writer.rows, entity), None) is not None:
+        return "is in an instance profile"
     if isinstance(entity, User) and entity.groups:
         return "is in groups"
     return "has access keys" if isinstance(entity, User) and keys_of(writer, entity.name) else None
@@ -218,7 +247,7 @@ def _any(writer: Writer, start: bytes) -> bool:
 
 def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
     """Change the name or path of a user or group."""
-    entity = find_entity(writer.rows, command.entity)
+    entity = find(writer, command.entity)
     if entity is None:
         return no_such_entity(command.entity)
     if not isinstance(entity, User | Group):
@@ -233,7 +262,7 @@ def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
     if renamed == entity:
         return unchanged(writer, space)
     place = user_key(name) if isinstance(entity, User) else name_key(entity_of(renamed))
-    if name != entity.name and writer.rows.get(place) is not None:
+    if name != entity.name and (writer.rows.get(place) is not None or {*namesakes(writer, renamed)} - {entity.name}):
         return refused("EntityAlreadyExists", f"there is a {kind} {name!r} already")
     if isinstance(entity, User):
         rename_user(writer, entity, name, path)
@@ -248,7 +277,7 @@ def rename_entity(writer: Writer, space: int, command: RenameEntity) -> Result:
 def change_role(writer: Writer, space: int, command: ChangeRole) -> Result:
     """Change the trust policy, description or longest session of a role."""
     place = Entity("role", command.account, command.name)
-    role = find_entity(writer.rows, place)
+    role = find(writer, place)
     if not isinstance(role, Role):
         return no_such_entity(place)
     names = ("trust_policy", "description", "session_s_max")
@@ -264,13 +293,16 @@ def change_role(writer: Writer, space: int, command: ChangeRole) -> Result:
 
 
 def tag_entity(writer: Writer, space: int, command: TagEntity) -> Result:
-    """Change the tags of a user, role or managed policy."""
-    entity = find_entity(writer.rows, command.entity)
+    """Change the tags of a user, role, managed policy or instance profile."""
+    entity = find(writer, command.entity)
     if entity is None:
         return no_such_entity(command.entity)
     if isinstance(entity, Group):
         return refused("BadEntity", "a group has no tags")
-    kept = {name: value for name, value in entity.tags.items() if name not in command.removed}
+    removed = {*command.removed}
+    if isinstance(entity, User | Role) and writer.state.level >= IGNORED_CASE_LEVEL:
+        removed |= tag_keys_meant(entity.tags, (*command.removed, *command.tags)) - command.tags.keys()
+    kept = {name: value for name, value in entity.tags.items() if name not in removed}
     tags = kept | command.tags
     failed = invalid_tags(tags)
     if failed is not None:
@@ -283,10 +315,10 @@ def tag_entity(writer: Writer, space: int, command: TagEntity) -> Result:
 
 def set_membership(writer: Writer, space: int, command: SetMembership) -> Result:
     """Add a user to a group, or remove it."""
-    group = find_entity(writer.rows, Entity("group", command.account, command.group))
+    group = find(writer, Entity("group", command.account, command.group))
     if not isinstance(group, Group):
         return no_such_entity(Entity("group", command.account, command.group))
-    user = find_entity(writer.rows, Entity("user", group.account, command.user))
+    user = find(writer, Entity("user", group.account, command.user))
     if not isinstance(user, User):
         return no_such_entity(Entity("user", command.account, command.user))
     row_key = members_key(group.group_id) + user.canonical_id.encode()
@@ -305,4 +337,25 @@ def set_membership(writer: Writer, space: int, command: SetMembership) -> Result
         writer.rows.delete(row_key)
         groups = tuple(one for one in user.groups if one != group.group_id)
     put_entity(writer, msgspec.structs.replace(user, groups=groups))
+    return changed(writer, space)
+
+
+def set_profile_role(writer: Writer, space: int, command: SetProfileRole) -> Result:
+    """Put a role into an instance profile, or take it out."""
+    profile = find(writer, command.profile)
+    if not isinstance(profile, InstanceProfile):
+        return no_such_entity(command.profile)
+    role = find(writer, Entity("role", profile.account, command.role))
+    if not isinstance(role, Role):
+        return no_such_entity(Entity("role", profile.account, command.role))
+    row_key = members_key(role.role_id) + profile.profile_id.encode()
+    if command.member:
+        if profile.role:
+            return refused("LimitExceeded", f"the instance profile {profile.name!r} has a role, and can have only one")
+        writer.rows.insert(row_key, b"")
+    elif profile.role != role.name:
+        return refused("NoSuchEntity", f"the role {role.name!r} is not in the instance profile {profile.name!r}")
+    else:
+        writer.rows.delete(row_key)
+    put_entity(writer, msgspec.structs.replace(profile, role=role.name if command.member else ""))
     return changed(writer, space)

@@ -24,6 +24,7 @@ from metaraft.protocol.iam.model import (
     POLICY_VERSIONS_MAX,
     Entity,
     Group,
+    InstanceProfile,
     ManagedPolicy,
     PolicyVersion,
 )
@@ -32,15 +33,15 @@ from metaraft.rows.access import (
     Identity,
     account_of,
     document_key,
-    find_entity,
     inline_key,
     inline_policies,
     kind_of,
     policy_by_id,
     use_key,
 )
+from metaraft.rows.spellings import stored_name
 from metaraft.state.iam.documents import invalid_document
-from metaraft.state.iam.writer import Writer, changed, invalid_name, no_such_entity, put_entity, unchanged
+from metaraft.state.iam.writer import Writer, changed, find, invalid_name, no_such_entity, put_entity, unchanged
 
 INLINE_POLICIES_MAX = 100
 """Inline policies of one user, group or role (chosen: one command may have to delete them all)."""
@@ -50,15 +51,15 @@ INLINE_POLICIES_MAX = 100
 
 def find_identity(writer: Writer, entity: Entity) -> Identity | Failed:
     """A user, group or role. Refused: NoSuchEntity, BadEntity."""
-    found = find_entity(writer.rows, entity)
-    if isinstance(found, ManagedPolicy):
-        return refused("BadEntity", "a policy has no policies")
+    found = find(writer, entity)
+    if isinstance(found, ManagedPolicy | InstanceProfile):
+        return refused("BadEntity", f"a {entity.kind} has no policies")
     return found or no_such_entity(entity)
 
 
 def find_policy(writer: Writer, entity: Entity) -> ManagedPolicy | Failed:
     """A managed policy. Refused: NoSuchEntity."""
-    found = find_entity(writer.rows, entity)
+    found = find(writer, entity)
     return found if isinstance(found, ManagedPolicy) else no_such_entity(entity)
 
 
@@ -150,8 +151,9 @@ def set_inline_policy(writer: Writer, space: int, command: SetInlinePolicy) -> R
     if reason is not None:
         return refused("BadEntity", reason)
     documents = dict(inline_policies(writer.rows, identity))
-    before = documents.pop(command.name, None)
-    row_key = inline_key(identity) + command.name.encode()
+    name = stored_name(writer.rows, inline_key(identity), command.name, writer.state.level)
+    before = documents.pop(name, None)
+    row_key = inline_key(identity) + name.encode()
     if command.document is None:
         if before is None:
             return refused("NoSuchEntity", f"{identity.name!r} has no inline policy {command.name!r}")

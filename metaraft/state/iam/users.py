@@ -15,7 +15,6 @@ from metaraft.rows.access import (
     AccountCounts,
     account_counts,
     entity_of,
-    find_entity,
     members_key,
     name_key,
 )
@@ -27,10 +26,12 @@ from metaraft.state.iam.writer import (
     Writer,
     changed,
     count_entity,
+    find,
     invalid_account,
     invalid_name,
     invalid_path,
     invalid_tags,
+    namesakes,
     put_entity,
 )
 
@@ -88,6 +89,8 @@ def _refusal(writer: Writer, user: User, reason: str | None) -> Failed | None:
     rows = writer.rows
     if rows.get(user_key(user.name)) is not None:
         return refused("UserExists", f"there is a user {user.name!r} already")
+    if user.account and (taken := namesakes(writer, user)):
+        return refused("UserExists", f"there is a user {taken[0]!r} already")
     if rows.get(user_id_key(user.canonical_id)) is not None:
         return refused("UserExists", f"the canonical id {user.canonical_id!r} is or was another user's")
     if user.email and rows.get(user_email_key(user.email)) is not None:
@@ -115,7 +118,7 @@ def _insert_user(writer: Writer, user: User) -> None:
 
 def remove_user(writer: Writer, space: int, command: RemoveUser) -> Result:
     """Delete a user with its access keys, memberships and policies."""
-    user = find_entity(writer.rows, Entity("user", "", command.name))
+    user = find(writer, Entity("user", "", command.name))
     if not isinstance(user, User):
         return refused("NoSuchUser", f"there is no user {command.name!r}")
     failed = account_in_use(writer, user)
@@ -134,7 +137,9 @@ def account_in_use(writer: Writer, user: User) -> Failed | None:
     counts = AccountCounts() if user.account else account_counts(writer.rows, user.canonical_id)
     if counts == AccountCounts():
         return None
-    found = ", ".join(f"{getattr(counts, kind)} {kind}" for kind in counts.__struct_fields__)
+    found = f"{counts.user} user, {counts.group} group, {counts.role} role, {counts.policy} policy"
+    if counts.profile:
+        found += f", {counts.profile} instance profile"
     return refused("DeleteConflict", f"the account of {user.name!r} still has entities of IAM: {found}")
 
 

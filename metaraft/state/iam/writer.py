@@ -29,11 +29,15 @@ from metaraft.rows.access import (
     account_key,
     decode_name,
     entity_key,
+    entity_of,
+    find_entity,
     id_of,
     kind_of,
+    names_key,
 )
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Rows, State, access_key_key, user_id_key, user_key
+from metaraft.rows.spellings import spellings
 
 
 class Writer(Protocol):
@@ -64,6 +68,17 @@ def unchanged(writer: Writer, space: int) -> Done:
 
 
 # ---- rows
+
+
+def find(writer: Writer, entity: Entity) -> AnyEntity | None:
+    """The entity with that name."""
+    return find_entity(writer.rows, entity, writer.state.level)
+
+
+def namesakes(writer: Writer, entity: AnyEntity) -> list[str]:
+    """The names in the account of an entity that count as equal to the entity's name."""
+    named = entity_of(entity)
+    return spellings(writer.rows, names_key(named.kind, named.account), named.name, writer.state.level)
 
 
 def put_entity(writer: Writer, entity: AnyEntity) -> None:

@@ -20,6 +20,7 @@ from api.s3.protocol import xml
 from cluster.config import OidcConfig
 from cluster.identity import Credentials
 from cluster.sealing import Sealer
+from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import FakeMetadata
 from tests.api.s3.messages import message
 from tests.http_response import HttpResponse
@@ -30,8 +31,8 @@ ROOT = Signer("ROOTKEY", "root-secret")
 class LocalIam:
     """The dialect and its callers. `meta` is the metadata, `uses` what is known of keys."""
 
-    def __init__(self, issuers: tuple[OidcConfig, ...] = (), get: Fetch = fetch) -> None:
-        self.meta = FakeMetadata()
+    def __init__(self, issuers: tuple[OidcConfig, ...] = (), get: Fetch = fetch, level: int = LEVEL) -> None:
+        self.meta = FakeMetadata(level=level)
         self.skipped_s = 0.0
         sealer = Sealer(bytes(32))
         root = Credentials(ROOT.access_key, ROOT.secret_key)

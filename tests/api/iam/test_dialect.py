@@ -1,12 +1,19 @@
 """Requests of IAM and STS: signatures, parameters, retries, and errors in their XML."""
 
-import pytest
+from dataclasses import replace
 
+import pytest
+import trio
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+
+from api.iam.dialect import is_query_request
 from api.s3.auth.signature import parse
 from cluster.errors import OutcomeUnknown, Refused
 from metaraft.protocol.iam.commands import AddAccessKey, CreateUser, ReportKeyUse
 from tests.api.iam.local_iam import ROOT, LocalIam, Signer, signed
 from tests.api.iam.sdk import document
+from tests.api.s3.messages import message
 
 
 @pytest.mark.parametrize(
@@ -49,6 +56,27 @@ async def test_what_is_not_supported_is_refused_and_never_ignored() -> None:
     assert (await iam("GetSessionToken", TokenCode="123456")).code == "ValidationError"
     assert (await iam("ListUsers", Marker="a" * 300_000)).code == "RequestEntityTooLarge"
     assert iam.meta.commits == []
+
+
+@pytest.mark.parametrize("region", ["us-east-1", ""])
+@pytest.mark.parametrize(
+    ("service", "query", "body", "code"),
+    [
+        ("sts", "Action=GetCallerIdentity&Version=2011-06-15", "", ""),
+        ("iam", "Action=ListUsers&Version=2010-05-08", "", ""),
+        ("iam", "Action=ListUsers&Version=2010-05-08", "Action=ListUsers&MaxItems=1", ""),
+        ("iam", "Action=ListUsers&Version=2010-05-08", "Action=ListRoles", "ValidationError"),
+        ("sts", "Action=GetSessionToken&Version=2011-06-15&Tags=&ProvidedContexts=", "", ""),
+        ("iam", "Action=CreateUser&Version=2010-05-08&UserName=ann&Tags=", "", ""),
+    ],
+)
+async def test_a_post_may_have_a_query_with_empty_lists_and_no_region(service, query, body, code, region):
+    made = AWSRequest("POST", f"http://test/?{query}", data=body)
+    SigV4Auth(ROOT, service, region).add_auth(made)
+    request = message("POST", f"/?{query}", {"host": "test", **dict(made.headers.items())}, [body.encode()], len(body))
+    assert is_query_request(request.method, request.path, request.query, request.headers)
+    response = await LocalIam().dialect.handle(replace(request, deadline=trio.current_time() + 5))
+    assert response.error_code == code
 
 
 async def test_a_retry_gets_the_result_of_the_first_attempt() -> None:

@@ -48,6 +48,8 @@ CreateUser            2  light  always     all
 CreateGroup           2  light  always     all
 CreateRole            2  light  always     all
 CreatePolicy          2  light  always     all
+CreateProfile         3  light  always     all
+SetProfileRole        3  light  sometimes  all
 DeleteEntity          2  light  never      all
 RenameEntity          2  light  never      all
 ChangeRole            2  light  never      all
@@ -69,6 +71,7 @@ GROWS_IF = {
     "SetInlinePolicy": lambda command: command.document is not None,
     "SetAcl": lambda command: command.acl not in (None, ()),
     "AttachPolicy": lambda command: command.attached,
+    "SetProfileRole": lambda command: command.member,
     "SetMembership": lambda command: command.member,
 }
 

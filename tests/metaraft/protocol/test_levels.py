@@ -15,7 +15,15 @@ from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
 from metaraft.protocol.commands.steward import CountUnderReplicated, Touch
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
-from metaraft.protocol.iam.commands import AccessCommand, AddAccessKey, AddUser, RemoveAccessKey, RemoveUser
+from metaraft.protocol.iam.commands import (
+    AccessCommand,
+    AddAccessKey,
+    AddUser,
+    CreateProfile,
+    RemoveAccessKey,
+    RemoveUser,
+    SetProfileRole,
+)
 from metaraft.protocol.iam.model import (
     AccessKey,
     Entity,
@@ -81,6 +89,7 @@ Which revision
 FIELD_NAMES_OF_1 = {name: fields for name, *fields in map(str.split, FIELDS_OF_1.strip().splitlines())}
 
 ACCESS_COMMANDS = set(typing.get_args(AccessCommand.__value__)) - {AddUser, RemoveUser, AddAccessKey, RemoveAccessKey}
+ACCESS_COMMANDS -= {CreateProfile, SetProfileRole}
 
 FIELDS_OF_2 = {
     "CreateBucket": ["region"],
@@ -106,6 +115,13 @@ FIELDS_OF_2 = {
     **{kind.__name__: [*kind.__struct_fields__] for kind in (*ACCESS_COMMANDS, SetAcl)},
     **{kind.__name__: [*kind.__struct_fields__] for kind in (Entity, Grant, Group, KeyUse, ManagedPolicy)},
     **{kind.__name__: [*kind.__struct_fields__] for kind in (PolicyVersion, Role)},
+}
+
+FIELDS_OF_3 = {
+    "SetBucketSetting": ["replaces"],
+    "CreateProfile": ["profile"],
+    "SetProfileRole": ["profile", "role", "member"],
+    "InstanceProfile": ["profile_id", "account", "name", "path", "created_ms", "role", "tags"],
 }
 
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
@@ -165,7 +181,7 @@ def test_additions_to_users_and_keys_need_version_2() -> None:
 
 def test_every_field_of_a_command_has_a_version() -> None:
     known = dict(FIELD_NAMES_OF_1)
-    for name, fields in FIELDS_OF_2.items():
+    for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items()):
         known[name] = known.get(name, []) + fields
     assert {kind.__name__: list(kind.__struct_fields__) for kind in structs_in(AnyCommand)} == known
 
@@ -194,11 +210,19 @@ def level_in_bb3c8c7(command: Any) -> int:
     return 1 if {"MD5", "SHA256", "BLAKE3", "CRC64NVME", "CRC32", "CRC32C", "SHA1"}.issuperset(algorithms) else 2
 
 
+def is_of_level_3(command: Any) -> bool:
+    """Whether a command uses something that bb3c8c7 does not know."""
+    defaults = {field.name: field.default for field in msgspec.structs.fields(command)}
+    if any(getattr(command, name) != defaults[name] for name in FIELDS_OF_3.get(type(command).__name__, ())):
+        return True
+    return any(isinstance(value, Entity) and value.kind == "profile" for value in msgspec.structs.astuple(command))
+
+
 def test_random_commands_need_the_level_that_the_last_release_computed() -> None:
     draw = Random(1)
     for _ in range(10_000):
         command = drawn(AnyCommand, draw)
-        assert version_needed(command) == level_in_bb3c8c7(command), command
+        assert version_needed(command) == (3 if is_of_level_3(command) else level_in_bb3c8c7(command)), command
 
 
 def test_the_level_follows_from_the_declarations_of_nested_structs() -> None:

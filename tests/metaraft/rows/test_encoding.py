@@ -8,7 +8,7 @@ import pytest
 from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
-from metaraft.protocol.iam.model import AccessKey, Group, ManagedPolicy, Role, User
+from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
 from metaraft.protocol.model import (
     Bucket,
     Chunk,
@@ -31,7 +31,7 @@ from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
-    *(User, AccessKey, Group, Role, ManagedPolicy, AccountCounts, str, int),
+    *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk),
 )
 """The types of the values of all rows."""
@@ -41,7 +41,7 @@ AccessKey=4 AccountCounts=4 Assembled=2 Assembly=4 Bucket=7 BucketDone=1 Checksu
 Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 GarbageChunk=3 GarbageMarked=3 Grant=2
 Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
-Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12
+Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
 """
 """How many fields each stored struct had when it was first released."""
 
@@ -58,6 +58,8 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(value if value.access_revision else astuple(value)[:-1])
         case Version() | Upload():
             return encode(value if value.acl is not None else astuple(value)[:-1])
+        case AccountCounts(profile=0):
+            return encode(astuple(value)[:-1])
         case Assembly():
             return encode(value if value.bucket_id else astuple(value)[:-1])
         case User() | AccessKey():

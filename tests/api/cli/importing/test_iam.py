@@ -187,6 +187,31 @@ async def test_what_is_left_out_gives_nobody_more_rights(tmp_path: Path, monkeyp
         await trio.to_thread.run_sync(test, access, operator)
 
 
+async def test_a_user_or_group_does_not_get_the_rights_of_one_that_is_spelt_otherwise(tmp_path, monkeypatch):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    assets = {
+        "policies": {"lister": {"Statement": [LISTING]}},
+        "users": {name: {"secretKey": "the-secret", "status": "enabled"} for name in ("ann", "Ann")},
+        "groups": {
+            name: {"status": "enabled", "members": [member]}
+            for name, member in (("dev", "ann"), ("Dev", "ann"), ("ops", "Ann"))
+        },
+        "user_mappings": {"Ann": {"policy": "lister"}},
+        "group_mappings": {"Dev": {"policy": "lister"}, "ops": {"policy": "lister"}},
+    }
+
+    def test(access, operator):
+        file = write_export(tmp_path / "x.zip", assets)
+        line = [str(file), "--endpoint", access.endpoint, "--operator-endpoint", operator.endpoint, "--json"]
+        left_out = json.loads(CliRunner().invoke(iam, line).stdout)["left_out"]
+        assert left_out.keys() == {"user Ann", "group Dev", "member Ann of group ops"}
+        assert not allowed(access, "ann", "the-secret", "GET", "/")
+
+    async with running_cluster() as cluster, served(cluster) as access, served(cluster, operator=True) as operator:
+        await trio.to_thread.run_sync(test, access, operator)
+
+
 @pytest.mark.parametrize(
     ("effect", "element", "given", "added"),
     [
