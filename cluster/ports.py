@@ -10,7 +10,7 @@ import functools
 import ipaddress
 import random
 import socket
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -139,10 +139,13 @@ def free_ports(count: int) -> list[int]:
     raise Refused("NoFreePorts", f"fewer than {count} free ports were found from {candidates[0]} to {candidates[-1]}")
 
 
-def host_ports(host: str, count: int) -> list[int]:
-    """The first free ports from `HOST_PORT` on at an address of this host. Raises Refused (BadAddress, NoFreePorts)."""
+def host_ports(host: str, count: int, reserved: Collection[int] = ()) -> list[int]:
+    """The first free ports from `HOST_PORT` on at an address of this host, other than the `reserved` ones. Raises
+    Refused (BadAddress, NoFreePorts)."""
     found: list[int] = []
     for port in range(HOST_PORT, HOST_PORT + HOST_PORTS):
+        if port in reserved:
+            continue
         error = _bind_error(host, port)
         if error is None:
             found.append(port)

@@ -9,7 +9,7 @@ not exist yet.
 import os
 import re
 import secrets
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from itertools import count
 from pathlib import Path
 
@@ -20,9 +20,9 @@ from cluster.config import CHUNK_DAEMON, ChunkdConfig, Config, MemberConfig, Tcp
 from cluster.errors import Refused
 from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.local.create import socket_folder
-from cluster.local.hosts import local_nodes_only
+from cluster.local.hosts import local_nodes_only, moved_to
 from cluster.local.sections import add_section
-from cluster.ports import free_ports, is_taken
+from cluster.ports import free_ports, host_ports, is_loopback, is_taken
 
 _NAME = "chunk-"
 
@@ -36,11 +36,12 @@ def plan_node(
     weight: int = 100,
     listen: str | None = None,
     taken: Collection[str] | None = None,
+    zones: Mapping[str, str] | None = None,
 ) -> ChunkdConfig:
     """Plan the section of a new chunk daemon on this host. By default it is set up like this host's other nodes.
 
     `taken` has the names that the metadata knows in addition to the configured ones. It is None if the metadata was not
-    read.
+    read. `zones` has the zones in the metadata by node, which win over the configured ones.
 
     Raises Refused (NameTaken, BadConfig, NoFreePorts).
     """
@@ -51,24 +52,23 @@ def plan_node(
     elif name in names:
         raise Refused("NameTaken", f"the cluster has, or had, a node {name}; choose another name")
     local = local_nodes_only(config)
-    neighbours: tuple[MemberConfig | ChunkdConfig, ...] = (*local.chunkd, *local.member)
-    neighbour = neighbours[0] if neighbours else None
+    neighbours: list[MemberConfig | ChunkdConfig] = [*local.chunkd, *(_here(config, node) for node in local.member)]
     node = ChunkdConfig(
         name=name,
         disk_id=secrets.token_hex(16),
         listen="",
         directory=directory or name,
-        host="localhost" if neighbour is None else neighbour.host,
-        zone=_zone(config, local, name) if zone is None else zone,
+        host=neighbours[0].host if neighbours else "localhost",
         weight=weight,
     )
     if listen is not None:
         own, dialled = listen, ""
-    elif neighbour is not None:
-        own, dialled = _addresses(config, neighbour, name)
+    elif neighbours:
+        own, dialled = _addresses(config, neighbours, name)
     else:
         raise Refused("BadAddress", "no member and no chunk daemon runs on this host yet; give --listen tcp:HOST:PORT")
     node = msgspec.structs.replace(node, listen=own, dial=dialled)
+    node = msgspec.structs.replace(node, zone=_zone(config, local, node, zones or {}) if zone is None else zone)
     reason = invalid(msgspec.structs.replace(config, chunkd=(*config.chunkd, node)))
     if reason is not None:
         raise Refused("BadConfig", reason)
@@ -80,20 +80,39 @@ def plan_node(
     return node
 
 
-def _zone(config: Config, local: Config, name: str) -> str:
-    """The default zone. In a cluster on one host, each daemon is its own failure zone. Otherwise all daemons of a host
-    share one zone."""
-    if local.chunkd and local.chunkd != config.chunkd:
-        return local.chunkd[0].zone
-    return re.sub(f"^{_NAME}", "zone-", name)
+def _here(config: Config, node: MemberConfig) -> MemberConfig:
+    """A member of this host with its present address, which is not the configured one if the member has moved."""
+    moved = moved_to(config, node)
+    return msgspec.structs.replace(node, listen=moved, dial="") if moved else node
 
 
-def _addresses(config: Config, neighbour: MemberConfig | ChunkdConfig, name: str) -> tuple[str, str]:
-    """The `listen` and `dial` addresses of a new node on the same host as `neighbour`."""
+def _shared_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | None:
+    """The host under which other hosts reach a node. None if only this machine reaches it."""
+    dialled = address(node.dial or node.listen, config.base)
+    return dialled.host if isinstance(dialled, TcpAddress) and not is_loopback(dialled.host) else None
+
+
+def _zone(config: Config, local: Config, node: ChunkdConfig, registered: Mapping[str, str]) -> str:
+    """The default zone: that of this host. Only in a cluster for one machine is each daemon a zone of its own."""
+    host = _shared_host(config, node)
+    if host is None and local.chunkd == config.chunkd:
+        return re.sub(f"^{_NAME}", "zone-", node.name)
+    if local.chunkd:
+        return registered.get(local.chunkd[0].name, local.chunkd[0].zone)
+    return host or node.host
+
+
+def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig], name: str) -> tuple[str, str]:
+    """The `listen` and `dial` addresses of a new node on the host of the `neighbours`."""
+    neighbour = neighbours[0]
     listen = address(neighbour.listen, config.base)
     if isinstance(listen, UnixAddress):
         return f"unix:{socket_folder(Path(config.base), config.cluster_id)}/{name}.sock", ""
-    port = next(port for port in free_ports(8) if not is_taken(TcpAddress(listen.host, port)))
+    if _shared_host(config, neighbour) is None:
+        port = next(port for port in free_ports(8) if not is_taken(TcpAddress(listen.host, port)))
+    else:
+        places = [address(other.listen, config.base) for other in neighbours]  # their processes may be stopped
+        [port] = host_ports(listen.host, 1, [place.port for place in places if isinstance(place, TcpAddress)])
     dialled = address(neighbour.dial, config.base) if neighbour.dial else None
     return str(TcpAddress(listen.host, port)), (
         str(TcpAddress(dialled.host, port)) if isinstance(dialled, TcpAddress) else ""

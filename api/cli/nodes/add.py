@@ -45,7 +45,7 @@ _LEVEL = 2
 @click.command(short_help="Add a chunk daemon on this host.")
 @click.argument("name", required=False)
 @click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
-@click.option("--zone", help="Its failure zone (default: a new one, or that of this host).")
+@click.option("--zone", help="Its failure zone (default: that of this host; on a single machine, a new one).")
 @click.option("--weight", type=WEIGHT, default=100, help="Its share of the chunks (default 100).")
 @click.option("--listen", metavar="ADDRESS", help="tcp:HOST:PORT or unix:PATH (default: like the other nodes here).")
 @click.option("--remote", metavar="ADDRESS", help="Register NAME, which runs at this address of another host.")
@@ -70,8 +70,7 @@ def add(
     if remote is not None:
         if name is None:
             raise click.UsageError("--remote needs the NAME of the node")
-        place = address(remote, config.base)
-        zone = zone or (place.host if isinstance(place, TcpAddress) else name)
+        zone = zone or _zone_at(config, remote) or name
         _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone, weight=weight))
     else:
         add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan)
@@ -94,7 +93,10 @@ def add_daemon(
     is_planned = node is not None
     if node is None:
         taken = None if info is None else _taken(info, name)
-        node = plan_node(config, name, directory=directory, zone=zone, weight=weight, listen=listen, taken=taken)
+        zones = None if info is None else {disk.node: disk.zone for disk in disks_in_use(info)}
+        node = plan_node(
+            config, name, directory=directory, zone=zone, weight=weight, listen=listen, taken=taken, zones=zones
+        )
         if info is None and may_register and has_disk(config, node):
             raise Refused(
                 "NotRunning",
@@ -122,6 +124,19 @@ def add_daemon(
         program = f"`python -P -m chunkd --config {config.base}/{FILE_NAME} --node {node.name}`"
         say(f"no supervisor runs here; start {program}")
     _register(config, node)
+
+
+def _zone_at(config: Config, remote: str) -> str | None:
+    """The zone of the host with that address: that of its other disks, or else the host itself. None for a socket."""
+    place = address(remote, config.base)
+    if not isinstance(place, TcpAddress):
+        return None
+    info = _read_space(config)
+    for disk in () if info is None else disks_in_use(info):
+        other = address(disk.address, config.base) if disk.address else None
+        if isinstance(other, TcpAddress) and other.host == place.host:
+            return disk.zone
+    return place.host
 
 
 def _may_register(config: Config) -> bool:

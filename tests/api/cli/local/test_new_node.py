@@ -6,12 +6,16 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from api.cli.local import new_node
 from api.cli.local.new_node import add_node, plan_node
 from cluster.config import FILE_NAME, TcpAddress, address
 from cluster.errors import Refused
 from cluster.identity import load_identity
 from cluster.local.create import Shape, create
+from cluster.local.hosts import LISTEN_FILE
 from tests.api.cli.created import copy_of
+
+HOST = "127.0.29.2"
 
 
 @pytest.fixture
@@ -77,3 +81,27 @@ def test_the_disk_of_another_node_is_refused(tmp_path: Path, made) -> None:
     with pytest.raises(Refused, match="DiskNotEmpty"):
         add_node(config, plan_node(config, directory="full"))
     assert not (tmp_path / "full" / "format").exists()
+
+
+@pytest.fixture
+def on_host(tmp_path: Path, made, monkeypatch: pytest.MonkeyPatch):
+    """The configuration of a host that others reach, with only its own nodes. A loopback address stands for its own."""
+    monkeypatch.setattr(new_node, "is_loopback", lambda host: host != HOST)
+    config = made(tmp_path, transport="tcp")
+    member = msgspec.structs.replace(config.member[0], listen=f"tcp:{HOST}:9010")
+    chunkd = msgspec.structs.replace(config.chunkd[1], listen=f"tcp:{HOST}:9011", zone="rack")
+    return msgspec.structs.replace(config, member=(member,), chunkd=(chunkd,))
+
+
+def test_a_node_of_a_first_or_joined_host_has_its_zone_and_the_next_documented_port(on_host) -> None:
+    node = plan_node(on_host)
+    assert (node.zone, node.listen) == ("rack", f"tcp:{HOST}:9012")
+    assert plan_node(on_host, zones={"chunk-2": "renamed"}).zone == "renamed"
+    assert plan_node(on_host, zone="other").zone == "other"
+
+
+def test_the_only_disk_of_a_host_is_at_the_address_to_which_its_member_has_moved(on_host) -> None:
+    member = msgspec.structs.replace(on_host.member[0], listen="tcp:192.0.2.1:9011")
+    (on_host.path(member.directory) / LISTEN_FILE).write_text(f"tcp:{HOST}:9010")
+    node = plan_node(msgspec.structs.replace(on_host, member=(member,), chunkd=()))
+    assert (node.zone, node.listen) == (HOST, f"tcp:{HOST}:9011")
