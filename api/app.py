@@ -160,7 +160,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         router.handle, router.error, stalled=connections.stalls.__len__, requests_max=lambda: limit.requests_max
     )
     process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
-    health = health_blueprint(Health(meta, data.nodes, process, Replicated(config.copies).write_quorum), ids)
+    health = health_blueprint(Health(meta, data.nodes, process, Replicated(config.copies)), ids)
     return ObjectApp(
         **vars(data),
         object=PortApp(port, health, router.is_s3),

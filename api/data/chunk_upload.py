@@ -1,9 +1,10 @@
 """Replicates one chunk: sends it to N disks, W of which must store it.
 
-The next disk in the order replaces one that fails. The chunk is stored once W disks have fsynced it in this request.
-Replicas that are still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they are dropped
-when an upload waits for memory. A committed chunk that ends with fewer than N replicas is reported to the steward,
-which makes the missing ones.
+Another disk replaces one that fails (`api.data.write_targets`). The chunk is stored once the disks that have fsynced it
+in this request make it durable: they are W, and survive the loss of a zone (`metaraft.protocol.zones`). Replicas that
+are still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they are dropped when an upload
+waits for memory. A committed chunk that ends with fewer than N replicas, or with replicas that share a zone, is
+reported to the steward.
 """
 
 import math
@@ -14,6 +15,7 @@ import trio
 from api.data.buffers import Buffer, BufferPool
 from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
+from api.data.write_targets import next_target, refusal
 from api.http.records import record
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
@@ -22,6 +24,7 @@ from cluster.log import get_logger
 from cluster.placement import cached_at
 from metaraft.protocol.commands.chunks import Ack, StoredChunk
 from metaraft.protocol.model import Replicated, SpaceInfo
+from metaraft.protocol.zones import Zones
 
 _log = get_logger("writer")
 
@@ -72,15 +75,17 @@ class ChunkUpload:
         self._shared = shared
         self._chunk: NamedChunk | None = chunk
         self._scheme = scheme
-        self._order = shared.nodes.for_put(chunk.chunk_id, info)
-        self._cached_at = cached_at(chunk.chunk_id, chunk.size, [node.disk_id for node in self._order[: scheme.n]])
+        self._zones = Zones.of(info.disks)
+        self._order = {node.disk_id: node for node in shared.nodes.for_put(chunk.chunk_id, info)}
+        self._failing = {disk_id for disk_id, node in self._order.items() if shared.nodes.is_failing(node)}
+        self._cached_at: bytes | None = None
         self._seen = info.revision
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
         self._running: dict[bytes, trio.CancelScope] = {}
         self._errors: list[str] = []
-        self._full = 0
+        self._full: list[bytes] = []
         self._fastest_s = math.inf
         self._decided = trio.Event()
         self._failure: Unavailable | None = None
@@ -88,13 +93,14 @@ class ChunkUpload:
         self._committed = False
 
     def start(self) -> None:
-        """Send the chunk to the first N disks. Keeps the buffer until all transfers have ended."""
+        """Send the chunk to N disks. Keeps the buffer until all transfers have ended."""
         assert self._chunk is not None
         self._chunk.buffer.keep()
         self._proceed()
+        self._cached_at = cached_at(self.chunk_id, self._size, self._running)
 
     async def wait_stored(self) -> None:
-        """Wait until W disks have the chunk. Raises Unavailable (NoSpace, TooFewDisks) once that is impossible."""
+        """Wait until the chunk is durable. Raises Unavailable (NoSpace, TooFewDisks) once that is impossible."""
         await self._decided.wait()
         if self._failure is not None:
             raise self._failure
@@ -133,7 +139,9 @@ class ChunkUpload:
             self._shared.short.add(self.chunk_id)
 
     def _maybe_report_short(self) -> None:
-        if self._committed and not self._running and len(self.acks) < self._scheme.n:
+        if not self._committed or self._running:
+            return
+        if len(self.acks) < self._scheme.n or self._zones.is_crowded(self._scheme, self.acks):
             self._shared.short.add(self.chunk_id)
 
     def _stored(self, *disk_ids: bytes) -> StoredChunk:
@@ -142,19 +150,21 @@ class ChunkUpload:
 
     def _proceed(self) -> None:
         """Start missing replicas, decide the outcome if possible, and release the buffer when no transfer runs."""
-        while len(self.acks) + len(self._running) < self._scheme.n and self._order:
-            node = self._order.pop(0)
+        chosen = [*self.acks, *self._running]
+        while len(chosen) < self._scheme.n and self._order:
+            node = self._order.pop(next_target(self._zones, self._scheme, chosen, [*self._order], self._failing))
+            chosen.append(node.disk_id)
             self._running[node.disk_id] = scope = trio.CancelScope()
             self._shared.nursery.start_soon(self._put, node, scope)
         if not self._decided.is_set():
-            if len(self.acks) >= self._scheme.write_quorum:
+            if self._zones.is_durable(self._scheme, self.acks):
                 self._decided.set()
                 if self._shared.buffers.waiting:
                     self.drop()
                 else:
                     self._shared.stragglers[self] = None
-            elif len(self.acks) + len(self._running) < self._scheme.write_quorum:
-                self._failure = self._too_few()
+            elif not self._zones.is_durable(self._scheme, chosen):
+                self._failure = self._too_few(chosen)
                 self._decided.set()
                 self.drop()
         if not self._running and self._chunk is not None:
@@ -162,12 +172,13 @@ class ChunkUpload:
             self._chunk = None
             self._shared.stragglers.pop(self, None)
 
-    def _too_few(self) -> Unavailable:
+    def _too_few(self, chosen: list[bytes]) -> Unavailable:
         reasons = "; ".join(self._errors) or "no other disk is up"
-        text = f"a chunk is stored on {len(self.acks)} of the {self._scheme.write_quorum} disks it needs: {reasons}"
-        possible = len(self.acks) + len(self._running) + self._full  # if the full disks had space
-        full = possible >= self._scheme.write_quorum
-        return Unavailable("NoSpace" if full else "TooFewDisks", text, retry_after_s=1.0)
+        if len(chosen) < self._scheme.write_quorum:
+            text = f"a chunk is stored on {len(self.acks)} of the {self._scheme.write_quorum} disks it needs"
+        else:
+            text = f"a chunk needs disks in more than one zone, and only zone {self._zones.by_disk[chosen[0]]} takes it"
+        return refusal(f"{text}: {reasons}", with_space=self._zones.is_durable(self._scheme, chosen + self._full))
 
     async def _put(self, node: ChunkClient, scope: trio.CancelScope) -> None:
         assert self._chunk is not None
@@ -217,7 +228,8 @@ class ChunkUpload:
         except TrilithError as error:
             self._shared.nodes.back_off(node)
             self._errors.append(f"{node.name}: {error.code}: {error.message}")
-            self._full += error.code == "DiskFull"
+            if error.code == "DiskFull":
+                self._full.append(node.disk_id)
             _log.warning(
                 "put_failed", node=node.name, chunk=chunk.chunk_id.hex(), code=error.code, reason=error.message
             )

@@ -11,13 +11,12 @@ Rules:
 * Writes go to disks that are registered, active and up. The order is that of weighted rendezvous hashing, with distinct
   failure zones first. A disk comes last if it is full, has just failed, or is not reliably up
   (`chunkd.protocol.failure_detector`). A slow disk (`chunkd.protocol.slow_detector`) comes just before those. A write
-  is refused at its start if, by their last status, too few disks can take a chunk. The error is NoSpace if the full
-  disks would complete the quorum, and otherwise TooFewDisks.
+  is refused at its start if, by their last status, too few disks can take a chunk (`api.data.write_targets`).
 * Reads go to the least busy, fastest holder.
 """
 
 import random
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -29,6 +28,7 @@ import msgspec
 import trio
 
 from api.data.space import SpaceView, added_daemons, disks_of_node, in_use, may_register, was_removed
+from api.data.write_targets import too_few
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
 from chunkd.protocol.slow_detector import SlowDetector
@@ -39,7 +39,8 @@ from cluster.log import get_logger
 from cluster.placement import place
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
-from metaraft.protocol.model import Disk, SpaceInfo
+from metaraft.protocol.model import Disk, Scheme, SpaceInfo
+from metaraft.protocol.zones import Zones
 
 _log = get_logger("nodes")
 
@@ -221,28 +222,21 @@ class Nodes:
             for disk_id, node in self._nodes.items()
         ]
 
-    def too_few(self, space: SpaceInfo, quorum: int) -> Unavailable | None:
-        """Why no chunk can be stored on `quorum` disks now (NoSpace, TooFewDisks), or None. A daemon without a status
-        counts as ok."""
-        active = self._active(space)
-        states = Counter(self._state(disk.disk_id) for disk in active)
-        ok, full = states["ok"], states["full"]
-        if ok >= quorum:
-            return None
-        bad = [f"{count} {state.replace('_', '-')}" for state, count in sorted(states.items()) if state != "ok"]
-        text = f"{len(active)} disks are up{', of them ' + ', '.join(bad) if bad else ''}; a write needs {quorum}"
-        return Unavailable("NoSpace" if ok + full >= quorum else "TooFewDisks", text, retry_after_s=1.0)
+    def too_few(self, space: SpaceInfo, scheme: Scheme) -> Unavailable | None:
+        """Why no chunk of a scheme can be stored now (NoSpace, TooFewDisks), or None. A daemon without a status counts
+        as ok."""
+        states = {disk.disk_id: self._state(disk.disk_id) for disk in self._active(space)}
+        return too_few(Zones.of(space.disks), scheme, states)
 
     def for_put(self, chunk_id: bytes, space: SpaceInfo) -> list[ChunkClient]:
-        """The nodes that may get a chunk, in the order to try: registered, active, up; slow and failing ones last."""
+        """The nodes that may get a chunk, best first: registered, active, up; slow and failing ones last."""
         order = [self._nodes[disk.disk_id] for disk in place(chunk_id, self._active(space))]
         now = trio.current_time()
+        return sorted(order, key=lambda node: (self.is_failing(node), self._slow[node.disk_id].is_slow(now)))
 
-        def rank(node: ChunkClient) -> tuple[bool, bool]:
-            failing = self._state(node.disk_id) != "ok" or self._is_backing_off(node)
-            return failing, self._slow[node.disk_id].is_slow(now)
-
-        return sorted(order, key=rank)
+    def is_failing(self, node: ChunkClient) -> bool:
+        """Whether a put is likely to fail: the disk is full or has just failed, or the node is not reliably up."""
+        return self._state(node.disk_id) != "ok" or self._is_backing_off(node)
 
     def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
         """Compare a put with the fastest put of the same chunk. `complete` is false if the put was cancelled."""

@@ -14,6 +14,7 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Replicated, SpaceInfo
+from metaraft.protocol.zones import Zones
 
 _log = get_logger("writer")
 
@@ -41,13 +42,13 @@ class PendingChunks:
 
     async def check_disks(self) -> None:
         """Read the space. Raises Unavailable (NoSpace, TooFewDisks) if too few disks can take a chunk."""
-        nodes, quorum = self._shared.nodes, self._scheme.write_quorum
+        nodes = self._shared.nodes
         now = trio.current_time()
         deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
         info = await self._read_space(deadline=deadline)
-        if nodes.too_few(info, quorum) is not None:
+        if nodes.too_few(info, self._scheme) is not None:
             info = await self._read_space(since=now, deadline=deadline)
-        if (error := nodes.too_few(info, quorum)) is not None:
+        if (error := nodes.too_few(info, self._scheme)) is not None:
             raise error
 
     def replicate(self, chunk: NamedChunk) -> ChunkUpload:
@@ -103,16 +104,18 @@ class PendingChunks:
     async def put_again(self) -> None:
         """Renew every chunk under the present revision; acknowledgements that were not renewed no longer count.
 
-        Raises Unavailable (PutAgain) if fewer than W replicas of a chunk are left. The chunk cannot be sent again,
-        because this process has released its bytes.
+        Raises Unavailable (PutAgain) if the remaining replicas of a chunk are not durable. The chunk cannot be sent
+        again, because this process has released its bytes.
         """
         info, renewed = await self._renew()
-        quorum = self._scheme.write_quorum
+        zones, quorum = Zones.of(info.disks), self._scheme.write_quorum
         for chunk_id, chunk in self._chunks.items():
             acks = dict.fromkeys(renewed.get(chunk_id, ()), info.revision)
-            if len(acks) < quorum:
-                text = f"a chunk has {len(acks)} of {quorum} required replicas left; retry the upload"
-                raise Unavailable("PutAgain", text, retry_after_s=1.0)
+            if not zones.is_durable(self._scheme, acks):
+                left = (
+                    f"{len(acks)} of {quorum} required replicas" if len(acks) < quorum else "replicas in only one zone"
+                )
+                raise Unavailable("PutAgain", f"a chunk has {left} left; retry the upload", retry_after_s=1.0)
             chunk.acks = acks
 
     async def _read_space(self, *, since: float | None = None, deadline: float | None = None) -> SpaceInfo:

@@ -4,7 +4,7 @@ Rules:
 * A body of up to `limits.inline_bytes` becomes part of the metadata and needs no chunk daemon.
 * A larger body passes through a bounded number of buffers from the process's pool, however large it is and however slow
   the client or the disks are. While one chunk is stored, only the next one is received.
-* An upload with fewer than W disks up is refused before a byte is read.
+* An upload is refused before a byte is read if the disks that are up cannot make a chunk durable.
 * Digests are compared before anything can be visible.
 * The chunks are renewed until the commit. The last replicas may arrive after the commit, and are then reported to the
   metadata. A chunk that ends with too few replicas is reported to the steward.

@@ -19,7 +19,7 @@ from api.http.version_ids import which_id
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.object_reads import Reads
-from api.operations.values import Changes, Deleted, NewObject, Source, Written, done_version, shown_version
+from api.operations.values import Changes, Deleted, Description, NewObject, Source, Written, done_version, shown_version
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject, SetAcl, SetTags
@@ -130,7 +130,8 @@ class Objects(Reads):
         algorithm: ChecksumAlgorithm | None = None,
         require_tags: Callable[[Mapping[str, str]], Awaitable[None]] | None = None,
     ) -> Written:
-        """Write a new version of `target` (bucket, key) that references the chunks of `source`.
+        """Write a new version of `target` (bucket, key) that references the chunks of `source`. If these chunks would
+        not survive the loss of a zone, and the target's bucket has several copies, the bytes are stored anew.
 
         `algorithm` names a full-object checksum for the copy; the content is read if the source lacks that checksum.
         `require_tags` authorizes the tags that are copied. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion,
@@ -140,10 +141,11 @@ class Objects(Reads):
         requested = None if metadata is None else (metadata.content_type, metadata.headers, metadata.user_metadata)
         content = (source, requested, tags, source_condition, condition, algorithm, own, *new.key_suffix())
         commit_key = call.commit_key("CopyObject", *target, content)
+        anew = False
         while True:
             renewed = self._commits.renewed(call)
             found, refused = await self._source_of_copy(
-                source, source_condition, renewed, with_holders=algorithm is not None
+                source, source_condition, renewed, with_holders=anew or algorithm is not None
             )
             if found is not None and tags is None and require_tags is not None:
                 await require_tags(found.version.tags)
@@ -164,17 +166,44 @@ class Objects(Reads):
                 acl=new.acl,
             )
             try:
-                done = await self._commits.commit(command, self._commits.renewed(renewed), commit_key)
+                if anew and found is not None:
+                    done = await self._copy_bytes(found, command, call, call.commit_key("CopyBytes", *target, content))
+                else:
+                    done = await self._commits.commit(command, self._commits.renewed(renewed), commit_key)
             except Unavailable as error:
                 if error.code != "SourceChanged" or self._commits.is_over(call):
                     raise
             except Refused as error:
-                if refused is None or refused.code != error.code:
+                if refused is not None and error.code in (refused.code, "NotDurable"):
+                    raise refused from error  # the lookup's message also names the condition and the source
+                if error.code != "NotDurable":
                     raise
-                raise refused from error  # the lookup's message also names the condition and the source
+                anew = True
             else:
                 source_id = None if found is None else shown_version(found.bucket, found.version)
                 return Written.of(target, done, source_id)
+
+    async def _copy_bytes(
+        self, found: ObjectFound, copy: CopyObject, call: Call, commit_key: bytes | None
+    ) -> ObjectDone:
+        """Make the copy that a command describes, with chunks of its own. Raises the errors of `put`."""
+        source, call = found.version, self._commits.renewed(call)
+        row = await self._buckets.for_writing(copy.bucket, call)
+        described = copy.replace or (source.content_type, source.headers, source.user_metadata)
+        tags = source.tags if copy.replace_tags is None else copy.replace_tags
+        new = NewObject(Description(*described, tags), copy.acl)
+        expected = ExpectedDigests(algorithms=tuple(copy.checksums | source.checksums))
+        content = self.content(found, Span(0, source.size), call)
+        assert not isinstance(content, bytes), "only a body in chunks can lack replicas"
+        async with (
+            content() as pieces,
+            self._writer.store(
+                pieces, bucket=row, size=source.size, expected=expected, trace_id=call.trace_id
+            ) as stored,
+        ):
+            call = self._commits.renewed(call)
+            build = partial(_put_command, row, copy.key, new, stored, copy.condition, call)
+            return await self._commits.commit_stored(stored, build, call, commit_key)
 
     async def _source_of_copy(
         self, source: Source, condition: Condition, call: Call, *, with_holders: bool

@@ -127,7 +127,8 @@ class UploadParts:
     ) -> PartStored:
         """Make a part that references the chunks of the span.
 
-        The bytes are written again instead if the span is inline, has too many chunks, or has chunks under two schemes.
+        The bytes are written again instead if the span is inline, has too many chunks, has chunks under two schemes, or
+        would not survive the loss of a zone.
         """
         algorithms = part_algorithms(target.upload, ())
         expected = ExpectedDigests(algorithms=algorithms)
@@ -155,7 +156,7 @@ class UploadParts:
         try:
             done = await self._commits.commit(command, self._commits.renewed(call), commit_key)
         except Refused as error:
-            if error.code != "BadBody":
+            if error.code not in ("BadBody", "NotDurable"):
                 raise
             async with content() as pieces:
                 return await self._put(target, number, pieces, span.stop - span.start, expected, call)

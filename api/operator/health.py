@@ -29,7 +29,7 @@ from api.server.asgi import ObjectPort
 from api.server.request_log import RequestLog
 from cluster.errors import TrilithError
 from metaraft.protocol.client import MetaClient
-from metaraft.protocol.model import SpaceInfo
+from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 
 CACHE_S = 1.0
@@ -68,11 +68,11 @@ class PortApp(QuartTrio):
 class Health:
     """Decides the health checks."""
 
-    def __init__(self, meta: MetaClient, nodes: Nodes, process: Process, write_quorum: int) -> None:
+    def __init__(self, meta: MetaClient, nodes: Nodes, process: Process, scheme: Scheme) -> None:
         self._meta = meta
         self._nodes = nodes
         self._process = process
-        self._write_quorum = write_quorum
+        self._scheme = scheme
         self._lock = trio.Lock()
         self._read_at = float("-inf")
         self._found: SpaceInfo | str = "not known yet"
@@ -88,7 +88,7 @@ class Health:
             return found
         if check == "read":
             return None if self._nodes.up() else "this process reaches no disk"
-        too_few = self._nodes.too_few(found, self._write_quorum)
+        too_few = self._nodes.too_few(found, self._scheme)
         return None if too_few is None else f"{too_few.message} ({too_few.code})"
 
     async def _space(self) -> SpaceInfo | str:

@@ -6,12 +6,15 @@ from typing import Any
 import msgspec
 
 from api.data.pending_chunks import PendingChunks
+from api.steward.repair import replica_plan
 from api.steward.repair.repair import Repair
 from chaos.sim import simulate as metadata
 from chaos.sim.mutants import MUTANTS, mutant
 from chaos.sim.simulate_chunks import simulate
 from chunkd.store.seen_revisions import Name, Seen
+from cluster.placement import score
 from metaraft.protocol.commands.chunks import StoredChunk
+from metaraft.protocol.zones import Zones
 from metaraft.state import chunks
 
 OPERATIONS = 3000
@@ -57,6 +60,34 @@ def _(*_: Any) -> bool:
 async def _(*_: Any) -> bool:
     """surplus replicas are dropped without verifying one of the others"""
     return True
+
+
+_ZONES = "zones: a chunk survives the loss of any one"
+_APPLIES_ANY = (chunks, "_is_durable", lambda *_: True)
+
+
+def _keep_first(_: Any, chunk: Any, holders: list[bytes], _zones: Zones) -> tuple[bytes, ...]:
+    return tuple(holders[: chunk.scheme.disks])
+
+
+@_chunk_mutant("counts disks", Zones, "is_durable", _ZONES)
+def _(_: Any, self: Zones, scheme: Any, holders: Any) -> bool:
+    """the writer and the state machine accept a quorum of disks in one zone"""
+    return bool(len(self.by_disk.keys() & holders) >= scheme.write_quorum)
+
+
+@_chunk_mutant(
+    "drops surplus by disks", replica_plan, "place", _ZONES, (replica_plan, "_kept", _keep_first), _APPLIES_ANY
+)
+def _(_: Any, chunk_id: bytes, disks: Any) -> Any:
+    """the steward and the state machine keep enough replicas, in whichever zones"""
+    return sorted(disks, key=lambda disk: -score(chunk_id, disk))
+
+
+@_chunk_mutant("drains into one zone", replica_plan, "_kept", _ZONES, _APPLIES_ANY)
+def _(*arguments: Any) -> Any:
+    """a draining disk gives up the last replica outside a zone"""
+    return _keep_first(*arguments)
 
 
 CHUNK_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is not metadata.simulate]

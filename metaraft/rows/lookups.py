@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
-from metaraft.protocol.model import Bucket, Chunk, ChunkRef, Disk, PartHead, Scheme
+from metaraft.protocol.model import Bucket, Chunk, ChunkRef, Disk, Part, PartHead, Scheme
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.schema import (
     SCHEME_BYTES,
@@ -20,6 +20,7 @@ from metaraft.rows.schema import (
     bucket_key,
     chunk_key,
     name_key,
+    part_key,
     prefix,
     scheme_bytes,
     space_key,
@@ -116,3 +117,14 @@ def chunk_schemes(rows: Reader, space: int) -> list[bytes]:
         schemes.append(row[0][len(start) : size])
         position = successor(row[0][:size])
     return schemes
+
+
+def find_part(rows: Reader, space: int, upload_id: bytes, number: int) -> Part | None:
+    """A part of an upload, in progress or completed, with its references."""
+    row = rows.get(part_key(space, upload_id, number))
+    if row is None:
+        return None
+    head = decode_part_head(row)
+    chunks = rows.get(part_key(space, upload_id, number, Kind.PART_CHUNKS))
+    assert chunks is not None, "a part has a row of references, though it may be empty"
+    return Part(head.size, head.md5, decode_part_chunks(chunks), head.scheme, head.checksums)

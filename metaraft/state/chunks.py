@@ -3,6 +3,8 @@
 These rules decide which replicas may be deleted. The chunk daemons enforce the other half with their `seen` revisions.
 * A new reference to a chunk needs acknowledgements of the same request from W registered disks. No acknowledgement may
   have a `seen` below the horizon. Otherwise the command is refused with PutAgain, and has no effect.
+* From level 3 on, these disks must also survive the loss of a zone (`metaraft.protocol.zones`). So must the holders of
+  the chunks that a copy shares, and the disks that keep a chunk when a surplus replica is dropped.
 * The disks of the request are added to the row's holders. If the chunk is marked as garbage, these disks replace the
   holders instead, because the old holders may already have deleted their replicas. Holders that are not registered are
   dropped (`metaraft.state.disks`).
@@ -34,7 +36,7 @@ import msgspec
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.base import Done
 from metaraft.protocol.commands.chunks import AddHolders, DropHolder, DropSurplus, MarkGarbage, StoredChunk
-from metaraft.protocol.model import COPIES_MAX, Chunk, Part, Replicated, Scheme
+from metaraft.protocol.model import COPIES_MAX, Bucket, Chunk, Part, Replicated, Scheme
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import chunk_schemes
@@ -53,8 +55,14 @@ from metaraft.state.counters import Counters
 ROWS_MAX = 1000
 """References, holders or garbage chunks that one command may change, which bounds the time to apply it."""
 
+SHARED_CHECKED_MAX = 4096
+"""References of a copy whose holders are checked (chosen): 32 GiB in full chunks. S3 copies at most 5 GiB at once."""
+
 _ALWAYS_REVISED_LEVEL = 2
 """From this feature level on, `mark_garbage` always raises the revision."""
+
+_ZONES_LEVEL = 3
+"""From this feature level on, zones count and not only disks."""
 
 _ZERO_HEAD_BYTES = len(zero_key(0, 0, b"", b""))
 _decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
@@ -128,6 +136,8 @@ def _reference(
     if len(acknowledged) < scheme.write_quorum:
         message = f"chunk {chunk_id.hex()} is on {len(acknowledged)} registered disks; {scheme.write_quorum} are needed"
         return Failed("unavailable", "PutAgain", message)
+    if not _is_durable(counters, scheme, acknowledged):
+        return Failed("unavailable", "PutAgain", f"chunk {chunk_id.hex()} was acknowledged in only one zone")
     key = chunk_key(space, key_scheme, chunk_id)
     before = _read(counters, key)
     if before is None:
@@ -137,6 +147,27 @@ def _reference(
     kept = () if before.garbage else _registered(counters, before.holders)
     holders = kept + tuple(disk for disk in acknowledged if disk not in kept)
     return ChunkChange(key, key_scheme, chunk_id, before, Chunk(before.size, before.count + count, None, holders))
+
+
+def _is_durable(counters: Counters, scheme: Scheme, holders: Iterable[bytes]) -> bool:
+    return counters.state.level < _ZONES_LEVEL or counters.zones.is_durable(scheme, holders)
+
+
+def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
+    """The refusal NotDurable if a copy in `bucket` must not share the chunks of these parts, because the loss of one
+    zone would destroy it. The caller then stores the bytes anew.
+
+    Only the first `SHARED_CHECKED_MAX` references are checked, which bounds the time to apply the command.
+    """
+    if counters.state.level < _ZONES_LEVEL or bucket.scheme.disks == 1:
+        return None
+    references = ((scheme_bytes(part.scheme), ref.chunk_id) for part in parts for ref in part.chunks)
+    for scheme, chunk_id in islice(references, SHARED_CHECKED_MAX):
+        chunk = _read(counters, chunk_key(bucket.space, scheme, chunk_id))
+        assert chunk is not None, "a version's chunks have rows"
+        if not counters.zones.survives(chunk.holders):
+            return refused("NotDurable", f"chunk {chunk_id.hex()} of the source would not survive the loss of a zone")
+    return None
 
 
 def check_copy(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
@@ -273,6 +304,8 @@ def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result
         if chunk is None or chunk.garbage or replica.disk_id not in chunk.holders or not replica.kept:
             continue
         if replica.disk_id in replica.kept or not {*replica.kept} <= {*_registered(counters, chunk.holders)}:
+            continue
+        if not _is_durable(counters, command.scheme, replica.kept):
             continue
         holders = tuple(disk for disk in chunk.holders if disk != replica.disk_id)
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))

@@ -8,6 +8,7 @@ import msgspec
 
 from metaraft.protocol.model import Bucket, Disk, Usage
 from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.zones import Zones
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import bucket_row, decode_bucket, disks_of
 from metaraft.rows.schema import (
@@ -54,6 +55,7 @@ class Counters:
         spaces = rows.scan(start, successor(start))
         self.spaces = {int.from_bytes(key[1:], "big"): _decode_space(value) for key, value in spaces}
         self.disks = {disk.disk_id: disk for disk in disks_of(rows)}
+        self.zones = Zones.of(self.disks.values())
         self._changed_spaces: set[int] = set()
         self._usage: dict[tuple[int, int, str], list[int]] = {}
         self._buckets: dict[str, Bucket | None] = {}
@@ -127,6 +129,7 @@ class Counters:
         assert len(disk.disk_id) == DISK_ID_BYTES, "the command checks it"
         self.rows.put(disk_key(disk.disk_id), encode_row(disk))
         self.disks[disk.disk_id] = disk
+        self.zones = Zones.of(self.disks.values())
 
     def registered(self, disk_id: bytes) -> bool:
         """Whether the replicas and acknowledgements of a disk count."""

@@ -8,6 +8,8 @@ Rules:
 * A replaced or deleted version leaves its bucket and the usage counters at once. Its references go to a trash row.
 """
 
+from collections.abc import Iterator
+
 import msgspec
 
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject, SetAcl, SetTags
@@ -16,8 +18,8 @@ from metaraft.protocol.envelope import ObjectAccess, ObjectName, access_of
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, refused
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import is_converting
-from metaraft.state.chunks import ChunkChange, check_copy, check_new, write_references
+from metaraft.rows.lookups import find_part, is_converting
+from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
@@ -120,6 +122,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         return failed
     newest = newest_version(counters, place)
     failed = unmet(command.condition, present(newest), command.key)
+    failed = failed or check_shared(counters, place.bucket, _parts_of(counters, space, source.body))
     if failed is not None:
         return failed
     changes = check_copy(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
@@ -146,6 +149,16 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         share_parts(counters, space, source.body.upload_id, source_bucket, place.bucket)
     converted = source_bucket.scheme == place.bucket.scheme and not is_converting(counters.rows, source_bucket)
     return add_version(counters, place, newest, version, converted=converted)
+
+
+def _parts_of(counters: Counters, space: int, body: Body) -> Iterator[Part]:
+    if isinstance(body, Parts):
+        yield from body.parts
+    elif isinstance(body, Assembled):
+        for number, _ in body.parts:
+            part = find_part(counters.rows, space, body.upload_id, number)
+            assert part is not None, "a completed object has its parts"
+            yield part
 
 
 def source_changed(source: Version, revision: int) -> Failed | None:

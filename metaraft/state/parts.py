@@ -32,7 +32,7 @@ from metaraft.protocol.model import (
 )
 from metaraft.protocol.results import Failed, PartDone, Result, refused
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import decode_part_chunks, decode_part_head
+from metaraft.rows.lookups import decode_part_head, find_part
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
@@ -44,7 +44,7 @@ from metaraft.rows.schema import (
     successor,
     upload_key,
 )
-from metaraft.state.chunks import ChunkChange, check_copy, check_new, write_references
+from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.objects import invalid_part, source_changed
 from metaraft.state.trash import add_trash
@@ -93,16 +93,6 @@ def part_heads(counters: Counters, space: int, upload_id: bytes) -> dict[int, Pa
     return {head.number: head for head in parts}
 
 
-def _part(counters: Counters, space: int, upload_id: bytes, number: int) -> Part | None:
-    row = counters.rows.get(part_key(space, upload_id, number))
-    if row is None:
-        return None
-    head = decode_part_head(row)
-    chunks = counters.rows.get(part_key(space, upload_id, number, Kind.PART_CHUNKS))
-    assert chunks is not None, "a part has a row of references, though it may be empty"
-    return Part(head.size, head.md5, decode_part_chunks(chunks), head.scheme, head.checksums)
-
-
 def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
     """Add a part with data of its own."""
     if bucket.bucket_id != command.bucket_id:
@@ -146,7 +136,9 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
     scheme, chunks = piece
     part = Part(stop - start, command.md5, chunks, scheme, command.checksums)
     assert invalid_part(part) is None, "references cover all bytes of a version"
-    return _store(counters, into, command.number, command.etag, part, check_copy(counters, bucket.space, (part,)))
+    return check_shared(counters, bucket, (part,)) or _store(
+        counters, into, command.number, command.etag, part, check_copy(counters, bucket.space, (part,))
+    )
 
 
 def _target(counters: Counters, bucket: Bucket, command: PutPart | CopyPart) -> OpenUpload | Failed:
@@ -191,7 +183,7 @@ def _parts_within(counters: Counters, space: int, body: Body, start: int, stop: 
         case Assembled(upload_id, numbers):
             for number, size in numbers:
                 if max(position, start) < min(position + size, stop):
-                    stored = _part(counters, space, upload_id, number)
+                    stored = find_part(counters.rows, space, upload_id, number)
                     assert stored is not None, "a completed object has its parts"
                     yield position, stored
                 position += size
@@ -216,7 +208,7 @@ def _store(
     rows, space, upload = counters.rows, into.bucket.space, into.upload
     revision = counters.revise(space)
     write_references(counters, space, changes)
-    replaced = _part(counters, space, upload.upload_id, number)
+    replaced = find_part(counters.rows, space, upload.upload_id, number)
     if replaced is not None:
         add_trash(counters, space, revision, Trash(into.bucket.bucket_id, upload.key, 0, (replaced,)))
     head = PartHead(

@@ -155,12 +155,14 @@ class LocalOperations(Caller):
 
 @asynccontextmanager
 async def running_operations(
-    root: Path, *, nodes: int = 3, limits: Limits = LIMITS, up: bool = True, most_s: float = 60
+    root: Path, *, nodes: int = 3, limits: Limits = LIMITS, up: bool = True, most_s: float = 60, zones: str = ""
 ) -> AsyncGenerator[LocalOperations]:
     """The operations over `nodes` daemons; `up`: whether they run."""
     meta = FakeMetadata()
     running = range(nodes if up else 0)
-    async with running_daemons(root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s) as disks:
+    async with running_daemons(
+        root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s, zones=zones
+    ) as disks:
         found = LocalOperations(disks, meta)
         await found.do.buckets.create("bucket", found.call())
         yield found

@@ -24,8 +24,9 @@ CLUSTER = "test-cluster"
 _numbers = itertools.count()
 
 
-def make_config(root: Path, *, nodes: int = 1, limits: Limits | None = None) -> Config:
-    """A configuration with chunk daemons n1, n2, ... under a folder, and their sockets in one with a short path."""
+def make_config(root: Path, *, nodes: int = 1, limits: Limits | None = None, zones: str = "") -> Config:
+    """A configuration with chunk daemons n1, n2, ... under a folder, and their sockets in one with a short path.
+    `zones` has a letter for the zone of each daemon."""
     sockets = Path(tempfile.gettempdir(), f"ck-{os.getpid()}-{next(_numbers)}")
     return Config(
         format=1,
@@ -37,6 +38,7 @@ def make_config(root: Path, *, nodes: int = 1, limits: Limits | None = None) -> 
                 disk_id=f"{number:032x}",
                 listen=f"unix:{sockets}/n{number}",
                 directory=f"n{number}",
+                zone=zones[number - 1 : number],
             )
             for number in range(1, nodes + 1)
         ),

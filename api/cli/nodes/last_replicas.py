@@ -3,9 +3,12 @@
 A check before the removal cannot rule this out. An upload that began earlier may finish with a replica on that disk
 alone, and the steward may drop a replica that the check found on another disk. So the chunk rows are read again after
 the removal, and also when an interrupted command is repeated.
+
+A disk that still serves is also restored if a chunk would not survive the loss of a zone without it. A lost disk is
+not, because it protects nothing, and its removal starts the repair.
 """
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import batched
 
 from api.cli.nodes.movement import deadline
@@ -14,7 +17,7 @@ from cluster.config import Config
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Scheme, SpaceInfo
-from metaraft.protocol.queries.chunks import GetHolders, ListChunks
+from metaraft.protocol.queries.chunks import GetHolders, ListChunks, ListedChunk
 
 _QUERIED_MAX = 1000
 
@@ -25,16 +28,25 @@ def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
     return [disk.disk_id for disk in removed if disk.disk_id == first or disk.node == node]
 
 
+def has_replica(chunk: ListedChunk) -> bool:
+    """Whether a registered disk has the chunk."""
+    return bool(chunk.holders)
+
+
 async def restore_if_needed(
-    meta: Metadata, config: Config, disks: Iterable[bytes], others: tuple[bytes, ...] = ()
+    meta: Metadata,
+    config: Config,
+    disks: Iterable[bytes],
+    others: tuple[bytes, ...] = (),
+    is_safe: Callable[[ListedChunk], bool] = has_replica,
 ) -> bytes | None:
-    """Restore the first of these removed disks that has the only replica of a chunk. Returns that disk's id, or None.
+    """Restore the first of these removed disks with a replica of a chunk that is not safe. Returns its id, or None.
 
     The restored disk is in the state "draining". `others` is passed to `RemoveDisk`.
     """
     disks = tuple(disks)
     lost_before: set[bytes] = set()
-    while disks and (lost := await _without_replica(meta, config, lost_before)):
+    while disks and (lost := await _unsafe(meta, config, is_safe, lost_before)):
         for disk_id in disks:
             await meta.commit(RemoveDisk(disk_id, restore=True), deadline=deadline(config))
             if await _holds_any(meta, config, disk_id, lost):
@@ -44,15 +56,17 @@ async def restore_if_needed(
     return None
 
 
-async def _without_replica(meta: Metadata, config: Config, but: set[bytes]) -> dict[Scheme, list[bytes]]:
-    """The referenced chunks that no registered disk has, by scheme."""
+async def _unsafe(
+    meta: Metadata, config: Config, is_safe: Callable[[ListedChunk], bool], but: set[bytes]
+) -> dict[Scheme, list[bytes]]:
+    """The referenced chunks that are not safe, by scheme."""
     found: dict[Scheme, list[bytes]] = {}
     cursor: bytes | None = b""
     while cursor is not None:
         async with throttled():
             page = await meta.read(ListChunks(cursor), deadline=deadline(config))
         for chunk in page.chunks:
-            if not chunk.holders and chunk.chunk_id not in but:
+            if not is_safe(chunk) and chunk.chunk_id not in but:
                 found.setdefault(chunk.scheme, []).append(chunk.chunk_id)
         cursor = page.cursor
     return found

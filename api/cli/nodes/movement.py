@@ -12,9 +12,10 @@ from api.steward.repair.throttle import throttled
 from cluster.config import Config
 from cluster.placement import place
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Disk, Replicated
+from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.buckets import ListBuckets
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.zones import ZONES_MIN, Zones
 
 
 class Movement(msgspec.Struct):
@@ -79,6 +80,8 @@ async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, s
     copies, bucket = await copies_needed(meta, config)
     if len(others) < copies:
         return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
+    if copies > 1 and (reason := loses_zone(info, disk)):
+        return reason
     working = {
         state.disk_id: state.status.bytes_free
         for state in nodes.status()
@@ -87,11 +90,32 @@ async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, s
     free = [max(0, working[other] - config.limits.disk_reserve_bytes) for other in others if other in working]
     if sum(free) < size:
         return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
-    quorum = Replicated(copies).write_quorum
-    if disk.disk_id in working and len(free) < quorum:
+    scheme = Replicated(max(1, copies))
+    if disk.disk_id in working and not Zones.of(info.disks).is_durable(scheme, others.keys() & working):
         idle = ", ".join(sorted(name for other, name in others.items() if other not in working))
-        return f"a write to bucket {bucket} needs {quorum} disks, and {len(free)} others work: {idle} take no chunks"
+        needs = f"{scheme.write_quorum} disks, and {len(free)} others work"
+        if len(free) >= scheme.write_quorum:
+            needs = "disks in more than one zone"
+        return f"a write to bucket {bucket} needs {needs}: {idle} take no chunks"
     return None
+
+
+def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
+    """Why a write would no longer survive the loss of a zone once the disk and all drained disks are removed, or None.
+
+    Nothing is lost if each remaining zone has a single disk, because any two disks are then in different zones.
+    """
+    left = Zones.of(
+        each for each in info.disks if each.state == "active" and each.weight and each.disk_id != disk.disk_id
+    )
+    if Zones.of(info.disks).count < ZONES_MIN or disk.zone in left.by_disk.values():
+        return None
+    if left.count >= min(ZONES_MIN, len(left.by_disk)):
+        return None
+    return (
+        f"no other disk of zone {disk.zone} takes chunks, and with fewer than {ZONES_MIN} zones a write may be "
+        "stored in one zone alone"
+    )
 
 
 async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:

@@ -3,7 +3,7 @@
 Rules:
 * The removal is refused if a chunk would lose its last good replica, as in `trilith node replace`. It is also refused
   if a drain of the node would be refused.
-* The disk is restored if a chunk has no other replica after the removal (`api.cli.nodes.last_replicas`).
+* The disk is restored if a chunk turns out to need it after the removal (`api.cli.nodes.last_replicas`).
 * The disk's folder is left unchanged, so `trilith node add` can bring the node back.
 """
 
@@ -16,8 +16,8 @@ import trio
 
 from api.cli.check.consistency import ConsistencyCheck, Report
 from api.cli.nodes.change import find_disk, first_disk
-from api.cli.nodes.last_replicas import removed_disks, restore_if_needed
-from api.cli.nodes.movement import deadline, leaving, why_needed
+from api.cli.nodes.last_replicas import has_replica, removed_disks, restore_if_needed
+from api.cli.nodes.movement import deadline, leaving, loses_zone, why_needed
 from api.cli.nodes.replace import pid_file
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import command, meter, say
@@ -34,6 +34,8 @@ from cluster.process import read_pid
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Disk, SpaceInfo
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.zones import Zones
 
 _POLL_S = 0.05
 
@@ -67,6 +69,8 @@ def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan:
             disk = find_disk(info, name, config)
             removal = DiskRemoval(meta, nodes, config, disk, progress.add)
             await removal.check()
+            if (risk := loses_zone(info, disk)) is not None:
+                say(f"at risk: {risk}")
             if plan:
                 if not removal.chunks:
                     return removal.describe()
@@ -180,10 +184,17 @@ class DiskRemoval:
         """Remove the disk. Raises Refused (DisksChanged; LastCopies if the disk had to be restored)."""
         disk_id = self._disk.disk_id
         others = tuple(other.disk_id for other in self._others)
+        info = await self._nodes.space.read(since=trio.current_time())
+        zones = Zones.of(disk for disk in info.disks if disk.disk_id != disk_id)
+
+        def is_durable(chunk: ListedChunk) -> bool:
+            return zones.is_durable(chunk.scheme, chunk.holders)
+
+        is_safe = is_durable if self._serves else has_replica
         await self._meta.commit(RemoveDisk(disk_id, others), deadline=deadline(self._config))
         if lose_chunks:
             return
-        if await restore_if_needed(self._meta, self._config, [disk_id], others):
+        if await restore_if_needed(self._meta, self._config, [disk_id], others, is_safe):
             raise last_replicas(self._disk.node)
 
 
@@ -191,8 +202,8 @@ def last_replicas(name: str) -> Refused:
     """The error for a disk that had to be restored."""
     return Refused(
         "LastCopies",
-        f"an upload ended meanwhile whose chunks are on {name} alone. It is part of the cluster again, and the steward "
-        "moves them; run this again later, or accept the loss with --lose-chunks",
+        f"an upload ended meanwhile whose chunks are on {name} alone, or on too few other disks. It is part of the "
+        "cluster again, and the steward moves them; run this again later, or accept the loss with --lose-chunks",
     )
 
 

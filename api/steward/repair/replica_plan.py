@@ -8,9 +8,11 @@ Rules:
 * While a chunk has fewer replicas than its bucket requires, missing ones are made, and none is dropped.
 * Otherwise replicas move. First they are made on the disks where they belong. When all those disks have one, the
   replicas on other disks are surplus. No replica belongs on a draining disk, so all its replicas move.
+* Replicas are dropped only if the others keep the chunk durable (`metaraft.protocol.zones`). If all eligible disks are
+  in one zone, a replica in another zone stays where it is, even on a draining disk.
 """
 
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Iterable, Set
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Self
@@ -21,6 +23,7 @@ from api.data.space import is_absent
 from cluster.placement import place
 from metaraft.protocol.model import Disk
 from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.zones import Zones
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,7 +31,7 @@ class DiskSet:
     """The disks in use. `identity` changes with everything that decides where replicas belong."""
 
     places: tuple[Disk, ...]
-    zones: Mapping[bytes, str]
+    zones: Zones
     absent: frozenset[bytes]
     draining: frozenset[bytes]
     identity: bytes
@@ -41,7 +44,7 @@ class DiskSet:
         facts = [(disk.disk_id, disk.seat, disk.zone, disk.weight, disk.state, disk.disk_id in absent) for disk in used]
         return cls(
             places=tuple(disk for disk in used if disk.state == "active" and disk.disk_id not in absent),
-            zones={disk.disk_id: disk.zone for disk in used},
+            zones=Zones.of(used),
             absent=absent,
             draining=frozenset(disk.disk_id for disk in used if disk.state == "draining"),
             identity=blake2b(msgspec.msgpack.encode(facts), digest_size=8).digest(),
@@ -73,17 +76,39 @@ def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: S
     """Plan the replicas of a chunk. The disks in `there` have the chunk; those in `able` can take a replica."""
     wanted = chunk.scheme.disks
     counting = frozenset(there - disks.absent)
-    order = [disk.disk_id for disk in place(chunk.chunk_id, disks.places)]
+    eligible = [disk for disk in disks.places if disk.disk_id in counting or disk.disk_id in able]
+    order = [disk.disk_id for disk in place(chunk.chunk_id, eligible)]
     if len(counting) < wanted:
-        near = {disks.zones.get(disk_id) for disk_id in counting}
-        free = [disk_id for disk_id in order if disk_id in able and disk_id not in there]
-        free.sort(key=lambda disk_id: (disk_id not in chunk.holders, disks.zones[disk_id] in near))
+        free = _for_restoring(chunk, counting, [disk_id for disk_id in order if disk_id not in there], disks.zones)
         missing = wanted - len(counting)
-        return ReplicaPlan(lacking=missing, missing=min(missing, len(free)), targets=tuple(free))
-    home = [disk_id for disk_id in order if disk_id in counting or disk_id in able][:wanted]
+        return ReplicaPlan(lacking=missing, missing=min(missing, len(free)), targets=free)
+    home = order[:wanted]
     targets = tuple(disk_id for disk_id in home if disk_id not in counting)
     if targets:
         return ReplicaPlan(missing=len(targets), targets=targets)
-    kept = (home + sorted(counting.difference(home)))[:wanted]
+    kept = _kept(chunk, home + sorted(counting.difference(home)), disks.zones)
+    if kept is None:
+        return ReplicaPlan()
     gone = frozenset(chunk.holders).difference(there)  # holders whose replica is lost or in quarantine
-    return ReplicaPlan(surplus=tuple(sorted((counting | gone).difference(kept))), kept=tuple(kept))
+    return ReplicaPlan(surplus=tuple(sorted((counting | gone).difference(kept))), kept=kept)
+
+
+def _for_restoring(chunk: ListedChunk, counting: Set[bytes], free: list[bytes], zones: Zones) -> tuple[bytes, ...]:
+    """Sort the disks for missing replicas: first holders that have lost theirs, then disks in other zones. Other zones
+    come first of all while the chunk would not survive the loss of one."""
+    near = {zones.by_disk.get(disk_id) for disk_id in counting}
+    at_risk = not zones.survives(counting)
+
+    def rank(disk_id: bytes) -> tuple[bool, bool, bool]:
+        is_near = zones.by_disk[disk_id] in near
+        return is_near and at_risk, disk_id not in chunk.holders, is_near
+
+    return tuple(sorted(free, key=rank))
+
+
+def _kept(chunk: ListedChunk, holders: list[bytes], zones: Zones) -> tuple[bytes, ...] | None:
+    """As many of the first holders as the scheme has replicas, and one more if the chunk is not durable without it.
+    None if no choice is durable."""
+    first, others = tuple(holders[: chunk.scheme.disks]), holders[chunk.scheme.disks :]
+    choices = (first, *((*first, other) for other in others))
+    return next((kept for kept in choices if zones.is_durable(chunk.scheme, kept)), None)

@@ -55,13 +55,15 @@ class Work:
     """The result of work on some chunks.
 
     `made` and `dropped` count replicas. `lost` counts the chunks left without a replica, and `short` those left with
-    too few. `failed` has the ids of the short chunks that a disk could have taken.
+    too few. `failed` has the ids of the short chunks that a disk could have taken. `crowded` counts the chunks
+    with replicas in the same zone, of which one could move to another zone.
     """
 
     made: int = 0
     dropped: int = 0
     lost: int = 0
     short: int = 0
+    crowded: int = 0
     failed: list[bytes] = field(default_factory=list)
 
 
@@ -122,6 +124,8 @@ class Replicas:
         lacking = [(one, plan) for one, plan in zip(located, plans, strict=True) if plan.lacking]
         work = await self._make(lacking)
         work.lost = sum(not one.there for one in located)
+        movable = [one for one, plan in zip(located, plans, strict=True) if plan.missing and not plan.lacking]
+        work.crowded = sum(disks.zones.is_crowded(one.chunk.scheme, one.there) for one in movable)
         tried = [one for one, _ in lacking]
         for one, plan in zip(tried, self.plan(tried, disks), strict=True):
             work.short += plan.lacking > 0

@@ -23,7 +23,8 @@ type Restore = Callable[[Sequence[bytes]], Awaitable[Work]]
 async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_left: Callable[[], object]) -> bool:
     """Restore the chunks in one page of each daemon's reports, and return whether more reports wait.
 
-    `on_left` is called if a chunk still has too few replicas. Raises what `restore` raises.
+    `on_left` is called if a chunk still has too few replicas, or has one that should move to another zone. Raises what
+    `restore` raises.
     """
     reporting = {state.disk_id for state in nodes.status() if state.status is not None and state.status.short}
     waiting = False
@@ -43,13 +44,13 @@ async def restore_short(nodes: Nodes, timings: Timings, restore: Restore, on_lef
 
 
 async def _restore_all(chunk_ids: Sequence[bytes], timings: Timings, restore: Restore) -> bool:
-    """Restore the chunks, with retries. Returns whether all of them have enough replicas afterwards."""
+    """Restore the chunks, with retries. Returns whether nothing is left to do for them."""
     work = await restore(chunk_ids)
-    without_disk = 0
+    crowded, without_disk = work.crowded, 0
     for _ in range(TRIES - 1):
         if not work.failed:
             break
         without_disk += work.short - len(work.failed)
         await trio.sleep(timings.reconnect_s)
         work = await restore(work.failed)
-    return not (work.short or without_disk)
+    return not (work.short or without_disk or crowded)

@@ -22,7 +22,8 @@ BUCKETS = {"two": 2, "three": 3, ARCHIVE: 3}
 CLIENTS = 14
 """Clients of each API process."""
 
-ZONES = 4
+ZONES = 3
+"""So few that most zones have several disks, and that a removal can leave only two."""
 
 
 class Cluster:
@@ -32,7 +33,7 @@ class Cluster:
         self.world = world
         self.checker = InvariantChecker(world)
         self.damage = Damage(self.checker)
-        self.state = State(world, lambda keys: self.checker.on_change(self.state.rows, keys))
+        self.state = State(world, lambda keys, command: self.checker.on_change(self.state.rows, keys, command))
         self.daemons: dict[str, Daemon] = {}
         self.apis = [Process(world, f"api{number}") for number in (1, 2)]
         self.stewards = [Process(world, f"steward{number}") for number in (1, 2)]

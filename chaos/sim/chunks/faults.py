@@ -23,9 +23,11 @@ class Faults:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
+        self._zone_returns = 0.0
         kinds: list[Callable[[], object]] = [
             self._restart_daemons,
             self._stop_daemon,
+            self._cut_off_zone,
             self._pause_daemon,
             self._disconnect,
             self._fail_disk,
@@ -89,6 +91,17 @@ class Faults:
     def _disconnect(self) -> None:
         process = self._world.random.choice([*self._cluster.apis, *self._cluster.stewards])
         process.disconnect(self._daemon().name, self._until(8))
+
+    def _cut_off_zone(self) -> None:
+        """Cut off the daemons of one zone at a time: sometimes until their replicas are made elsewhere."""
+        if self._zone_returns > trio.current_time():
+            return
+        disks = self._cluster.checker.registered.values()
+        zone, until = self._world.random.choice([*disks]).zone, self._until(1.5 * TIMINGS.absent_after_s)
+        self._zone_returns = until
+        for process in (*self._cluster.apis, *self._cluster.stewards):
+            for name in [disk.node for disk in disks if disk.zone == zone]:
+                process.disconnect(name, until)
 
     def _fail_disk(self) -> None:
         """The disk takes no writes until its daemon is restarted."""

@@ -2,6 +2,8 @@
 
 * A disk that the metadata names for a referenced chunk has the chunk, unless an injected fault destroyed that replica.
 * Each referenced chunk has a good replica, and loses a holder only if the disk was removed or enough others are left.
+* With three zones or more, a chunk has holders in two zones when a client's command references it, and after it has
+  lost a holder that is still in use.
 * The reference count of a chunk is the number of references to it.
 
 When all faults have ended, everything must settle: each chunk is on the disks where placement wants it, with good
@@ -16,6 +18,9 @@ import msgspec
 from chaos.sim.chunks.daemon import Disk
 from chaos.sim.chunks.world import World
 from cluster.placement import place
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.objects import CopyObject, PutObject
+from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import Chunk, ChunkRef, DeleteMarker, Part, Parts, Usage, Version
 from metaraft.protocol.model import Disk as DiskRow
 from metaraft.rows.lookups import decode_chunk, decode_part_chunks, decode_part_head, disks_of
@@ -51,8 +56,8 @@ class InvariantChecker:
         self.rows: dict[bytes, dict[bytes, Chunk]] = {}
         """Chunk rows by chunk id and scheme."""
 
-    def on_change(self, rows: MemoryRows, keys: Iterable[bytes]) -> None:
-        """Rows of chunks or disks were changed."""
+    def on_change(self, rows: MemoryRows, keys: Iterable[bytes], command: AnyCommand) -> None:
+        """A command has changed rows of chunks or disks."""
         for key in keys:
             if key[0] == Kind.DISK:
                 self._disks_changed(rows)
@@ -68,6 +73,8 @@ class InvariantChecker:
             schemes[scheme] = chunk
             if chunk.count:
                 self._check(chunk_id, chunk)
+                if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):
+                    self._check_zones(chunk_id, chunk, "acknowledged")
                 if before is not None and before.count and before.holders != chunk.holders:
                     self._check_dropped(chunk_id, parse_scheme(scheme).disks, before, chunk)
 
@@ -115,6 +122,13 @@ class InvariantChecker:
         dropped = self.registered.keys() & set(before.holders).difference(after.holders)
         if dropped and len(self.registered.keys() & set(after.holders)) < copies:
             self._world.fail("holders", f"{chunk_id.hex()[:8]} is needed on {_short(dropped)}: {before}, {after}")
+        if dropped:
+            self._check_zones(chunk_id, after, "left")
+
+    def _check_zones(self, chunk_id: bytes, chunk: Chunk, how: str) -> None:
+        held = {disk.zone for disk in self.registered.values() if disk.disk_id in chunk.holders}
+        if len(held) < 2 and len({disk.zone for disk in self.registered.values()}) >= 3:
+            self._world.fail("zones", f"{chunk_id.hex()[:8]} was {how} in {', '.join(held)} alone: {chunk}")
 
     def good_on(self, chunk_id: bytes) -> list[bytes]:
         """The disks with a good replica."""

@@ -46,9 +46,9 @@ class WatchedRows(MemoryRows):
 
 
 class State:
-    """The metadata. `on_change` is called with the keys of the rows of chunks and disks that a command has changed."""
+    """The metadata. `on_change` gets the keys of the changed rows of chunks and disks, and the command."""
 
-    def __init__(self, world: World, on_change: Callable[[list[bytes]], None]) -> None:
+    def __init__(self, world: World, on_change: Callable[[list[bytes], AnyCommand], None]) -> None:
         self.rows = WatchedRows()
         initialize(self.rows, LEVEL)
         self.available_from = -math.inf
@@ -56,13 +56,13 @@ class State:
         self._world = world
         self._on_change = on_change
 
-    def apply(self, envelope: bytes) -> Result:
-        """Apply one command."""
+    def apply(self, command: AnyCommand, envelope: bytes) -> Result:
+        """Apply one command, which is encoded in `envelope`."""
         encoded = self._machine.apply(_encode(Batch(self._world.now_ms, (msgspec.Raw(envelope),))))
         self._machine.flush()
         if self.rows.changed:
             changed, self.rows.changed = [*self.rows.changed], {}
-            self._on_change(changed)
+            self._on_change(changed, command)
         return _decode_result.decode(encoded[0])
 
     def answer(self, query: AnyQuery) -> QueryResult:
@@ -117,16 +117,16 @@ class MetadataClient:
             await self._wait(arrives, deadline)
         except trio.Cancelled:
             if world.disturbed(0.5):
-                world.arrive_late(arrives, lambda: state.apply(envelope))
+                world.arrive_late(arrives, lambda: state.apply(known, envelope))
             raise
         if world.disturbed(0.01):
             fate = world.random.random()
             if fate < 0.3:
-                state.apply(envelope)
+                state.apply(known, envelope)
             elif fate < 0.8:
-                world.arrive_late(arrives + 3 * world.random.random(), lambda: state.apply(envelope))
+                world.arrive_late(arrives + 3 * world.random.random(), lambda: state.apply(known, envelope))
             raise OutcomeUnknown("OutcomeUnknown", "the command may have been applied")
-        result = state.apply(envelope)
+        result = state.apply(known, envelope)
         if world.disturbed(0.05):
             await self._world.clock.sleep(world.delay())
         await self._process.resumed()

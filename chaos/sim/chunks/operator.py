@@ -11,7 +11,7 @@ from api.cli.nodes.change import find_disk
 from api.cli.nodes.remove import DiskRemoval
 from api.cli.nodes.replace import make_plan, take_into_use
 from api.data.space import disks_in_use
-from chaos.sim.chunks.cluster import BUCKETS, Cluster
+from chaos.sim.chunks.cluster import BUCKETS, ZONES, Cluster
 from chaos.sim.chunks.world import TIMINGS, Process
 from cluster.config import ChunkdConfig
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -56,6 +56,7 @@ class Operator:
             self._replace_disk,
             self._replace_disk,
             self._change_weight,
+            self._change_zone,
         ]
         while self._world.is_faulty:
             await trio.sleep(10 * self._world.random.random())
@@ -86,11 +87,9 @@ class Operator:
 
     async def _remove_node(self) -> None:
         """Drain a node, and remove it when it has no chunks left."""
-        space = await self._space()
-        active = [disk for disk in disks_in_use(space) if disk.state == "active" and disk.weight]
-        if len(active) <= ACTIVE_MIN:
+        disk = await self._dispensable(ACTIVE_MIN)
+        if disk is None:
             return
-        disk = self._world.random.choice(active)
         await self._insist(lambda: self._commit(ChangeDisk(disk.disk_id, state="draining")))
         await self._insist(lambda: self._remove(disk.node))
         daemon = self._cluster.daemons[disk.node]
@@ -108,6 +107,18 @@ class Operator:
     async def _change_weight(self) -> None:
         disk = self._world.random.choice(disks_in_use(await self._space()))
         await self._commit(ChangeDisk(disk.disk_id, weight=self._world.random.choice((50, 100, 200))))
+
+    async def _change_zone(self) -> None:
+        disk = await self._dispensable(0)
+        if disk is not None:
+            change = ChangeDisk(disk.disk_id, zone=f"zone{self._world.random.randrange(ZONES)}")
+            await self._insist(lambda: self._commit(change))
+
+    async def _dispensable(self, others_min: int) -> Disk | None:
+        """A random disk that takes chunks, if enough other disks do so, and in more than one zone."""
+        active = [disk for disk in disks_in_use(await self._space()) if disk.state == "active" and disk.weight]
+        disk = active.pop(self._world.random.randrange(len(active)))
+        return disk if len(active) >= others_min and len({other.zone for other in active}) > 1 else None
 
     async def _change_copies(self) -> None:
         name = self._world.random.choice(tuple(BUCKETS))

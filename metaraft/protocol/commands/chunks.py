@@ -44,8 +44,8 @@ class SurplusReplica(msgspec.Struct, frozen=True, array_like=True):
 
 class DropSurplus(Command[Done], frozen=True, tag="drop_surplus"):
     """Remove disks from the holders of chunks. A disk is removed only if all the `kept` disks of its entry are still
-    registered holders. The removed replicas are later deleted as orphans. Refused: BadCommand, InvalidScheme,
-    StaleSteward."""
+    registered holders, and from level 3 on only if they keep the chunk durable (`metaraft.protocol.zones`). The removed
+    replicas are later deleted as orphans. Refused: BadCommand, InvalidScheme, StaleSteward."""
 
     scheme: Scheme
     replicas: tuple[SurplusReplica, ...]

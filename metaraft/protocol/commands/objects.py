@@ -34,7 +34,7 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
 
     Refused: NoSuchBucket (also if the bucket of that name has another id than `bucket_id`), PreconditionFailed,
     InvalidKey, InvalidOwner, BadAcl, BadBody (sizes or acknowledgements do not match the references). Unavailable:
-    PutAgain (an acknowledgement is below the horizon, or fewer than W registered disks have acknowledged a chunk).
+    PutAgain (an acknowledgement is below the horizon, or the disks that acknowledged a chunk are not durable).
     """
 
     bucket: str
@@ -70,7 +70,8 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
 
     `source_revision` is the revision of the source that the caller has read. If the source has another revision at the
     commit, the copy fails with SourceChanged (unavailable). Refused: NoSuchBucket, NoSuchKey, NoSuchVersion,
-    PreconditionFailed, InvalidKey, InvalidOwner, BadAcl, VersionIsDeleteMarker.
+    PreconditionFailed, InvalidKey, InvalidOwner, BadAcl, VersionIsDeleteMarker; NotDurable if the source's chunks would
+    not survive the loss of a zone.
     """
 
     source_bucket: str

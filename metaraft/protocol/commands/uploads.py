@@ -52,8 +52,9 @@ class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
 
     The source must still have the revision `source_revision`; otherwise the command fails with SourceChanged
     (unavailable). BadBody means that the source is stored in its row (Inline), or that the range has chunks of two
-    schemes. The caller must then upload the bytes with PutPart. Refused: NoSuchBucket, NoSuchKey, NoSuchVersion,
-    VersionIsDeleteMarker, NoSuchUpload, BadPartNumber, BadBody.
+    schemes. NotDurable means that its chunks would not survive the loss of a zone. In both cases the caller must upload
+    the bytes with PutPart. Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, VersionIsDeleteMarker, NoSuchUpload,
+    BadPartNumber, BadBody, NotDurable.
     """
 
     bucket: str

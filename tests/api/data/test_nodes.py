@@ -13,7 +13,7 @@ from api.data.nodes import LatencyEstimate
 from chunkd.protocol import slow_detector
 from cluster.config import address
 from cluster.errors import Unavailable
-from metaraft.protocol.model import Disk
+from metaraft.protocol.model import Disk, Replicated
 from tests.api.chunk_daemons import ChunkDaemons, all_returned, running_daemons
 from tests.api.whole_cluster import running_cluster
 from tests.polling import PATIENCE_S, until
@@ -51,8 +51,8 @@ async def test_the_metadata_wins_over_the_configuration_of_a_disk(tmp_path: Path
         info = await w.nodes.space.read(since=trio.current_time())
         order = w.nodes.for_put(bytes(32), info)
         assert {node.name for node in order} == {"n1", "n3"}
-        assert w.nodes.too_few(info, 2) is None
-        assert w.nodes.too_few(info, 3) is not None
+        assert w.nodes.too_few(info, Replicated(3)) is None
+        assert w.nodes.too_few(info, Replicated(5)) is not None
         assert w.meta.disks[client.disk_id] == draining
 
 

@@ -112,11 +112,11 @@ async def test_inline_bytes_and_empty_ranges_become_parts(tmp_path: Path) -> Non
 
 async def test_a_range_over_two_schemes_is_copied_as_bytes(tmp_path: Path) -> None:
     async with running_operations(tmp_path) as o:
-        await o.do.buckets.create("single", o.call(), Replicated(1))
+        await o.do.buckets.create("double", o.call(), Replicated(2))
         data = random_bytes(20_000)
-        await o.put("source", data, "single")
+        await o.put("source", data, "double")
         upload = await o.begin("mixed")
-        first = await copy_part(o, Source("single", "source"), Span(0, 20_000), upload, 1)
+        first = await copy_part(o, Source("double", "source"), Span(0, 20_000), upload, 1)
         own = random_bytes(20_000)
         await o.complete(upload, NamedPart(1, first.etag), await o.part(upload, 2, own))
         chunks = o.chunks_on_disks()

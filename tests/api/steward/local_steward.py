@@ -63,10 +63,10 @@ class Steward:
 
 
 @asynccontextmanager
-async def steward(root: Path, nodes: int = 3) -> AsyncGenerator[tuple[LocalOperations, Steward]]:
+async def steward(root: Path, nodes: int = 3, zones: str = "") -> AsyncGenerator[tuple[LocalOperations, Steward]]:
     """Operations over some daemons, and the steward of epoch 1."""
     skip_idle_time()  # the polls of daemons, and the pauses of the throttle
-    async with running_operations(root, nodes=nodes) as o:
+    async with running_operations(root, nodes=nodes, zones=zones) as o:
         await introduced(o)
         yield o, Steward(o, await acquire_lease(o, "s"))
 

@@ -192,7 +192,7 @@ def test_level_1_accepts_only_the_scheme_of_the_bucket() -> None:
 def test_copies_between_buckets_get_the_scheme_of_their_bucket() -> None:
     metadata = with_bucket(disks=3)
     metadata.do(CreateBucket("c", "o", ONE))
-    made(metadata, put_chunks("k", ["x"], acks(1), bucket="c", bucket_id=2, scheme=ONE))
+    made(metadata, put_chunks("k", ["x"], acks(1, 2), bucket="c", bucket_id=2, scheme=ONE))
     made(metadata, CopyObject("c", "k", "b", "k"))
     assert is_converting(metadata)
     assert not is_converting(metadata, "c")

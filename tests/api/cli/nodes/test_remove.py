@@ -15,7 +15,7 @@ from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.local_operations import LocalOperations, running_operations
-from tests.api.steward.local_steward import rows, stop_daemon, stored
+from tests.api.steward.local_steward import once, rows, stop_daemon, stored
 from tests.polling import until
 
 
@@ -164,3 +164,30 @@ async def test_a_node_is_needed_while_too_few_others_work(tmp_path: Path) -> Non
         await stop_daemon(o, 2)
         assert await why("n1") == "a write to bucket bucket needs 2 disks, and 1 others work: n3, n4 take no chunks"
         assert await why("n3") is None
+
+
+async def test_a_node_is_needed_as_the_third_zone_or_as_the_second_that_works(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=5, zones="aabbc") as o:
+        disks = {disk.node: disk for disk in await disks_of(o)}
+
+        async def why(name: str) -> str:
+            return await why_needed(o.meta, o.disks.nodes, o.disks.config, disks[name], 0) or ""
+
+        await o.disks.nodes.wait_answered()
+        assert await why("n3") == ""
+        assert "no other disk of zone c takes chunks" in await why("n5")
+        await stop_daemon(o, 3)
+        await stop_daemon(o, 4)
+        assert await why("n3") == "a write to bucket bucket needs disks in more than one zone: n4, n5 take no chunks"
+
+
+async def test_a_disk_returns_if_an_upload_that_ended_meanwhile_has_no_other_second_zone(tmp_path: Path) -> None:
+    async with running_operations(tmp_path, nodes=5, zones="aabbc") as o:
+        await stop_daemon(o, 3)
+        await stop_daemon(o, 4)
+        await o.disks.nodes.wait_answered("n3")
+        made = await removal(o, 2)
+        o.meta.before = once(RemoveDisk, lambda: stored(o, "late"))
+        with pytest.raises(Refused, match="an upload ended meanwhile"):
+            await made.run(lose_chunks=False)
+        assert {disk.node for disk in await disks_of(o) if disk.state == "draining"} == {"n3"}

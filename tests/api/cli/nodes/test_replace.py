@@ -9,7 +9,7 @@ from api.cli.check.consistency import Report
 from api.cli.nodes.last_replicas import removed_disks
 from api.cli.nodes.replace import Plan, refuse_last_replicas, take_into_use
 from cluster.errors import Refused
-from metaraft.protocol.commands.chunks import Ack, AddHolders, DropSurplus, StoredChunk, SurplusReplica
+from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, StoredChunk
 from metaraft.protocol.model import Replicated
 from tests.api.cli.nodes.test_remove import disks_of, leave_on, space_of
 from tests.api.local_operations import LocalOperations
@@ -36,8 +36,8 @@ async def test_a_replaced_disk_counts_again_if_it_has_the_last_replica(tmp_path:
         await name_holder(o, chunk, other.disk_id)
         plan = Plan(old, None, Report(), (other.disk_id,))  # the check has found the chunk on the other disk
 
-        surplus = SurplusReplica(bytes.fromhex(chunk), other.disk_id, (old.disk_id,))
-        await o.meta.commit(DropSurplus(Replicated(3), (surplus,), s.epoch), deadline=trio.current_time() + 5)
+        drop = DropHolder(Replicated(3), bytes.fromhex(chunk), other.disk_id, epoch=s.epoch)
+        await o.meta.commit(drop, deadline=trio.current_time() + 5)
         for _ in range(2):
             with pytest.raises(Refused, match=f"only the old disk of n1, {old.disk_id.hex()}") as raised:
                 await take_into_use(o.meta, o.disks.config, node, NEW, plan, lose_chunks=False)

@@ -148,3 +148,26 @@ def test_the_identity_changes_with_what_decides_the_places() -> None:
     assert disks_of(msgspec.structs.replace(FIVE[0], down_since_ms=HOUR_MS - 1), *FIVE[1:]).identity == known
     for changes in ({"weight": 1}, {"zone": "z"}, {"state": "draining"}, {"down_since_ms": 1}, {"state": "removed"}):
         assert disks_of(msgspec.structs.replace(FIVE[0], **changes), *FIVE[1:]).identity != known
+
+
+HOSTS = [disk("a", "1"), disk("b", "1"), disk("c", "2"), disk("d", "2"), disk("e", "3")]
+
+
+def test_a_replica_does_not_leave_its_zone_because_another_disk_there_is_full() -> None:
+    for number in range(30):
+        found = plan(chunk(number, *"abd", copies=2), "abd", disks_of(*HOSTS), able="ab")
+        assert (found.missing, len(found.kept)) == (0, 2)
+        assert b"d" in found.kept
+
+
+@pytest.mark.parametrize("leaving", [{"state": "draining"}, {"weight": 0}])
+def test_the_last_replica_outside_a_zone_stays_until_another_zone_has_one(leaving: dict[str, object]) -> None:
+    disks = disks_of(*HOSTS[:2], disk("c", "2", **leaving), HOSTS[4])
+    assert not plan(chunk(1, *"abc", copies=2), "abc", disks, able="ab").to_do
+    assert names(plan(chunk(1, *"abc", copies=2), "abc", disks).targets) == "e"
+    assert b"c" in plan(chunk(1, *"abce", copies=2), "abce", disks).surplus
+
+
+def test_the_second_replica_is_restored_in_another_zone_than_the_first() -> None:
+    for number in range(30):
+        assert names(plan(chunk(number, *"ab", copies=2), "a", disks_of(*HOSTS)).targets)[0] in "cde"

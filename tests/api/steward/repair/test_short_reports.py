@@ -22,7 +22,9 @@ from tests.seeded import random_bytes
 
 
 @asynccontextmanager
-async def repairing(root: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerator[tuple[LocalOperations, list[int]]]:
+async def repairing(
+    root: Path, monkeypatch: pytest.MonkeyPatch, **shape: Any
+) -> AsyncGenerator[tuple[LocalOperations, list[int]]]:
     """A store whose steward has done its first count, and the results of further counts."""
     for name, value in {"SETTLE_S": 0.0, "POLL_S": 0.02, "PAUSE_S": 3600.0}.items():
         monkeypatch.setattr(reconciler, name, value)
@@ -32,7 +34,7 @@ async def repairing(root: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncGenerat
         if isinstance(command, CountUnderReplicated):
             counts.append(command.chunks)
 
-    async with steward(root) as (o, s), trio.open_nursery() as nursery:
+    async with steward(root, **shape) as (o, s), trio.open_nursery() as nursery:
         o.meta.after = note
         nursery.start_soon(
             run_jobs, Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).jobs(s.epoch), o.disks.config.timings
@@ -123,3 +125,11 @@ async def test_chunks_without_a_disk_are_counted_and_restored_when_the_daemon_re
         await o.disks.start(0)
         await settled(o)
         await until(lambda: not counts[-1])
+
+
+async def test_a_replica_moves_to_the_zone_whose_put_failed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async with repairing(tmp_path, monkeypatch, nodes=4, zones="aabc") as (o, _):
+        monkeypatch.setattr(o.disks.clients[3], "put", refuse)
+        await o.put("k", random_bytes(DATA_BYTES))
+        others = {client.disk_id for client in o.disks.clients[2:]}
+        await until(lambda: all(len(row.holders) == 3 and others < {*row.holders} for row in rows(o).values()))

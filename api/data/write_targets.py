@@ -1,0 +1,46 @@
+"""Chooses the disks for a new chunk, and says why there are too few. Pure.
+
+Rules:
+* Each replica goes to a zone with the fewest replicas of the chunk so far. That holds also for a replica that takes the
+  place of a failed one.
+* Failing disks come last, as long as the chunk can become durable (`metaraft.protocol.zones`) without them.
+"""
+
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence, Set
+
+from cluster.errors import Unavailable
+from metaraft.protocol.model import Scheme
+from metaraft.protocol.zones import Zones
+
+
+def next_target(
+    zones: Zones, scheme: Scheme, chosen: Collection[bytes], candidates: Sequence[bytes], failing: Set[bytes]
+) -> bytes:
+    """The disk for the next replica. `chosen` have a replica or are receiving one; of equal `candidates` the first
+    wins."""
+    if failing:
+        reliable = [disk_id for disk_id in candidates if disk_id not in failing]
+        if reliable and zones.is_durable(scheme, {*chosen, *reliable} - failing):
+            candidates = reliable
+    used = [zones.by_disk[disk_id] for disk_id in chosen]
+    return min(candidates, key=lambda disk_id: used.count(zones.by_disk[disk_id]))
+
+
+def too_few(zones: Zones, scheme: Scheme, states: Mapping[bytes, str]) -> Unavailable | None:
+    """Why no chunk can become durable, or None. `states` has the state of each disk that is up and gets chunks."""
+    ok = [disk_id for disk_id, state in states.items() if state == "ok"]
+    if zones.is_durable(scheme, ok):
+        return None
+    full = [disk_id for disk_id, state in states.items() if state == "full"]
+    counts = sorted(Counter(states.values()).items())
+    bad = ", ".join(f"{count} {state.replace('_', '-')}" for state, count in counts if state != "ok")
+    text = f"{len(states)} disks are up{bad and f', of them {bad}'}; a write needs {scheme.write_quorum}"
+    if len(ok) >= scheme.write_quorum:
+        text += f" in more than one zone, and only zone {zones.by_disk[ok[0]]} takes chunks"
+    return refusal(text, with_space=zones.is_durable(scheme, ok + full))
+
+
+def refusal(text: str, *, with_space: bool) -> Unavailable:
+    """NoSpace if the write would succeed `with_space` on the full disks, and otherwise TooFewDisks."""
+    return Unavailable("NoSpace" if with_space else "TooFewDisks", text, retry_after_s=1.0)
