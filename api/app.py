@@ -190,7 +190,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
     metrics = Metrics(config, name, meta, status, siblings)
     blueprints = [
-        access_blueprint(parts.access.authorizer, parts.access, meta),
+        access_blueprint(parts.access, meta, config.oidc),
         metrics_blueprint(metrics),
         status_blueprint(status),
         users_blueprint(Users(meta, keyring, parts.sealer, root.access_key), meta, config.limits),

@@ -16,7 +16,7 @@ from api.access.authorizer import Authorizer, Check
 from api.access.call import Call
 from api.access.identities import identity_of
 from api.access.keyring import ACCESS_KEY, Keyring
-from api.access.policies.document import parse
+from api.access.new_policies import parse_new
 from api.access.principal import Context
 from api.access.rights import Grant, Right, Rights, policy_of
 from api.operations.commits import commit, read
@@ -119,7 +119,7 @@ class Users:
             raise Refused("InvalidArgument", reason)
         if user.canonical_id == self._root:
             raise Refused("UserExists", f"the canonical id {user.canonical_id!r} belongs to another user")
-        key, row = self._key(new.key, new.name)
+        key, row = await self._key(new.key, new.name)
         commit_key = call.commit_key("AddUser", "", new.name, (user, self._content(key, row)))
         await commit(self._meta, AddUser(user, row), call, commit_key)
         if document:  # the user has no rights until this commit
@@ -163,7 +163,7 @@ class Users:
         """Add a key to a user. Raises Refused (InvalidArgument, NoSuchUser, KeyExists, TooManyKeys, NoSuchBucket,
         MalformedPolicy)."""
         _check_may_exist(name)
-        key, row = self._key(new, name)
+        key, row = await self._key(new, name)
         if new.rights is not None:
             await self._owners(new.rights.buckets, call)  # refuse a misspelt bucket now, not at the key's first use
         commit_key = call.commit_key("AddAccessKey", "", name, self._content(key, row))
@@ -245,7 +245,7 @@ class Users:
             owners[name] = (await read(self._meta, GetBucket(name), call)).bucket.owner
         return owners
 
-    def _key(self, new: NewKey, user: str) -> tuple[Credentials, AccessKey]:
+    async def _key(self, new: NewKey, user: str) -> tuple[Credentials, AccessKey]:
         generated = random_credentials()
         key = Credentials(
             generated.access_key if new.access_key is None else new.access_key,
@@ -262,7 +262,7 @@ class Users:
             self._sealer.seal(key.secret_key, key.access_key),
             expires_ms=new.expires_ms,
             description=new.description,
-            policy=_policy(new),
+            policy=await _policy(self._meta, new),
         )
         return key, row
 
@@ -274,11 +274,11 @@ class Users:
         return key.access_key, self._sealer.mark(key.secret_key), row.expires_ms, row.description, row.policy
 
 
-def _policy(new: NewKey) -> str:
+async def _policy(meta: AccessMetadata, new: NewKey) -> str:
     """The policy of a key, empty for none. Raises Refused (MalformedPolicy, InvalidArgument)."""
     if new.rights is not None:
         return _document(new.rights, POLICY_CHARACTERS_MAX)
-    return parse(new.policy, "identity").text if new.policy else ""
+    return (await parse_new(meta, new.policy, "identity")).text if new.policy else ""
 
 
 def _document(rights: Rights, characters_max: int) -> str:

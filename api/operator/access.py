@@ -1,6 +1,6 @@
 """Checks policies and explains decisions, on the operator port. Needs the root key:
 
-    POST /access/check?bucket=                      200 {"statements": 2}, or why the policy in the body is refused
+    POST /access/check?bucket=&kind=                 200 {"statements": 2, "warnings": [...]}, or why it is refused
     POST /access/explain?user=&action=&resource=    200 {"allowed": true, "reason": "..."}
 
 Both routes use the code that authorizes real requests, and change nothing. A policy in the body of `explain` replaces
@@ -16,13 +16,17 @@ from dataclasses import replace
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.access.authorizer import Authorizer, Check
+from api.access.authorizer import Check
 from api.access.call import Call
 from api.access.identities import identity_of
+from api.access.new_policies import parse_new
 from api.access.policies.actions import ACTIONS, action_of, matching_actions
+from api.access.policies.condition_keys import provider_of
 from api.access.policies.decision import Caller
 from api.access.policies.document import Policy, parse
 from api.access.policies.faults import PolicyFault
+from api.access.policies.lint import lint
+from api.access.policies.statements import Kind
 from api.access.principal import ANONYMOUS, Context
 from api.http.messages import parse_query
 from api.native.bodies import read_whole
@@ -31,8 +35,9 @@ from api.operations.commits import read
 from api.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operator.adapter import request
 from api.operator.schema import Explanation, PolicyChecked
+from cluster.config import OidcConfig
 from cluster.errors import Refused
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import AccessMetadata, Metadata
 from metaraft.protocol.iam.model import AccessKey, Entity, ManagedPolicy
 from metaraft.protocol.iam.queries import (
     AccessKeysFound,
@@ -46,18 +51,20 @@ from metaraft.protocol.iam.queries import (
 )
 
 
-def access_blueprint(authorizer: Authorizer, access: BucketAccess, meta: Metadata) -> Blueprint:
+def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[OidcConfig, ...]) -> Blueprint:
     """The routes that check policies and explain decisions."""
+    providers = [provider_of(each.issuer) for each in issuers]
     blueprint = Blueprint("access", __name__, url_prefix="/access")
 
     @blueprint.post("/check")
     async def check_policy() -> ResponseReturnValue:
-        call, query, document = request.call(), request.parameters("bucket"), await _document()
-        if "bucket" in query:
+        call, query, document = request.call(), request.parameters("bucket", "kind"), await _document()
+        kind = _kind(query)
+        if kind == "bucket":
             policy = await access.check_policy(query["bucket"], document, call, request.context())
         else:
-            policy = _parse_identity(document)
-        return jsonify(PolicyChecked(len(policy.statements)))
+            policy = await _parse(meta, document, kind)
+        return jsonify(PolicyChecked(len(policy.statements), tuple(lint(policy, kind, providers))))
 
     @blueprint.post("/explain")
     async def explain() -> ResponseReturnValue:
@@ -71,7 +78,7 @@ def access_blueprint(authorizer: Authorizer, access: BucketAccess, meta: Metadat
         caller, note = await _of_user(meta, own, call) if "user" in own else (await _of_key(meta, own, call), "")
         if isinstance(caller, str):
             return jsonify(Explanation(allowed=False, reason=f"denied: {caller}"))
-        decision = await authorizer.explain(caller, check, call, policy)
+        decision = await access.authorizer.explain(caller, check, call, policy)
         return jsonify(Explanation(decision.allowed, str(decision), note))
 
     return blueprint
@@ -148,13 +155,23 @@ def _unusable(key: AccessKey) -> str:
     return "the access key has expired" if 0 < key.expires_ms <= time.time() * 1000 else ""
 
 
-def _parse_identity(document: bytes) -> Policy:
+def _kind(query: Mapping[str, str]) -> Kind:
+    """What the policy is checked as. Raises Refused (InvalidArgument)."""
+    if "kind" not in query:
+        return "bucket" if "bucket" in query else "identity"
+    if query["kind"] != "trust" or "bucket" in query:
+        raise Refused("InvalidArgument", "kind can only be trust, for the policy of a role, and excludes bucket")
+    return "trust"
+
+
+async def _parse(meta: AccessMetadata, document: bytes, kind: Kind) -> Policy:
     try:
-        return parse(document, "identity")
+        return await parse_new(meta, document, kind)
     except Refused as error:
-        if "Principal: " not in error.message:
+        if kind == "trust" or "Principal: " not in error.message:
             raise
-        raise Refused(error.code, f"{error.message}; to check it as that of a bucket, name the bucket") from None
+        hint = "to check it as that of a bucket, name the bucket; as that of a role, the kind trust"
+        raise Refused(error.code, f"{error.message}; {hint}") from None
 
 
 def _check_of(action: str, resource: str, context: Context) -> Check:
@@ -163,7 +180,7 @@ def _check_of(action: str, resource: str, context: Context) -> Check:
         actions = matching_actions(action if ":" in action else action_of(action))
     except PolicyFault as fault:
         raise Refused("InvalidArgument", f"action: {fault}") from None
-    name = next(iter(actions))
+    name = next(iter(actions), "")
     if len(actions) != 1 or not name.startswith("s3:"):
         raise Refused("InvalidArgument", f"action is {action[:80]!r}; it must be one of S3, such as s3:GetObject")
     bucket, _, key = resource.removeprefix("arn:aws:s3:::").removeprefix("s3://").partition("/")

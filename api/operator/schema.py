@@ -251,10 +251,11 @@ class UserPage[T: UserEntry](msgspec.Struct):
     next: str | None
 
 
-class PolicyChecked(msgspec.Struct):
-    """The response to `POST /access/check`."""
+class PolicyChecked(msgspec.Struct, omit_defaults=True):
+    """The response to `POST /access/check`. `warnings` name the parts that do not have the effect they seem to have."""
 
     statements: int
+    warnings: tuple[str, ...] = ()
 
 
 class Explanation(msgspec.Struct, omit_defaults=True):

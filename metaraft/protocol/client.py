@@ -14,7 +14,7 @@ from typing import Protocol, cast
 import trio
 
 from cluster.config import Config, MemberConfig, address
-from cluster.errors import UNDECODABLE, TrilithError
+from cluster.errors import UNDECODABLE, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address
@@ -23,7 +23,7 @@ from metaraft.protocol.envelope import Objects
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.retry import Backoff, Call, Commit, Index, Members, Read, majority_leader
+from metaraft.protocol.retry import Backoff, Call, Commit, Index, Members, Read, level_too_low, majority_leader
 
 MEMBERSHIP_POLL_S = 1.0
 """How often the membership is fetched while a member is unreachable."""
@@ -72,6 +72,9 @@ class AccessMetadata(Metadata, Protocol):
     def access_revision(self) -> int:
         """The highest access revision that a read returned; 0: unknown."""
 
+    async def require_level(self, level: int, what: str) -> None:
+        """Raises Refused (LevelTooLow), which names `what`, if the cluster is at a lower feature level; Unavailable."""
+
 
 class Direct(Protocol):
     """Reads that use the leader's database directly, without an RPC (`metaraft.direct.reader`)."""
@@ -94,6 +97,7 @@ class MetaClient:
         self._members: dict[int, MemberConfig] = {member.slot: member for member in config.member}
         spread = random or Random(os.urandom(8))  # noqa: S311 - spreads retries, no secret
         self._known = Members(tuple(self._members), spread)
+        self._level = 0  # the highest that a member has reported
         self._called = trio.Event()  # set at each call, to wake `_follow_leader`
         self._channels = {
             slot: Channel(
@@ -126,6 +130,19 @@ class MetaClient:
         request arrived, and that read has ended.
         """
         return self._known.access_revision
+
+    async def require_level(self, level: int, what: str) -> None:
+        """Raises Refused (LevelTooLow), which names `what`, if the cluster is at a lower feature level; Unavailable.
+
+        For features that the members do not see in a command, but that older API processes would misread.
+        """
+        if self._level < level:
+            levels = [status.level for status in await self.status() if status.role != "unreachable"]
+            self._level = max([self._level, *levels])
+            if self._level < level and 2 * len(levels) <= len(self._members):
+                raise Unavailable("NoQuorum", "no quorum: too few members report the feature level")
+        if self._level < level:
+            raise level_too_low(level, what)
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Maintain the connections until cancelled. The task reports itself started before any connection is open."""

@@ -260,11 +260,7 @@ class Commit[R]:
     def failed(self, error: TrilithError) -> None:
         if error.code == "UnknownVersion" or (error.code == "BadCommand" and self._version > 1):
             # BadCommand: the leader runs an older program, which cannot decode an unknown checksum algorithm
-            error = Refused(
-                "LevelTooLow",
-                f"This needs feature level {self._version} of the metadata, and the cluster is at a lower one. When "
-                "the programs on all hosts are upgraded, `trilith level --raise` raises it.",
-            )
+            error = level_too_low(self._version)
         self._retries.failed(error)
 
     def answered(self, body: bytes, now: float) -> R | None:
@@ -329,6 +325,15 @@ class Index(_Query):
     def answered(self, body: bytes, _now: float) -> int:
         self._retries.answered()
         return decode_index_response(body).index
+
+
+def level_too_low(level: int, what: str = "This") -> Refused:
+    """The error for a feature of a level that the cluster does not have yet."""
+    return Refused(
+        "LevelTooLow",
+        f"{what} needs feature level {level} of the metadata, and the cluster is at a lower one. When the programs on "
+        "all hosts are upgraded, `trilith level --raise` raises it.",
+    )
 
 
 def majority_leader(statuses: Iterable[MemberStatus], slots: int) -> int | None:

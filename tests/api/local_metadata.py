@@ -18,6 +18,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, Result
+from metaraft.protocol.retry import level_too_low
 from metaraft.rows.lookups import access_revision
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import Metadata
@@ -62,6 +63,11 @@ class FakeMetadata:
     def state_time_ms(self) -> int:
         """State time."""
         return self.state.now_ms
+
+    async def require_level(self, level: int, what: str) -> None:
+        """Refuse what needs a higher feature level."""
+        if self.state.machine.level < level:
+            raise level_too_low(level, what)
 
     async def commit(
         self,

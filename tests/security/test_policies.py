@@ -108,7 +108,7 @@ async def test_s21_unknown_elements_and_duplicate_names_are_refused(kind: str) -
             if kind == "bucket":
                 answer = await on.ann("PUT", "/anns?policy", document.encode())
                 assert (answer.status, code(answer)) == (400, "MalformedPolicy"), document
-            else:
+            elif "aws:UserAgents" not in document:  # IAM stores unknown condition keys
                 given = {"PolicyName": "p", "PolicyDocument": document.replace('"Principal": "*", ', "")}
                 answer = await iam(on, "PutUserPolicy", UserName="amy", **given)
                 assert (answer.status, b"MalformedPolicyDocument" in answer.body) == (400, True), document

@@ -188,13 +188,14 @@ _OTHER_SERVICES = """
 """
 
 OTHER_SERVICES = frozenset(_OTHER_SERVICES.split())
-"""Services of which identity policies may name actions: they are no part of this store, so nothing here matches them.
-Other prefixes are refused as typing errors."""
+"""Well-known services that are no part of this store, so nothing here matches their actions. Other prefixes may be
+typing errors."""
 
 
 @lru_cache(maxsize=4096)
-def matching_actions(pattern: str) -> frozenset[str]:
-    """The actions that a string of `Action` stands for; case does not matter. Raises PolicyFault if there is none."""
+def actions_of(pattern: str) -> frozenset[str]:
+    """The actions that a string of `Action` stands for, maybe none; case does not matter. Raises PolicyFault if it does
+    not have the form of an action."""
     lower = pattern.lower()
     if lower in _BY_LOWER:
         return frozenset({_BY_LOWER[lower]})
@@ -203,9 +204,15 @@ def matching_actions(pattern: str) -> frozenset[str]:
     service, colon, name = lower.partition(":")
     if not colon or not name or "*" in service or "?" in service:
         raise PolicyFault(f"{shown(pattern)} is not an action; write SERVICE:NAME, such as s3:GetObject, or *")
-    found = _names_of(service).matching(lower) if service in ("s3", "iam", "sts") else frozenset[str]()
-    if not found and service not in OTHER_SERVICES:
-        near = get_close_matches(pattern, ACTIONS, 1)
+    return _names_of(service).matching(lower) if service in ("s3", "iam", "sts") else frozenset()
+
+
+def matching_actions(pattern: str) -> frozenset[str]:
+    """As `actions_of`, but also raises PolicyFault if there is no such action and its service is not a known one."""
+    found = actions_of(pattern)
+    if not found and pattern.lower().partition(":")[0] not in OTHER_SERVICES:
+        needed = action_of(pattern.removeprefix("s3:"))  # people write the name of the operation
+        near = [needed] if needed in ACTIONS else get_close_matches(pattern, ACTIONS, 1)
         raise PolicyFault(
             f"{shown(pattern)} matches no action of s3, iam or sts" + (f"; did you mean {near[0]}?" if near else "")
         )

@@ -1,12 +1,13 @@
-"""Condition keys that a policy may name. Their names are case-insensitive.
+"""Condition keys: those that AWS has, and those that requests have here. Their names are case-insensitive.
 
-A request has only some of them. A key that no request here can have (`aws:SourceVpc`) is accepted, because policies
-written for Amazon S3 have it; it is then missing, as it is there for requests from elsewhere.
+A bucket policy may name a key that no request here has (`aws:SourceVpc`), because policies written for Amazon S3 have
+it; it is then missing, as it is there for requests from elsewhere. Other policies may name any key.
 Sources: Service Authorization Reference, 'Condition keys for Amazon S3', '... IAM', '... STS'; IAM User Guide, 'AWS
 global condition context keys'.
 """
 
 import re
+from collections.abc import Mapping
 
 _KEYS = """
     aws:AssumedRoot aws:CalledVia aws:CalledViaFirst aws:CalledViaLast aws:ChatbotSourceArn aws:CurrentTime
@@ -44,12 +45,75 @@ _TAGS = """
 
 CONDITION_KEYS = frozenset(_KEYS.lower().split())
 
+_OF_IDENTITIES = "iam:*User* iam:*Role* iam:*AccessKey* iam:*LoginProfile iam:List*"
+_WITH_ACL = "s3:CreateBucket s3:PutBucketAcl s3:PutObject s3:PutObjectAcl s3:PutObjectVersionAcl"
+_WITH_TAGS = """
+    s3:CreateBucket s3:TagResource iam:CreateUser iam:CreateRole iam:CreatePolicy iam:Tag* sts:AssumeRole*
+    sts:GetFederationToken sts:TagSession sts:SetSourceIdentity
+"""
+_OF_ROLES = "sts:AssumeRole* sts:TagSession sts:SetSourceIdentity"
+
+_SUPPLIED = {
+    """
+    aws:CurrentTime aws:EpochTime aws:FederatedProvider aws:MultiFactorAuthPresent aws:PrincipalAccount aws:PrincipalArn
+    aws:PrincipalIsAWSService aws:PrincipalTag/ aws:PrincipalType aws:Referer aws:RequestedRegion aws:ResourceAccount
+    aws:SecureTransport aws:SourceIdentity aws:SourceIp aws:TokenIssueTime aws:UserAgent aws:ViaAWSService aws:userid
+    aws:username
+    """: "*",
+    "aws:ResourceTag/": f"s3:* iam:* {_OF_ROLES}",
+    "aws:RequestTag/": _WITH_TAGS,
+    "aws:TagKeys": f"{_WITH_TAGS} s3:UntagResource iam:Untag*",
+    """
+    s3:BucketTag/ s3:ResourceAccount s3:TlsVersion s3:authType s3:signatureAge s3:signatureversion
+    s3:x-amz-content-sha256
+    """: "s3:*",
+    "s3:delimiter s3:max-keys s3:prefix": "s3:ListBucket* s3:ListAllMyBuckets",
+    "s3:ExistingObjectTag/": "s3:*Object*",
+    "s3:RequestObjectTag/ s3:RequestObjectTagKeys": "s3:PutObject*",
+    "s3:versionid": "s3:*ObjectVersion*",
+    "s3:if-match s3:if-none-match": "s3:GetObject* s3:PutObject* s3:DeleteObject*",
+    """
+    s3:x-amz-acl s3:x-amz-grant-full-control s3:x-amz-grant-read s3:x-amz-grant-read-acp s3:x-amz-grant-write
+    s3:x-amz-grant-write-acp
+    """: _WITH_ACL,
+    """
+    s3:ObjectCreationOperation s3:x-amz-copy-source s3:x-amz-metadata-directive s3:x-amz-server-side-encryption
+    s3:x-amz-server-side-encryption-aws-kms-key-id s3:x-amz-server-side-encryption-customer-algorithm
+    s3:x-amz-storage-class s3:x-amz-website-redirect-location
+    """: "s3:PutObject*",
+    "s3:LocationConstraint s3:x-amz-bucket-namespace s3:x-amz-object-ownership": "s3:CreateBucket",
+    "iam:PermissionsBoundary": _OF_IDENTITIES,
+    "iam:PolicyARN": "iam:Attach* iam:Detach*",
+    "iam:ResourceTag/": f"iam:* {_OF_ROLES}",
+    "sts:ExternalId sts:RoleSessionName sts:SourceIdentity sts:TransitiveTagKeys": _OF_ROLES,
+}
+
+SUPPLIED = {key: actions.split() for keys, actions in _SUPPLIED.items() for key in keys.lower().split()}
+"""The keys that requests have here, in lower case, with patterns of the actions whose requests may have them. A name
+that ends in `/` stands for those of all tags. The claims of web identities are not listed: see `SESSION_CLAIMS`."""
+
+SESSION_CLAIMS = ("amr", "aud", "email", "oaud", "sub")
+"""The claims of a web identity that its session has, as `ISSUER:CLAIM`. A trust policy sees all claims."""
+
 _TAG_KEY = re.compile(rf"(?:{'|'.join(_TAGS.lower().split())})/[^/\s][^\x00-\x1f]{{0,127}}")
-_PROVIDER_CLAIM = re.compile(r"(?:saml|[a-z0-9-]+(?:\.[a-z0-9-]+)+(?:/[\w./~-]+)?):[\w-]{1,64}")
-"""A claim of a federated identity, by the provider's host and path: `accounts.google.com:aud`."""
+_CLAIM_AT_LEVEL_2 = re.compile(r"(?:saml|[a-z0-9-]+(?:\.[a-z0-9-]+)+(?:/[\w./~-]+)?):[\w-]{1,64}")
+_CLAIM = re.compile(rf"(?!(?:aws|s3|iam|sts):[a-z])[a-z0-9.:-]+(?:/[!-~]*)?:(?:{'|'.join(SESSION_CLAIMS)})")
+"""A claim of any issuer that the configuration accepts: `keycloak:8443/realms/staff/:sub`."""
 
 
-def known_key(name: str) -> bool:
-    """Whether a policy may name the key."""
+def known_key(name: str, level: int) -> bool:
+    """Whether it is a key of S3, IAM or STS, or a global one, for the programs of a feature level."""
     name = name.lower()
-    return name in CONDITION_KEYS or bool(_TAG_KEY.fullmatch(name) or _PROVIDER_CLAIM.fullmatch(name))
+    if name in CONDITION_KEYS or _TAG_KEY.fullmatch(name) or _CLAIM_AT_LEVEL_2.fullmatch(name):
+        return True
+    return level >= 3 and bool(_CLAIM.fullmatch(name))
+
+
+def provider_of(issuer: str) -> str:
+    """An issuer as ARNs and condition keys name it: its URL without the scheme."""
+    return issuer.partition("://")[2]
+
+
+def tag_keys(prefix: str, tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
+    """The condition keys `PREFIX/KEY` of tags. `prefix` is in lower case."""
+    return {f"{prefix}/{key.lower()}": value for key, value in tags.items()}

@@ -31,7 +31,6 @@ from functools import lru_cache
 from operator import eq, ge, gt, le, lt
 from typing import Any, NamedTuple
 
-from api.access.policies.condition_keys import known_key
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, Variable, split_arn, tokens
 
@@ -47,7 +46,18 @@ type Compile = Callable[[list[str], bool], tuple[Test, frozenset[Variable]]]
 class Condition:
     """One operator on one key, compiled."""
 
-    __slots__ = ("_if_missing", "_negated", "_plain", "_test", "key", "operator", "qualifier", "values", "variables")
+    __slots__ = (
+        "_if_missing",
+        "_negated",
+        "_plain",
+        "_test",
+        "key",
+        "operator",
+        "qualifier",
+        "values",
+        "variables",
+        "written_key",
+    )
 
     def __init__(self, operator: str, key: str, values: list[str], *, variables: bool) -> None:
         """Raises PolicyFault if a policy may not have it."""
@@ -57,14 +67,15 @@ class Condition:
             near = get_close_matches(operator, _OPERATORS, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             raise PolicyFault(f"{shown(operator)} is not a condition operator{hint}")
-        if not known_key(key):
-            raise PolicyFault(f"{operator}: {shown(key)} is not a condition key of s3, iam, sts or aws")
+        if ":" not in key:
+            raise PolicyFault(f"{operator}: {shown(key)} is not a condition key; write SERVICE:NAME")
         compile_values, self._negated = _OPERATORS[name]
         try:
             self._test, self.variables = compile_values(values, variables)
         except PolicyFault as fault:
             raise PolicyFault(f"{operator}: {key}: {fault}") from None
         self.operator, self.key, self.values, self.qualifier = name, key.lower(), tuple(values), qualifier
+        self.written_key = key
         self._plain = not qualifier and name != "Null"
         self._if_missing = bool(if_exists) or (self._negated if not qualifier else qualifier == "ForAllValues")
 

@@ -2,8 +2,7 @@
 
 Source: IAM User Guide, 'Grammar of the IAM JSON policy language'. There are three kinds:
 
-* `identity`: of users, groups, roles, access keys and sessions, and permissions boundaries. Without `Id` and
-  `Principal`.
+* `identity`: of users, groups, roles, access keys and sessions, and permissions boundaries. Without `Principal`.
 * `bucket`: each statement has a `Principal`, and resources of this bucket alone.
 * `trust`: of a role. Each statement has a `Principal`, and no `Resource`.
 
@@ -94,8 +93,9 @@ class _Index(dict[str, tuple[Statement, ...]]):
         return found
 
 
-def parse(document: bytes | str, kind: Kind, bucket: str = "") -> Policy:
-    """Compile a document. `bucket` is the name of the bucket that a bucket policy is for.
+def parse(document: bytes | str, kind: Kind, bucket: str = "", *, level: int = 3) -> Policy:
+    """Compile a document. `bucket` is the name of the bucket that a bucket policy is for. With `level` 2, only what the
+    programs of that feature level can read is accepted.
 
     Raises Refused: MalformedPolicy, with the statement, the element, its value and what is allowed.
     """
@@ -106,14 +106,14 @@ def parse(document: bytes | str, kind: Kind, bucket: str = "") -> Policy:
         if version not in _VERSIONS:
             raise PolicyFault(f"Version: {shown(version)} is neither {' nor '.join(_VERSIONS)}")
         if "Id" in policy:
-            if kind == "identity":
+            if kind == "identity" and level < 3:
                 raise PolicyFault("Id: only policies of buckets and roles have it")
             text_of(policy["Id"], "Id")
         given = policy.get("Statement")
         values = [given] if isinstance(given, Object) else given
         if not isinstance(values, list) or not values:
             raise PolicyFault("Statement: a policy has a statement, or a list of at least one")
-        reader = StatementReader(kind, bucket, variables=version == "2012-10-17")
+        reader = StatementReader(kind, bucket, variables=version == "2012-10-17", level=level)
         statements = tuple(_statement(reader, number, value) for number, value in enumerate(values, 1))
         if kind != "bucket":  # IAM requires it, S3 does not
             _require_unique_sids(statements)
@@ -127,8 +127,12 @@ def _statement(reader: StatementReader, number: int, value: object) -> Statement
         return reader.read(number, value)
     except PolicyFault as fault:
         sid = value.get("Sid") if isinstance(value, Object) else None
-        place = f"statement {number} ({shown(sid)})" if isinstance(sid, str) and sid else f"statement {number}"
-        raise PolicyFault(f"{place}: {fault}") from None
+        raise PolicyFault(f"{place_of(number, sid if isinstance(sid, str) else '')}: {fault}") from None
+
+
+def place_of(number: int, sid: str) -> str:
+    """How a message names a statement."""
+    return f"statement {number} ({shown(sid)})" if sid else f"statement {number}"
 
 
 def _require_unique_sids(statements: tuple[Statement, ...]) -> None:

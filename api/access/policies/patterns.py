@@ -16,7 +16,6 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import NamedTuple
 
-from api.access.policies.condition_keys import known_key
 from api.access.policies.faults import PolicyFault, shown
 
 type Context = Mapping[str, str | tuple[str, ...]]
@@ -40,7 +39,7 @@ class Variable(NamedTuple):
 type Token = str | Wildcard | Variable
 
 _SPECIAL = re.compile(r"\$\{([^}]*)\}|\$\{|[*?]")
-_VARIABLE = re.compile(r"([^,'\s]+)(?:,\s*'([^']*)')?")
+_VARIABLE = re.compile(r"((?:\S*:)?[^,'\s]+)(?:,\s*'([^']*)')?")
 
 
 def tokens(text: str, *, wildcards: bool = True, variables: bool = True) -> tuple[Token, ...]:
@@ -78,8 +77,6 @@ def _token(special: str, inner: str | None) -> Token:
             f"{shown(special)} is not a variable; write ${{KEY}} or ${{KEY, 'DEFAULT'}}, and ${{$}} for $"
         )
     key, default = variable.groups()
-    if not known_key(key):
-        raise PolicyFault(f"the variable {shown(special)} names no condition key")
     return Variable(key.lower(), default)
 
 

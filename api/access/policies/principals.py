@@ -26,7 +26,7 @@ _IDENTITY = re.compile(
 )
 _OTHERS = {
     "CanonicalUser": re.compile(r"[\w.-]{1,128}", re.ASCII),
-    "Federated": re.compile(r"[\w.:/~-]{1,2048}", re.ASCII),
+    "Federated": re.compile(r"[!-)+-~]{1,2048}"),
     "Service": re.compile(r"[a-z0-9-]+(?:\.[a-z0-9-]+)+"),
 }
 

@@ -1,19 +1,21 @@
 """Statements of a policy: reads, checks and compiles them.
 
-A statement that can never apply is refused. In a bucket policy each action must apply to one of the resources, as S3
-requires; in an identity policy one of the actions must.
+S3 refuses a bucket policy with an unknown action or condition key, or with an action that applies to none of its
+resources. IAM stores such policies, and what is unknown matches nothing; `lint` finds these parts. The programs of
+feature level 2 are as strict with all policies as with those of buckets.
 """
 
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from api.access.policies.actions import ACTIONS, OTHER_SERVICES, matching_actions
+from api.access.policies.actions import ACTIONS, OTHER_SERVICES, actions_of, matching_actions
+from api.access.policies.condition_keys import known_key
 from api.access.policies.conditions import Condition
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.json_text import Object, members, text_of, texts
-from api.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, split_arn, tokens
+from api.access.policies.patterns import ArnPatterns, Context, PatternSet, Token, Variable, split_arn, tokens
 from api.access.policies.principals import Names, principal
 
 type Kind = Literal["identity", "bucket", "trust"]
@@ -29,6 +31,8 @@ ELEMENTS = (
     "NotResource",
     "Condition",
 )
+
+_FEDERATED_AT_LEVEL_2 = re.compile(r"Federated:[\w.:/~-]+", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -54,6 +58,11 @@ class Statement:
     it would allow more than to any other."""
     keys: frozenset[str]
     """Condition keys that it depends on."""
+    written_actions: tuple[str, ...]
+    """The strings of `Action` or `NotAction`."""
+    except_actions: bool
+    written_resources: tuple[str, ...]
+    """The strings of `Resource` or `NotResource`."""
 
     def means(self, names: Names) -> bool:
         """Whether it is about a caller."""
@@ -81,6 +90,13 @@ class StatementReader:
     """The name of the bucket of a bucket policy."""
     variables: bool
     """Whether the version of the policy has variables."""
+    level: int
+    """The feature level whose programs must be able to read the policy."""
+
+    @property
+    def strict(self) -> bool:
+        """Whether parts that can have no effect are refused."""
+        return self.kind == "bucket" or self.level < 3
 
     def read(self, number: int, value: object) -> Statement:
         """Compile a statement."""
@@ -98,8 +114,8 @@ class StatementReader:
             raise PolicyFault("NotAction: a trust policy names its actions")
         resources, except_resources = self._resources(given)
         actions = [self._actions(name) for name in names]
-        if not except_actions and not except_resources:
-            self._require_applicable(names, actions, resources)
+        if self.strict and not except_actions and not except_resources:
+            require_applicable(names, resources, each=self.kind == "bucket")
         matched = frozenset[str]().union(*actions)
         plain, arns = self._compile(resources)
         conditions = self._conditions(given.get("Condition", Object()))
@@ -107,6 +123,8 @@ class StatementReader:
         negated = [variables] if except_resources else []
         negated += [condition.variables for condition in conditions if condition.negated]
         variables = variables.union(*(condition.variables for condition in conditions))
+        if self.strict:
+            self._require_known(conditions, variables)
         return Statement(
             number,
             sid,
@@ -120,6 +138,9 @@ class StatementReader:
             conditions,
             frozenset(each.key for part in negated for each in part if allows and each.default is None),
             frozenset([each.key for each in variables] + [condition.key for condition in conditions]),
+            tuple(names),
+            except_actions,
+            tuple(resources),
         )
 
     def _principals(self, given: Object) -> tuple[frozenset[str], bool]:
@@ -134,10 +155,13 @@ class StatementReader:
         if not listed:
             raise PolicyFault(f"{element}: it names nobody; write *, or an object such as {{'AWS': '123456789012'}}")
         names = {_named(element, principal, kind, each) for kind in listed for each in texts(listed[kind], kind)}
+        for name in names:
+            if self.level < 3 and name.startswith("Federated:") and not _FEDERATED_AT_LEVEL_2.fullmatch(name):
+                raise PolicyFault(f"{element}: {shown(name)} has other characters than letters, digits and _.:/~-")
         return frozenset(names), excepted
 
     def _actions(self, name: str) -> frozenset[str]:
-        found = _named("Action", matching_actions, name)
+        found = _named("Action", matching_actions if self.strict else actions_of, name)
         if self.kind == "bucket" and name != "*" and not name.lower().startswith("s3:"):
             raise PolicyFault(f"Action: {shown(name)} is not an action of s3, which alone a bucket policy controls")
         if self.kind == "trust" and not all(each.startswith("sts:") and ACTIONS[each] == "role" for each in found):
@@ -150,6 +174,8 @@ class StatementReader:
                 raise PolicyFault(f"{found.pop()}: a trust policy is about its role alone, and has none")
             return ["*"], False
         resources, excepted = _either(given, "Resource")
+        if not self.strict:
+            resources = list(map(_completed, resources))
         for resource in resources:
             if resource != "*":
                 _named("Resource", self._check_resource, resource)
@@ -157,9 +183,13 @@ class StatementReader:
 
     def _check_resource(self, resource: str) -> None:
         _, partition, service, region, account, last = split_arn(resource)
-        if partition != "aws" or service not in ("s3", "iam", "sts", *OTHER_SERVICES):
+        if self.strict:
+            is_valid = partition == "aws" and service in ("s3", "iam", "sts", *OTHER_SERVICES)
+        else:
+            is_valid = partition in ("aws", "*") and {*service}.isdisjoint("*?$")
+        if not is_valid:
             raise PolicyFault(f"{shown(resource)} does not start with arn:aws: and a service such as s3 or iam")
-        if self.variables and "$" in region + account:
+        if self.strict and self.variables and "$" in region + account:
             raise PolicyFault(f"{shown(resource)} has a variable before the last component")
         if self.kind == "bucket":
             after = last.removeprefix(self.bucket)
@@ -169,16 +199,16 @@ class StatementReader:
                     f" arn:aws:s3:::{self.bucket}/KEY"
                 )
 
-    def _require_applicable(self, names: list[str], actions: list[frozenset[str]], resources: list[str]) -> None:
-        """Raises PolicyFault if actions never apply to the resources."""
-        types = frozenset[str]().union(*map(resource_types, resources))
-        idle = [name for name, found in zip(names, actions, strict=True) if found and not _apply(found, types)]
-        if idle and (self.kind == "bucket" or len(idle) == len(names)):
-            raise PolicyFault(
-                f"Action: {shown(idle[0])} never applies to Resource {shown(resources[0])}"
-                + (" or another of the statement" if len(resources) > 1 else "")
-                + "; actions on objects need BUCKET/KEY, those on buckets BUCKET alone"
-            )
+    def _require_known(self, conditions: tuple[Condition, ...], variables: frozenset[Variable]) -> None:
+        for condition in conditions:
+            if not known_key(condition.key, self.level):
+                message = f"{shown(condition.written_key)} is not a condition key of s3, iam, sts or aws"
+                raise PolicyFault(f"Condition: {condition.operator}: {message}")
+        of_conditions = frozenset[Variable]().union(*(condition.variables for condition in conditions))
+        for variable in sorted(variables, key=lambda each: each.key):
+            key, element = variable.key, "Condition" if variable in of_conditions else "Resource"
+            if not known_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
+                raise PolicyFault(f"{element}: the variable {shown(f'${{{key}}}')} names no condition key")
 
     def _compile(self, resources: list[str]) -> tuple[PatternSet, ArnPatterns | None]:
         plain, arns = [], []
@@ -205,8 +235,22 @@ class StatementReader:
         return tuple(found)
 
 
-def _apply(actions: frozenset[str], types: frozenset[str]) -> bool:
-    return any(ACTIONS[action] in types for action in actions)
+def require_applicable(names: Sequence[str], resources: Sequence[str], *, each: bool) -> None:
+    """Raises PolicyFault if none of the actions applies to the resources, or with `each` if one of them does not."""
+    types = frozenset[str]().union(*map(resource_types, resources))
+    idle = [name for name in names if (found := actions_of(name)) and not any(ACTIONS[one] in types for one in found)]
+    if idle and (each or len(idle) == len(names)):
+        raise PolicyFault(
+            f"Action: {shown(idle[0])} never applies to Resource {shown(resources[0])}"
+            + (" or another of the statement" if len(resources) > 1 else "")
+            + "; actions on objects need BUCKET/KEY, those on buckets BUCKET alone"
+        )
+
+
+def _completed(resource: str) -> str:
+    """An ARN with `*` for the components that are missing at its end (IAM User Guide, 'Identify AWS resources with
+    Amazon Resource Names')."""
+    return resource + ":*" * (5 - resource.count(":")) if resource.startswith("arn:") else resource
 
 
 def resource_types(resource: str) -> frozenset[str]:

@@ -21,6 +21,7 @@ from typing import Any
 import msgspec
 
 from api.access.policies.actions import matching_actions
+from api.access.policies.document import parse
 from api.access.policies.faults import PolicyFault
 from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import MIB
@@ -144,7 +145,8 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
     """Convert a MinIO policy to an IAM policy with the same meaning.
 
     Returns the policy and the dropped actions, which only MinIO has (`admin:*`). The policy is an empty string if no
-    statement remains.
+    statement remains. Raises Refused (MalformedPolicy) if a part of it would have no effect here, such as a condition
+    key that only MinIO has: IAM would store it, and a Deny would be lost unnoticed.
     """
     statements: list[dict[str, Any]] = []
     dropped = []
@@ -166,6 +168,8 @@ def convert_policy(document: Mapping[str, Any]) -> tuple[str, tuple[str, ...]]:
             statements.append(kept)
     version = document.get("Version") or "2012-10-17"
     text = json.dumps({"Version": version, "Statement": statements}) if statements else ""
+    if text:
+        parse(text, "identity", level=2)  # the rules of that level refuse such parts
     return text, tuple(dict.fromkeys(dropped))
 
 

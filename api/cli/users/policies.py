@@ -72,15 +72,22 @@ def rm(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) 
 @policy.command()
 @click.argument("file")
 @click.option("--bucket", type=BUCKET, help="Check it as the policy of this bucket; default: of a user.")
+@click.option("--trust", is_flag=True, help="Check it as the trust policy of a role.")
 @reaches_operator
 @command
-def check(file: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Say what is wrong in the policy FILE (or standard input, -), and where. Changes nothing."""
+def check(
+    file: str, bucket: str | None, trust: bool, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Say what is wrong or has no effect in the policy FILE (or standard input, -), and where. Changes nothing."""
+    if trust and bucket is not None:
+        raise click.UsageError("--bucket and --trust name a kind of policy each; give one of them")
     document = read_document(file, "policy")
     with operator_client(directory, endpoint) as client:
-        query = {} if bucket is None else {"bucket": bucket}
+        query = {"kind": "trust"} if trust else {} if bucket is None else {"bucket": bucket}
         found = decode(_send(client, "POST", "/access/check", document, query), PolicyChecked)
     print_json(found) if as_json else click.echo(f"valid, statements: {found.statements}")
+    for warning in () if as_json else found.warnings:
+        click.echo(f"warning: {shown(warning)}", err=True)
 
 
 @policy.command()

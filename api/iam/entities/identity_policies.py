@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from api.access.identities import compiled
-from api.access.policies.document import EVERYTHING, Policy, parse
+from api.access.policies.document import EVERYTHING, Policy
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import managed_policy, own_policy, read_policy, store_aws_policy
 from api.iam.protocol.arns import check_name, parse_policy_arn, word_for
@@ -24,7 +24,7 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity, GetPolicyDocum
 async def put_inline(kind: EntityKind, request: IamRequest) -> None:
     """Put...Policy."""
     entity, name = request.entity(kind), check_name("PolicyName", request.text("PolicyName"), "policy")
-    policy = parse(request.text("PolicyDocument"), "identity")
+    policy = await request.policy("PolicyDocument")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
         return [policy, *await _freed(request, entity, name)]

@@ -4,7 +4,7 @@ import re
 from collections.abc import Sequence
 
 from api.access.identities import compiled
-from api.access.policies.document import EVERYTHING, Policy, parse
+from api.access.policies.document import EVERYTHING, Policy
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import DOCUMENTS, aws_policy, own_policy, read_policy
 from api.iam.entities.users import creation_facts
@@ -28,7 +28,7 @@ _KINDS = ("User", "Group", "Role")
 async def create_policy(request: IamRequest) -> str:
     """CreatePolicy."""
     name = check_name("PolicyName", request.text("PolicyName"), "policy")
-    path, document = check_path(request.given.get("Path", "/")), parse(request.text("PolicyDocument"), "identity")
+    path, document = check_path(request.given.get("Path", "/")), await request.policy("PolicyDocument")
     await request.authorize_arn(arn("policy", request.account, path, name), creation_facts(request))
     description, tags = request.given.get("Description", ""), request.tags()
     policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)
@@ -120,7 +120,7 @@ async def list_entities_for_policy(request: IamRequest) -> str:
 
 async def create_version(request: IamRequest) -> str:
     """CreatePolicyVersion."""
-    policy, document = own_policy(request), parse(request.text("PolicyDocument"), "identity")
+    policy, document = own_policy(request), await request.policy("PolicyDocument")
     default = request.flag("SetAsDefault")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:

@@ -6,7 +6,7 @@ from functools import partial
 import msgspec
 
 from api.access.identities import stored_policy
-from api.access.policies.document import Policy, parse
+from api.access.policies.document import Policy
 from api.iam.entities import shown
 from api.iam.entities.users import creation_facts, delete, first_boundary, list_entities
 from api.iam.protocol.arns import arn, check_path, new_id
@@ -21,7 +21,7 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity
 async def create_role(request: IamRequest) -> str:
     """CreateRole."""
     entity, path = request.entity("role"), check_path(request.given.get("Path", "/"))
-    policy = parse(request.text("AssumeRolePolicyDocument"), "trust")
+    policy = await request.policy("AssumeRolePolicyDocument", "trust")
     role = Role(
         new_id("role"),
         request.account,
@@ -76,7 +76,7 @@ async def update_role(request: IamRequest) -> str:
 
 async def update_trust_policy(request: IamRequest) -> None:
     """UpdateAssumeRolePolicy. Whom it names gets the rights of the role."""
-    entity, policy = request.entity("role"), parse(request.text("PolicyDocument"), "trust")
+    entity, policy = request.entity("role"), await request.policy("PolicyDocument", "trust")
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
         return await request.services.gate.policies_of(entity, request.call)

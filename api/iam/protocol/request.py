@@ -6,8 +6,10 @@ from dataclasses import dataclass
 
 from api.access.call import Call
 from api.access.keyring import Keyring, KnownKey
+from api.access.new_policies import parse_new
 from api.access.policies.decision import Caller
 from api.access.policies.document import Policy
+from api.access.policies.statements import Kind
 from api.access.principal import Facts
 from api.iam.protocol.arns import arn, arn_of, check_name, invalid, word_for
 from api.iam.protocol.authorization import FindResource, Gate, Resource
@@ -135,6 +137,10 @@ class IamRequest:
         if ignores_case and len({name.lower() for name in names}) != len(names):
             raise Refused("InvalidInput", "Tags: two keys differ only in letter case, which users and roles ignore")
         return dict(zip(names, values, strict=True))
+
+    async def policy(self, name: str, kind: Kind = "identity") -> Policy:
+        """A parameter with a policy that is to be stored. Also raises as `parse_new`."""
+        return await parse_new(self.services.meta, self.text(name), kind)
 
     # ---- pages
 

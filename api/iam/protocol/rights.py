@@ -5,7 +5,6 @@ simple and errs towards refusing: a right of the caller counts if one statement 
 it, and a Deny counts for all that it could match. What bucket policies and ACLs allow the caller is not considered.
 """
 
-import json
 import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
@@ -110,17 +109,12 @@ type _Place = tuple[tuple[str, ...], bool]
 """Patterns of resources, and whether they are those of `NotResource`."""
 
 
-@lru_cache(maxsize=256)
 def _resources(policy: Policy) -> tuple[_Place, ...]:
     """The resources of each statement. For `NotResource` in an Allow see `exceeds`: all are meant."""
-    given = json.loads(policy.text)["Statement"]
-    found: list[_Place] = []
-    for statement, value in zip(policy.statements, given if isinstance(given, list) else [given], strict=True):
-        excepted = "NotResource" in value
-        listed = value["NotResource"] if excepted else value["Resource"]
-        patterns = (listed,) if isinstance(listed, str) else tuple(listed)
-        found.append((("*",) if excepted and statement.allows else patterns, excepted))
-    return tuple(found)
+    return tuple(
+        (("*",) if each.except_resources and each.allows else each.written_resources, each.except_resources)
+        for each in policy.statements
+    )
 
 
 def _start(pattern: str) -> str:

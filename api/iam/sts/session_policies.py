@@ -2,7 +2,6 @@
 
 import json
 
-from api.access.policies.document import parse
 from api.iam.entities.aws_policies import managed_policy
 from api.iam.protocol.arns import invalid, parse_policy_arn
 from api.iam.protocol.request import IamRequest
@@ -25,7 +24,7 @@ async def session_policies(request: IamRequest, account: str) -> tuple[str, ...]
     arns = request.listed("PolicyArns", "arn")
     if len(arns) > SESSION_POLICIES_MAX:
         raise invalid(f"PolicyArns has {len(arns)} policies; at most {SESSION_POLICIES_MAX} are possible")
-    documents = [parse(request.given["Policy"], "identity").text] if "Policy" in request.given else []
+    documents = [(await request.policy("Policy")).text] if "Policy" in request.given else []
     documents += [(await managed_policy(request, parse_policy_arn(arn, account))).text for arn in arns]
     if not documents:
         return ()

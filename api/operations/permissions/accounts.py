@@ -14,7 +14,7 @@ from api.access.principal import account_id
 from api.operations.commits import read
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import Entity, EntityKind, Role, User
 from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.queries.users import GetUser, ListUsers
@@ -26,7 +26,7 @@ _ABSENT = ("NoSuchUser", "NoSuchEntity")
 class Accounts:
     """Finds accounts. `root` is the canonical id of the operator's account."""
 
-    meta: Metadata
+    meta: AccessMetadata
     root: str
 
     async def exists(self, canonical_id: str, call: Call) -> bool:

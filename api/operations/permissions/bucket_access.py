@@ -19,6 +19,7 @@ from api.access.identities import (
     ownership_of,
     stored_policy,
 )
+from api.access.new_policies import parse_new
 from api.access.policies.acl import accepts_acl
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.decision import decide
@@ -92,7 +93,7 @@ class BucketAccess:
         if the caller could not change the policy again. `confirmed` turns that last check off.
         """
         await self.authorizer.check(bucket, call, lambda _: None)  # only checks that the bucket exists
-        policy = await self.accounts.bind(parse(document, "bucket", bucket), call)
+        policy = await self.accounts.bind(await parse_new(self.accounts.meta, document, "bucket", bucket), call)
 
         def accept(rules: Rules) -> None:
             _check_policy(policy, rules)

@@ -101,7 +101,7 @@ async def test_invalid_requests_get_the_documented_errors() -> None:
         await iam.refused(
             "NoSuchEntity", "put_user_policy", 404, UserName="x", PolicyName="p", PolicyDocument=document("*")
         )
-        for text in ("{", document("s3:Nothing"), trust("*")):
+        for text in ("{", document("Nothing"), trust("*")):
             await iam.refused(
                 "MalformedPolicyDocument", "put_user_policy", 400, UserName="ann", PolicyName="p", PolicyDocument=text
             )

@@ -11,22 +11,27 @@ const PAUSE_MS = 400;
 const checkUrl = (bucket) => `/operator/access/check${query({ bucket })}`;
 
 // The value of the field `name` is the document. `bucket`: whose policy it is, none for that of users. `mayCheck`: the
-// check needs the root key; others see the errors when they save.
+// check needs the root key; others see the errors when they save. Warnings name the parts that have no effect.
 export function PolicyEditor({ name, bucket, value, onInput, mayCheck }) {
   const [error, setError] = useState("");
+  const [warnings, setWarnings] = useState([]);
   useEffect(() => {
     if (!mayCheck || !value.trim()) {
       setError("");
+      setWarnings([]);
       return undefined;
     }
     const aborter = new AbortController();
     const timer = setTimeout(async () => {
       try {
         JSON.parse(value);
-        await call("POST", checkUrl(bucket), JSON.parse(value), { signal: aborter.signal });
+        const checked = await call("POST", checkUrl(bucket), JSON.parse(value), { signal: aborter.signal });
         setError("");
+        setWarnings(checked.warnings ?? []);
       } catch (reason) {
-        if (!aborter.signal.aborted) setError(reason.message);
+        if (aborter.signal.aborted) return;
+        setError(reason.message);
+        setWarnings([]);
       }
     }, PAUSE_MS);
     return () => {
@@ -42,6 +47,7 @@ export function PolicyEditor({ name, bucket, value, onInput, mayCheck }) {
         aria-describedby="policy-words" value=${value} onInput=${(event) => onInput(event.target.value)} />
       <div id="policy-words" aria-live="polite">
         ${error && html`<p class="problem"><${Icon} name="alert" /> <span>${error}</span></p>`}
+        ${warnings.map((text) => html`<p class="problem warn"><${Icon} name="alert" /> <span>${text}</span></p>`)}
         ${words.length > 0 && html`
           <ol class="words">${words.map(({ text, denies }) => html`<li class=${denies ? "denies" : ""}>${text}</li>`)}</ol>
         `}

@@ -78,15 +78,13 @@ def test_an_element_given_twice_is_refused_wherever_it_is() -> None:
         ({"Action": []}, "Action: the list is empty"),
         ({"Action": 5}, "Action: '5' is not a string"),
         ({"Action": [["s3:GetObject"]]}, "is not a string"),
-        ({"Action": "s3:GetObjct"}, "did you mean s3:GetObject"),
         ({"Action": "GetObject"}, "write SERVICE:NAME"),
         ({"Action": "s*:GetObject"}, "write SERVICE:NAME"),
-        ({"Action": "s4:GetObject"}, "matches no action"),
         ({"NotAction": "s3:GetObject"}, "either Action or NotAction"),
         ({"Resource": "photos/*"}, "is not an ARN"),
         ({"Resource": "arn:aws-cn:s3:::photos/*"}, "does not start with arn:aws:"),
-        ({"Resource": "arn:aws:s3::${aws:userid}:photos/*"}, "variable before the last component"),
-        ({"Resource": "arn:aws:s3:::photos/${aws:user}"}, "names no condition key"),
+        ({"Resource": "arn:aws:*:::photos/*"}, "does not start with arn:aws:"),
+        ({"Resource": "arn:aws:${aws:userid}:::photos/*"}, "does not start with arn:aws:"),
         ({"Resource": "\ud800"}, "half of a character"),
         ({"Condition": {"StringEquals": {}}}, "StringEquals has no condition key"),
         ({"Condition": {"StringEquals": {"s3:prefix": []}}}, "the list is empty"),
@@ -107,7 +105,6 @@ def test_a_wrong_element_is_refused_in_each_kind_of_policy(change: dict, message
         ("identity", SHARE, "Principal: only policies of buckets and roles have it"),
         ("identity", {**ALLOW, "Sid": "not alphanumeric"}, "Sid: "),
         ("identity", [{**ALLOW, "Sid": "A"}, {**ALLOW, "Sid": "A"}], "Sid: statement 1 has 'A' too"),
-        ("identity", {**ALLOW, "Action": "s3:ListBucket"}, "never applies to Resource"),
         ("bucket", ALLOW, "either Principal or NotPrincipal"),
         ("bucket", {**SHARE, "Principal": {}}, "names nobody"),
         ("bucket", {**SHARE, "Principal": "123456789012"}, "is not a JSON object"),
@@ -133,11 +130,44 @@ def test_each_kind_of_policy_has_rules_of_its_own(kind: str, statement: dict, me
     assert message in refusal(kind, statement)
 
 
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        ({"Action": "s3:GetObjct"}, "did you mean s3:GetObject"),
+        ({"Action": "s3:HeadObject"}, "did you mean s3:GetObject"),
+        ({"Action": "s4:GetObject"}, "matches no action"),
+        ({"Action": "s3:ListBucket"}, "never applies to Resource"),
+        ({"Resource": "arn:aws:ses:*:*:identity/*"}, "does not start with arn:aws:"),
+        ({"Resource": "arn:*:s3:::photos/*"}, "does not start with arn:aws:"),
+        ({"Resource": "arn:aws:s3"}, "is not an ARN"),
+        ({"Resource": "arn:aws:s3::${aws:userid}:photos/*"}, "variable before the last component"),
+        ({"Resource": "arn:aws:s3:::photos/${aws:user}"}, "names no condition key"),
+        ({"Condition": {"StringLike": {"s3:prefix": "${aws:user}"}}}, "names no condition key"),
+        ({"Condition": {"StringEquals": {"s3:prefixes": "a"}}}, "is not a condition key"),
+        ({"Condition": {"StringEquals": {"s3:ExistingObjectTag/": "a"}}}, "is not a condition key"),
+        ({"Condition": {"StringLike": {"kms:ViaService": "s3.*"}}}, "'kms:ViaService' is not a condition key"),
+    ],
+)
+def test_what_only_iam_stores_is_refused_for_a_bucket_and_at_level_2(change: dict, message: str) -> None:
+    assert message in refusal("bucket", SHARE | change)
+    document = json.dumps({"Version": "2012-10-17", "Statement": ALLOW | change})
+    assert len(parse(document, "identity").statements) == 1
+    with pytest.raises(Refused, match=message):
+        parse(document, "identity", level=2)
+
+
+@pytest.mark.parametrize("resource", ["arn:*:s3:::photos/*", "arn:aws:s3"])
+def test_an_arn_may_leave_the_partition_or_its_end_open(resource: str) -> None:
+    assert policy(ALLOW | {"Effect": "Deny", "Resource": resource}).deny("s3:GetObject", "arn:aws:s3:::photos/a", {})
+
+
 def test_version_id_and_statement_are_checked() -> None:
     assert "Version" in refusal("bucket", SHARE, Version="2012-10-18")
     assert "Version" in refusal("bucket", SHARE, Version=["2012-10-17"])
     assert "Id: '5' is not a string" in refusal("bucket", SHARE, Id=5)
-    assert "Id: only" in refusal("identity", ALLOW, Id="x")
+    with pytest.raises(Refused, match="Id: only"):
+        parse(json.dumps({"Id": "x", "Statement": ALLOW}), "identity", level=2)
+    assert parse(json.dumps({"Id": "x", "Statement": ALLOW}), "identity").statements
     for nothing in ([], None, "x"):
         assert "a list of at least one" in refusal("bucket", nothing)
 

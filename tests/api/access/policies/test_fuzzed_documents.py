@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from api.access.policies.actions import matching_actions
+from api.access.policies.actions import actions_of
 from api.access.policies.document import parse
 from api.access.policies.public_access import is_public
 from cluster.errors import Refused
@@ -104,6 +104,6 @@ def test_a_list_of_costly_action_patterns_is_cheap():
     random = Random(1)
     patterns = ["s3:" + "".join(random.choices("?*", k=12)) + random.choice("etaob") + "*" for _ in range(900)]
     statement = {"Effect": "Allow", "Action": patterns, "Resource": "*"}
-    matching_actions.cache_clear()
+    actions_of.cache_clear()
     with cpu_limit(CPU_S_MAX):  # 0.03 s; it takes 3 s to match each pattern with each name
         assert parse(json.dumps({"Statement": [statement]}), "identity").allowing("s3:GetObject")

@@ -98,7 +98,7 @@ def test_without_variables_they_are_text() -> None:
     assert matches("${aws:username}", "${aws:username}", USER, variables=False)
 
 
-@pytest.mark.parametrize("pattern", ["${", "${}", "${aws:username", "${aws:username,x}", "${aws:nothing}", "${a b}"])
+@pytest.mark.parametrize("pattern", ["${", "${}", "${aws:username", "${aws:username,x}", "${a b}"])
 def test_a_malformed_variable_is_refused(pattern: str) -> None:
     with pytest.raises(PolicyFault):
         tokens(pattern)

@@ -60,6 +60,13 @@ def test_a_check_names_the_fault() -> None:
     assert "MalformedPolicy" in done.stderr
 
 
+def test_a_check_prints_warnings() -> None:
+    with scripted(answering(200, b'{"statements": 1, "warnings": ["statement 1: odd"]}')) as script:
+        done = policy(script, "check", "-", "--trust", given=b"{}")
+    assert script.seen[0].target == "/access/check?kind=trust"
+    assert (done.exit_code, done.stderr) == (0, "warning: statement 1: odd\n")
+
+
 def test_an_explanation_is_asked_for_with_all_that_was_given() -> None:
     question = ["--action", "s3:GetObject", "--resource", "photos/a b", "--user", "app"]
     with scripted(answering(200, b'{"allowed": false, "reason": "denied: so", "note": "no key"}')) as script:
