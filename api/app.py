@@ -44,7 +44,8 @@ from api.operator.history import History, history_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
-from api.operator.status import Process, Status, status_blueprint
+from api.operator.process import Process
+from api.operator.status.handler import Status, status_blueprint
 from api.operator.users import users_blueprint
 from api.router import Router
 from api.s3.composition import S3, compose_s3

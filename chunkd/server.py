@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable
 import msgspec
 import trio
 
+from chunkd.pollers import Pollers
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.client import ChunkClient
@@ -56,6 +57,7 @@ class ChunkServer:
         self._transfers = Transfers(store, node, config, self._threads)
         self._scrub: Scrub | None = None
         self._short = ShortChunks()
+        self._pollers = Pollers(config)
         self._sources: dict[str, ChunkClient] = {}
 
     async def run(self, *, task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED) -> None:
@@ -85,6 +87,7 @@ class ChunkServer:
                     Method.GET_SMALL: self._transfers.get_small,
                 },
                 transfers={Method.PUT: self._not_for_daemons(self._transfers.put), Method.GET: self._transfers.get},
+                on_peer=self._pollers.note_connection,
             ),
             open_exporter("chunkd", self._me.name),
         )
@@ -188,8 +191,9 @@ class ChunkServer:
 
     async def _status(self, request: Request) -> bytes:
         decode(request, messages.StatusRequest)
+        pollers = self._pollers.note_poll(request.peer, trio.current_time())
         state, reason, total, free = await self._threads.read(self._store.state)
-        bad = self._store.quarantined()
+        bad, capacity = self._store.quarantined(), self._store.capacity
         return _encode(
             messages.NodeStatus(
                 name=self._node.name,
@@ -211,6 +215,10 @@ class ChunkServer:
                 errors=self._store.health.errors,
                 short=len(self._short),
                 short_dropped=self._short.dropped,
+                volume=capacity.volume,
+                volume_total=capacity.volume_space[0],
+                volume_free=capacity.volume_space[1],
+                pollers=pollers,
             )
         )
 

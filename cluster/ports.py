@@ -18,6 +18,7 @@ from cluster.config import Address, ApiConfig, TcpAddress
 from cluster.errors import Refused
 
 _EPHEMERAL_FILE = Path("/proc/sys/net/ipv4/ip_local_port_range")
+_LISTEN = "0A"  # TCP_LISTEN in /proc/net/tcp
 _LOWEST = 10_240
 _TRIES = 2_000
 
@@ -84,6 +85,20 @@ def reachable(listen: str) -> str:
     """`HOST:PORT` that a client on this machine can dial, for a listen address that may be a wildcard."""
     host, port = parse_listen(listen)
     return join_listen({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(host, host), port)  # noqa: S104
+
+
+def listens_on_all_addresses(port: int) -> bool:
+    """Whether a socket listens on this port of 0.0.0.0 or ::, according to proc_net(5).
+
+    No file has this fact: `trilith up --admin-listen` is not stored, and endpoints.json has a loopback address instead.
+    """
+    for table in ("tcp", "tcp6"):
+        with contextlib.suppress(FileNotFoundError):  # no IPv6
+            for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
+                _, local, _, state, *_ = line.split()
+                if state == _LISTEN and local.lstrip("0") == f":{port:04X}":
+                    return True
+    return False
 
 
 @contextlib.contextmanager

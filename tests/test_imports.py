@@ -41,7 +41,7 @@ api.http < api.access, api.data, api.server
 api.access.policies < api.access
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.operations < api.operations.permissions, api.operations.settings < api.native, api.s3.protocol
-api.native, api.server < api.operator < api.operator.metrics < api
+api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam

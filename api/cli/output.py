@@ -18,6 +18,7 @@ from api.client.progress import Meter, shown
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.text import printable_json
+from cluster.volumes import Capacity
 
 
 @contextlib.contextmanager
@@ -204,6 +205,12 @@ def human_bytes(count: int) -> str:
             return f"{size:.0f} {unit}" if unit == "B" else f"{size:.1f} {unit}"
         size /= 1024
     return f"{size:.1f} TiB"
+
+
+def describe_space(space: Capacity) -> str:
+    """The line with the space of all disks."""
+    where = f"{space.file_systems} file system{'s' if space.file_systems > 1 else ''}"
+    return f"space: {human_bytes(space.bytes_free)} free of {human_bytes(space.bytes_total)} on {where}"
 
 
 def human_seconds(seconds: float) -> str:

@@ -15,6 +15,7 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue
 
+from api.data.layout import capacity_of
 from api.data.nodes import Nodes
 from api.http.counters import DURATIONS_S, UNKNOWN, RequestCounters
 from api.operator.adapter import request
@@ -70,8 +71,7 @@ class Traffic:
         totals = self._totals()
         requests, errors, received, sent, *times = map(sub, totals, self._before)
         self._before = totals
-        disks = [node.status for node in self._nodes.status() if node.status is not None]
-        total = sum(disk.bytes_total for disk in disks)
+        space = capacity_of(self._nodes)
         sample = Sample(
             at_s=int(time.time()),
             requests=round(requests / seconds, 2),
@@ -80,8 +80,8 @@ class Traffic:
             sent_bytes=round(sent / seconds, 2),
             median_ms=round(1000 * quantile(times, 0.5), 2),
             p99_ms=round(1000 * quantile(times, 0.99), 2),
-            used_bytes=total - sum(disk.bytes_free for disk in disks),
-            total_bytes=total,
+            used_bytes=space.bytes_total - space.bytes_free,
+            total_bytes=space.bytes_total,
         )
         self._samples.append(sample)
 

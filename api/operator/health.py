@@ -24,7 +24,7 @@ from quart_trio import QuartTrio
 from api.data.nodes import Nodes
 from api.http import messages
 from api.native.errors import error_response
-from api.operator.status import Process
+from api.operator.process import Process
 from api.server.asgi import ObjectPort
 from api.server.request_log import RequestLog
 from cluster.errors import TrilithError

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from api.access.rights import Grant, Right
+from cluster.volumes import Capacity
 
 
 class MemberFacts(msgspec.Struct):
@@ -96,11 +97,34 @@ class ApiFacts(msgspec.Struct):
 
 
 class UnderReplicatedFacts(msgspec.Struct):
-    """Chunks with fewer replicas than their bucket requires; `lost`: those without any.
-    `chunks` is None until they are counted."""
+    """Chunks with fewer reachable replicas than their bucket requires.
+
+    Among them, `lost` have no good replica, and `unreachable` have replicas only on disks that are down. With
+    `at_least`, there may be more chunks than were found so far. `chunks` is None if none was found yet.
+    """
 
     chunks: int | None
     lost: int
+    unreachable: int = 0
+    at_least: bool = False
+
+
+class ServiceFacts(msgspec.Struct):
+    """An API process or a steward of any host. `role` is `api` or `steward`; `state` is `up`, `down` or `unknown`."""
+
+    name: str
+    role: str
+    state: str
+    host: str
+
+
+class ProtectionFacts(msgspec.Struct):
+    """Whether the layout survives the loss of any one host, and of any one drive. `summary` says it in sentences."""
+
+    survives_host: bool
+    survives_drive: bool
+    single_copy_buckets: int
+    summary: list[str]
 
 
 class RepairFacts(msgspec.Struct):
@@ -124,9 +148,14 @@ class StatusFacts(msgspec.Struct):
     `ready`: the default bucket exists and each configured disk is registered, except for new ones that an operator
     has yet to take into use.
 
-    `state`: `ok`; `degraded` if anything is down or refuses requests, or chunks are under-replicated; `unavailable`
-    without a leader with a quorum, or with fewer disks than a write needs; `reasons` says why. `level` is the feature
-    level, and `level_max` the level that it can be raised to; 0 means unknown.
+    `state`: `ok`; `degraded` if anything is down or refuses requests, if chunks are under-replicated or crowded, or
+    if a disk is in a wrong zone; `unavailable` without a leader with a quorum, or with fewer disks than a write needs;
+    `reasons` says why. `level` is the feature level, and `level_max` the level that it can be raised to; 0 means
+    unknown.
+
+    `crowded` counts the chunks that are known to have several replicas on one host or drive. `wrong_zones` names the
+    disks whose zones allow that. `capacity` is that of the disks that respond.
+    `protection` is None while the metadata is unavailable.
     """
 
     cluster_id: str
@@ -143,6 +172,11 @@ class StatusFacts(msgspec.Struct):
     under_replicated: UnderReplicatedFacts | None = None
     reasons: list[str] = []
     repair: RepairFacts | None = None
+    services: list[ServiceFacts] = []
+    capacity: Capacity | None = None
+    protection: ProtectionFacts | None = None
+    crowded: int = 0
+    wrong_zones: list[str] = []
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

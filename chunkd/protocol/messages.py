@@ -23,6 +23,7 @@ from typing import Annotated, Literal
 import msgspec
 
 from cluster.limits import KIB
+from cluster.volumes import Volume
 
 EAGER_BYTES_MAX = 256 * KIB
 """Chunks up to this size are sent with the request: a round trip costs more than the bytes."""
@@ -252,13 +253,23 @@ class CorruptReplica(msgspec.Struct, frozen=True, array_like=True):
     chunk_id: ChunkId
 
 
+class PollerReport(msgspec.Struct, frozen=True, array_like=True):
+    """The API processes and stewards in a daemon's configuration, and the names of all processes that poll the daemon.
+    `is_complete`: the daemon has run for so long that every running process must have polled it."""
+
+    apis: tuple[str, ...] = ()
+    stewards: tuple[str, ...] = ()
+    heard: tuple[str, ...] = ()
+    is_complete: bool = False
+
+
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """A daemon and its disk. `boot` changes at each start; `bad` has the first 1,000 of `bad_count` replicas in
     quarantine, `missing` some that a reader did not find. `nearly_full`: garbage on the disk must be deleted soon
     (`cluster.limits.Limits.is_nearly_full`). `scrubbed_ms`: the end of the last complete scrub (0: none), and
     `scrub_share` how much of the present one is done. `errors`: failed disk calls and corrupt replicas since the
     start. `short`: the number of chunks that writers have reported here; `short_dropped` grows whenever such a report
-    is lost."""
+    is lost. `volume_total` and `volume_free` are the bytes of the whole file system, whatever the disk's capacity."""
 
     name: str
     disk_id: bytes
@@ -279,3 +290,7 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     errors: int = 0
     short: int = 0
     short_dropped: int = 0
+    volume: Volume = Volume()
+    volume_total: int = 0
+    volume_free: int = 0
+    pollers: PollerReport = PollerReport()

@@ -12,13 +12,17 @@ from pathlib import Path
 from chunkd.store.layout import Layout, spaces
 from cluster.disk import Disk, write_file
 from cluster.errors import Refused
+from cluster.volumes import volume_of
 
 
 class Capacity:
-    """`bytes_max`: the capacity, 0 for none. All methods block and are thread-safe."""
+    """`bytes_max`: the capacity, 0 for none. `volume_space`: total and free bytes of the file system at the last call
+    of `space`. All methods block and are thread-safe."""
 
     def __init__(self, disk: Disk, layout: Layout) -> None:
         self.bytes_max = 0
+        self.volume = volume_of(layout.root)
+        self.volume_space = (0, 0)
         self._disk = disk
         self._layout = layout
         self._used_bytes = 0
@@ -43,7 +47,7 @@ class Capacity:
 
     def space(self) -> tuple[int, int]:
         """Total and free bytes. Raises OSError."""
-        total, free = self._disk.space(self._layout.root)
+        total, free = self.volume_space = self._disk.space(self._layout.root)
         if bytes_max := self.bytes_max:
             return min(total, bytes_max), max(0, min(free, bytes_max - self._used_bytes))
         return total, free

@@ -16,6 +16,11 @@ def replace_disk(node: str, folder: str) -> str:
     return f"`{program()} node replace {node} --dir {shlex.quote(folder)}`"
 
 
+def set_zone(node: str, zone: str, folder: str) -> str:
+    """The command that puts a disk into another zone."""
+    return f"`{program()} node set {node} --zone {shlex.quote(zone)} --dir {shlex.quote(folder)}`"
+
+
 def check(folder: str, *options: str) -> str:
     """The command that compares objects, replicas and disks."""
     return f"`{' '.join((program(), 'check', shlex.quote(folder), *options))}`"

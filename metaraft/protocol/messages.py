@@ -220,6 +220,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """Wall clock time when the last complete scrub ended."""
     level_max: int = 0
     """Leader only: the highest feature level that all members know; 0: not known."""
+    drive: str = ""
+    """The drive that holds the member's folder (`cluster.volumes`); empty: not known."""
 
 
 encode = msgspec.msgpack.Encoder().encode

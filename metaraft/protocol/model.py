@@ -268,6 +268,7 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     * `left` and `left_bytes` count the replicas that are still to be created.
     * `draining` has the number of chunks that each draining disk still holds.
     * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
+    * `crowded` is the number of chunks whose replicas shared a host or a drive at the last count.
     """
 
     disks: bytes
@@ -283,6 +284,9 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     left_bytes: int = 0
     draining: dict[bytes, int] = {}
     garbage_bytes: int = 0
+    crowded: int = 0
+
+    added: ClassVar = {"crowded": 3}
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):

@@ -27,6 +27,7 @@ from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.server import Channel, Reply, Request, Service, serve
 from cluster.tracing.spans import open_exporter, traced
+from cluster.volumes import volume_of
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
 from metaraft.protocol.addresses import dial_address, listen_address
@@ -124,6 +125,7 @@ class Member:
         except BaseException:
             self.journal.close()
             raise
+        self._volume = volume_of(self._directory)
         self._space = self._measured_space()
         self._preallocate()
         self.copying = trio.Lock()
@@ -447,5 +449,6 @@ class Member:
                 walk_rows=self.store.scrub.rows,
                 walked_ms=self._scrubbed_ms,
                 level_max=self._reports.level_max if self.ready_loop.leads else 0,
+                drive=self._volume.drive,
             )
         )

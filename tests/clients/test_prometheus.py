@@ -261,6 +261,9 @@ HEALTHY = {
     'trilith_api_up{process="api-1"}': "1",
     'trilith_cluster_state{state="unavailable"}': "0",
     "trilith_lost_chunks": "0",
+    "trilith_crowded_chunks": "0",
+    "trilith_wrong_zone_disks": "0",
+    'trilith_service_up{service="steward-1",role="steward"}': "1",
     'trilith_member_up{member="meta-1"}': "1",
     'trilith_member_healthy{member="meta-1"}': "1",
     "trilith_leader_term": "3",
@@ -286,6 +289,8 @@ HEALTHY = {
 CAUSES = {
     "TrilithUnavailable": {'trilith_cluster_state{state="unavailable"}': "1"},
     "TrilithApiDown": {'trilith_api_up{process="api-1"}': "0"},
+    "TrilithServiceDown": {'trilith_service_up{service="steward-1",role="steward"}': "0"},
+    "TrilithReplicasCrowded": {"trilith_crowded_chunks": "28"},
     "TrilithChunksLost": {"trilith_lost_chunks": "2"},
     "TrilithMemberDown": {'trilith_member_up{member="meta-1"}': "0"},
     "TrilithMemberUnhealthy": {'trilith_member_healthy{member="meta-1"}': "0"},

@@ -12,6 +12,7 @@ import trio
 from cluster.config import Config, MemberConfig
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Reply, Request, Service, serve
+from cluster.volumes import volume_of
 from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, encode
 from metaraft.query.dispatch import run_query
@@ -99,6 +100,7 @@ class MemoryMember:
                 pid=os.getpid(),
                 level=self._machine.level,
                 rows=len(self._rows),
+                drive=volume_of(self._config.path(".")).drive,
                 level_max=LEVEL,
             )
         )

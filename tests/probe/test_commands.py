@@ -54,14 +54,15 @@ def test_status_names_every_process_and_the_leader(cluster: LocalCluster) -> Non
 
 def test_single_nodes_are_restarted_while_the_cluster_serves(cluster: LocalCluster) -> None:
     trilith(cluster, "node", "stop", "chunk-1")
-    assert "chunk-1    stopped" in trilith(cluster, "status")
+    assert "chunk-1    stopped" in cluster.command("status", str(cluster.folder), check=False).stdout
     assert "WouldStopWrites" in trilith(cluster, "node", "stop", "chunk-2", code=1)
     trilith(cluster, "put", "/etc/hostname", "default/meanwhile")
     trilith(cluster, "node", "start", "chunk-1")
     for name in ("chunk-2", "meta-1", "meta-2", "steward-1", "api-1"):
         trilith(cluster, "node", "restart", name)
         trilith(cluster, "get", "default/meanwhile", "-")
-    states = {process["state"] for process in json.loads(trilith(cluster, "status", "--json"))["processes"]}
+    shown = cluster.command("status", str(cluster.folder), "--json", check=False).stdout
+    states = {process["state"] for process in json.loads(shown)["processes"]}
     assert states == {"running"}
 
 

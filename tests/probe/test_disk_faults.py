@@ -70,7 +70,7 @@ def test_status_names_a_member_with_wrong_rows_and_the_command_that_replaces_it(
         def degraded_status() -> str:
             """The output of `trilith status` once the member has ended and there is a leader."""
             cluster.command("put", "-", "default/key", "--dir", str(folder), input="data")
-            text = cluster.command("status", str(folder)).stdout
+            text = cluster.command("status", str(folder), check=False).stdout
             return text if "not running" in text and text.splitlines()[0].split()[2] == "degraded" else ""
 
         text = block_until(degraded_status, logs=cluster.logs)

@@ -133,7 +133,7 @@ def test_one_scrape_configuration_reads_all_hosts(hosts: Hosts) -> None:
     assert "the operator port of this host listens on loopback only" in messages
     assert f"no connection to {everyone[1]}, {everyone[2]}:" in messages
 
-    trilith(3, "down", str(hosts.folders[3]))
+    assert "other hosts are not stopped" in trilith(3, "down", str(hosts.folders[3])).stdout
     trilith(3, "up", str(hosts.folders[3]), "--detach", "--admin-listen", "0.0.0.0", "--insecure-listen")
     hosts.wait_ok(3)
     assert not (hosts.folders[3] / "metrics.token").exists()
@@ -145,12 +145,25 @@ def test_one_scrape_configuration_reads_all_hosts(hosts: Hosts) -> None:
     assert "the operator port of this host" not in messages
 
 
-def test_the_status_names_the_host_of_each_member_and_disk_and_says_what_it_leaves_out(hosts: Hosts) -> None:
-    cluster, _, here = hosts.run(2, "status").partition("APIs and stewards of other hosts are not shown")
+def test_the_status_names_the_host_of_each_process_and_what_the_layout_survives(hosts: Hosts) -> None:
+    cluster, _, here = hosts.run(2, "status").partition("processes of this host:")
     places = {line.split()[0]: line.split()[-1] for line in cluster.splitlines() if "  on " in line}
-    for kind in ("meta", "chunk"):
+    for kind in ("meta", "chunk", "api", "steward"):
         assert sorted(places[f"{kind}-{number}"] for number in (1, 2, 3)) == [address_of(host) for host in (1, 2, 3)]
+    assert [name for name in places if name.startswith("chunk-")] == ["chunk-1", "chunk-2", "chunk-3"]
+    assert "survives the loss of any one of three hosts" in cluster
     assert (here.count(" api-"), here.count(" steward-")) == (1, 1)
+
+
+def test_a_stopped_api_or_steward_is_shown_on_the_other_hosts(hosts: Hosts) -> None:
+    names = sorted(file.stem for kind in ("api", "steward") for file in hosts.folders[3].glob(f"run/{kind}-*.pid"))
+    assert len(names) == 2
+    for name in names:
+        hosts.run(3, "node", "stop", name)
+    block_until(lambda: hosts.status(1), lambda found: found["reasons"] == [f"{name} is down" for name in names])
+    for name in names:
+        hosts.run(3, "node", "start", name)
+    hosts.wait_ok(1)
 
 
 def test_the_cluster_key_is_not_replaced_before_the_other_hosts_have_the_new_one(hosts: Hosts) -> None:

@@ -57,7 +57,7 @@ def check(directory: str | None, repair: bool, delete_lost: bool, yes: bool, as_
     if as_json:
         print_json(report)
     else:
-        _print(report)
+        _print(report, config.base)
     if not report.complete:
         sys.exit(CommandExit.UNAVAILABLE)
     if not report.equal:
@@ -94,7 +94,7 @@ def _delete(config: Config, comparison: Comparison, accepted: list[Affected], *,
 # ---- text
 
 
-def _print(report: Report) -> None:
+def _print(report: Report, folder: str) -> None:
     for line in _objects(report, report.objects):
         click.echo(line)
     if report.objects_affected > _SHOWN_MAX:
@@ -106,6 +106,10 @@ def _print(report: Report) -> None:
         )
     for line in _counters(report.counters):
         click.echo(line)
+    for wrong in report.wrong_zones:
+        click.echo(wrong.describe(folder))
+    if report.crowded:
+        say("the steward moves crowded replicas to other zones, if disks there are up and have room")
     for name in report.silent:
         say(f"{name} did not respond: what it has is unknown")
     for what in report.unchecked:
@@ -123,6 +127,7 @@ def _summary(report: Report) -> str:
     counts = {
         "lost": report.lost,
         "with too few replicas": report.faulty - report.lost + report.beyond,
+        "with several replicas on one host or drive": report.crowded,
         "with wrong reference counts": report.counters.wrong_chunks,
         "orphans": sum(orphans.replicas for orphans in report.orphans),
         "wrong usage counters": len(report.counters.usage),
@@ -157,6 +162,7 @@ def _fault(fault: Fault) -> str:
             ("missing on", fault.missing),
             ("corrupt on", fault.corrupt),
             ("unknown to the metadata on", fault.unregistered),
+            (f"one {fault.shared} holds those on", fault.crowded),
         )
         if names
     ]

@@ -15,6 +15,7 @@ from api.cli.check.orphans import Orphans, find_old_orphans, replicas_move
 from api.cli.check.replicas import Fault, ReplicaCheck
 from api.cli.check.trace import trace
 from api.cli.session import silent
+from api.data.layout import WrongZone
 from api.data.nodes import Nodes
 from api.http.version_ids import version_id
 from api.steward.repair.repair import Place
@@ -57,6 +58,8 @@ class Report(msgspec.Struct):
     * `chunks` counts the referenced chunks that were compared.
     * `faulty` counts the chunks that lack replicas, and `lost` those that cannot be read. Both count only chunks that a
       version or an upload references. `faults` lists the first faulty chunks.
+    * `crowded` counts the chunks with several replicas on one host or drive. `faults` lists them too.
+    * `wrong_zones` has the disks whose zones cause that.
     * `beyond` counts further chunks that lack replicas but were not examined.
     * `silent` names the daemons that did not respond, so their replicas are unknown.
     * `unchecked` says what else could not be compared, and why.
@@ -69,6 +72,8 @@ class Report(msgspec.Struct):
     faulty: int = 0
     lost: int = 0
     beyond: int = 0
+    crowded: int = 0
+    wrong_zones: list[WrongZone] = []
     faults: list[Fault] = []
     objects: list[Affected] = []
     objects_affected: int = 0
@@ -92,7 +97,7 @@ class Report(msgspec.Struct):
         """No difference was found."""
         counters = self.counters
         wrong = counters.wrong_chunks or counters.usage or counters.access
-        return not (self.faulty or self.beyond or self.orphans or wrong)
+        return not (self.faulty or self.beyond or self.crowded or self.orphans or wrong)
 
 
 class Comparison:
@@ -128,9 +133,12 @@ class Comparison:
         space = await check.space()
         self._faults = await check.run()
         report.chunks, report.beyond = check.chunks, check.beyond
+        report.crowded = check.crowded_beyond
         if repair and not check.silent:
             await self._drop_excess(check)
         await self._trace()
+        if report.crowded:
+            report.wrong_zones = list(check.layout.wrong_zones(1))
         report.orphans_compared = not replicas_move(space)
         if report.orphans_compared:
             await self._find_orphans()
@@ -149,7 +157,7 @@ class Comparison:
 
     async def _drop_excess(self, check: ReplicaCheck) -> None:
         """Remove a disk without a good replica from a chunk's row, if the chunk has enough replicas on other disks."""
-        excess = {place for place, fault in self._faults.items() if fault.good >= fault.required}
+        excess = {place for place, fault in self._faults.items() if fault.is_short and fault.good >= fault.required}
         try:
             await check.drop_excess(excess)
         except Refused as error:
@@ -189,7 +197,8 @@ class Comparison:
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
         await trace(self._meta, self._faults.keys() | counts, self._timings, self._note)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
-        self.report.faulty, self.report.faults = len(faults), faults[:NAMED_MAX]
+        self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]
+        self.report.crowded += sum(bool(fault.crowded) for fault in faults)
         self.report.lost = sum(fault.lost for fault in faults)
 
     def _note(self, reference: Reference, places: set[Place]) -> None:

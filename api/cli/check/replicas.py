@@ -2,6 +2,7 @@
 
 Rules:
 * Each disk in a chunk's row must have a good replica, and the chunk must have as many replicas as its bucket requires.
+* The replicas of a chunk must not share a host or a drive while the cluster has a further one (`api.data.layout`).
 * The check does not read the bytes. A replica counts as corrupt if its daemon has put it in quarantine.
 * A chunk without a good replica is lost only if it cannot be read. Its corrupt replicas may together still have a valid
   copy of every block.
@@ -18,6 +19,7 @@ import msgspec
 import trio
 
 from api.cli.session import silent
+from api.data.layout import Layout, Shared
 from api.data.nodes import Nodes
 from api.steward.repair.rebuild import find_quarantined, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
@@ -40,13 +42,14 @@ _QUERIED_MAX = 1000
 
 
 class Fault(msgspec.Struct, frozen=True):
-    """A chunk that lacks replicas.
+    """A chunk that lacks replicas, or whose replicas are crowded.
 
     * `good` is the number of its good replicas, and `required` the number that its bucket requires.
     * `missing` and `corrupt` name the daemons that have no good replica although the chunk's row lists their disks.
       Only the first 1,000 corrupt replicas of each daemon are known, and further ones count as missing.
     * `unregistered` names the daemons with a replica that the row does not list.
     * `readable` means that no replica is good, but each block is valid in one of the corrupt replicas.
+    * `crowded` names the daemons whose replicas are on one host or drive, and `shared` says which of the two.
     """
 
     chunk_id: str
@@ -56,6 +59,13 @@ class Fault(msgspec.Struct, frozen=True):
     corrupt: tuple[str, ...] = ()
     unregistered: tuple[str, ...] = ()
     readable: bool = False
+    crowded: tuple[str, ...] = ()
+    shared: Shared | None = None
+
+    @property
+    def is_short(self) -> bool:
+        """Whether the chunk lacks a replica, and is not merely crowded."""
+        return bool(self.missing or self.corrupt) or self.good < self.required
 
     @property
     def lost(self) -> bool:
@@ -67,7 +77,7 @@ class ReplicaCheck:
     """Compares all chunks once, and then rechecks the chunks that differed.
 
     `silent` names the daemons that did not respond or whose disk is not in use. `chunks` counts the compared chunks.
-    `beyond` counts the chunks with differences that exceed `FAULTS_MAX`.
+    `beyond` and `crowded_beyond` count the chunks that lack replicas or are crowded, and exceed `FAULTS_MAX`.
     """
 
     def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, on_chunks: Callable[[int], object]) -> None:
@@ -75,14 +85,18 @@ class ReplicaCheck:
         self._timings = timings
         self._on_chunks = on_chunks
         self._disks = {node.disk_id: node for node in nodes.up()}
+        self._all_nodes = nodes
         self._names: dict[bytes, str] = {}
+        self.layout = Layout(())
         self.silent = set(silent(nodes))
         self.chunks = 0
         self.beyond = 0
+        self.crowded_beyond = 0
 
     async def space(self) -> SpaceInfo:
         """Read the current revision and the disks. If no daemon serves a disk, add the disk's node to `silent`."""
         found = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
+        self.layout = Layout.of(found, self._all_nodes)
         self._names = {disk.disk_id: disk.node for disk in found.disks}
         self.silent |= {
             disk.node for disk in found.disks if disk.state != "removed" and disk.disk_id not in self._disks
@@ -97,10 +111,14 @@ class ReplicaCheck:
         while cursor is not None:
             async with throttled():
                 page = await self._meta.read(ListChunks(cursor), deadline=self._deadline())
-                found = [*await self._compare(page.chunks)]
-            room = FAULTS_MAX - len(suspects)
-            suspects += found[:room]
-            self.beyond += len(found[room:])
+                found = await self._compare(page.chunks)
+            for place, fault in found.items():
+                # Crowded chunks get only half of the room, so that they do not hide lost ones.
+                if len(suspects) < (FAULTS_MAX if fault.is_short else FAULTS_MAX // 2):
+                    suspects.append(place)
+                else:
+                    self.beyond += fault.is_short
+                    self.crowded_beyond += bool(fault.crowded)
             self.chunks += len(page.chunks)
             self._on_chunks(len(page.chunks))
             cursor = page.cursor
@@ -114,7 +132,7 @@ class ReplicaCheck:
         return faults
 
     async def examine(self, places: Iterable[Place], *, thorough: bool = False) -> dict[Place, Fault]:
-        """Search all disks, and return the chunks among `places` that are referenced and lack replicas.
+        """Search all disks, and return the chunks among `places` that are referenced and have a fault.
 
         A chunk without a good replica is read if one of its replicas may be in quarantine. With `thorough`, such a
         chunk is always read, because replicas may be quarantined or replaced during the search.
@@ -169,7 +187,7 @@ class ReplicaCheck:
     async def _compare(
         self, chunks: Sequence[ListedChunk], corrupt: Mapping[bytes, set[bytes]] | None = None
     ) -> dict[Place, Fault]:
-        """Return the chunks that lack replicas.
+        """Return the chunks that lack replicas or are crowded.
 
         `corrupt` has the ids of the corrupt replicas on each disk. If it is given, all disks are searched, not only
         those in a chunk's row.
@@ -179,7 +197,8 @@ class ReplicaCheck:
         for chunk in chunks:
             lacking = [disk for disk in chunk.holders if disk in there and chunk.chunk_id not in there[disk]]
             good = len(chunk.holders) - len(lacking)
-            if not lacking and good >= chunk.scheme.disks:
+            shared, crowded = self.layout.crowding(chunk.scheme, chunk.holders) or (None, ())
+            if not lacking and good >= chunk.scheme.disks and not crowded:
                 continue
             quarantined = [disk for disk in lacking if chunk.chunk_id in (corrupt or {}).get(disk, ())]
             others = [disk for disk, has in there.items() if chunk.chunk_id in has and disk not in chunk.holders]
@@ -190,6 +209,8 @@ class ReplicaCheck:
                 missing=self._nodes(disk for disk in lacking if disk not in quarantined),
                 corrupt=self._nodes(quarantined),
                 unregistered=self._nodes(others),
+                crowded=crowded,
+                shared=shared,
             )
         return faults
 

@@ -6,11 +6,13 @@ The cluster is ready when all of these hold:
 * There is a leader.
 * Each API process has responded to `GET /status`.
 
-The command does not wait for stewards or other hosts. A signal that was ignored when this process started (nohup, `&`)
-stays ignored.
+The command does not wait for stewards, nor for hosts that are down. If a majority of the members responds, it waits up
+to `CONTACT_S` until this host has found the nodes of the others. A signal that was ignored when this process started
+(nohup, `&`) stays ignored.
 """
 
 import contextlib
+import math
 import os
 import shlex
 import signal
@@ -31,10 +33,15 @@ from cluster.local.endpoints import ENDPOINTS_FILE, write_endpoints
 from cluster.local.hints import program
 from cluster.local.supervisor import Supervisor
 from cluster.local.systemd import notify
+from cluster.ports import is_loopback, join_listen, listens_on_all_addresses, parse_listen
 
 READY_S = 120.0  # a start that takes longer prints a message, and continues
 _STATUS_S = 5.0  # timeout of one status request
 _POLL_S = 0.1
+
+CONTACT_S = 5.0
+"""Time to find the nodes of other hosts. cluster.toml omits their chunk daemons and may have old addresses of members,
+so an API process reads both from the members, which takes two or three seconds."""
 
 Facts = dict[str, Any]
 
@@ -110,8 +117,9 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> Non
     logs = config.path(config.run)
     started = trio.current_time()
     late = False
+    contact_until = math.inf
     seen: set[str] = set()
-    apis = {api.name for api in config.api}
+    apis, own = {api.name for api in config.api}, {node.name for node in config.nodes}
 
     def request_status() -> Facts | str:
         try:
@@ -129,10 +137,12 @@ async def _announce(supervisor: Supervisor, config: Config, folder: Path) -> Non
             trouble: str | None = found
         else:
             seen.add(found["api"]["name"])
-            trouble = missing(found, gone, apis - seen, {node.name for node in config.nodes})
-        if trouble is None:
-            break
-        if not late and trio.current_time() - started > READY_S:
+            trouble = missing(found, gone, apis - seen, own)
+            if trouble is None:
+                contact_until = min(contact_until, trio.current_time() + CONTACT_S)
+                if not is_finding_hosts(found, own) or trio.current_time() >= contact_until:
+                    break
+        if trouble is not None and not late and trio.current_time() - started > READY_S:
             late = True
             say(f"not ready after {READY_S:.0f} s, still trying: {trouble}; logs are in {logs}")
         await trio.sleep(_POLL_S)
@@ -159,14 +169,30 @@ def missing(facts: Facts, given_up: frozenset[str], apis_unseen: set[str], own: 
     return None if facts["ready"] else "disks and the default bucket are not registered yet"
 
 
+def is_finding_hosts(facts: Facts, own: set[str]) -> bool:
+    """Whether a majority of the members responds, while the leader or a node of another host does not."""
+    others = [node["up"] for kind in ("members", "chunkds") for node in facts[kind] if node["name"] not in own]
+    has_majority = 2 * sum(member["up"] for member in facts["members"]) > len(facts["members"])
+    return has_majority and bool(others) and not (all(others) and facts["leader"] is not None)
+
+
+def as_listened(url: str) -> str:
+    """A URL of `endpoints.json` for display. That file has a loopback address also for a port that is open on all."""
+    scheme, _, listen = url.partition("://")
+    host, port = parse_listen(listen)
+    if not is_loopback(host) or not listens_on_all_addresses(port):
+        return url
+    return f"{scheme}://{join_listen('::' if ':' in host else '0.0.0.0', port)} (all addresses of this host)"  # noqa: S104
+
+
 def welcome(folder: Path, logs: Path, object_url: str, operator_url: str, given_up: list[str]) -> str:
     """The message with endpoints, files, and commands to copy."""
     where = "" if folder == Path("data") else f" --dir {shlex.quote(str(folder))}"
     command = _shortest(program())
     without = f"\nTrilith runs without {', '.join(given_up)}." if given_up else ""
     return f"""Trilith is ready.{without}
-  objects   {object_url}
-  operator  {operator_url}
+  objects   {as_listened(object_url)}
+  operator  {as_listened(operator_url)}
   console   {operator_url}/console/
   keys      {folder / "credentials.json"}
   logs      {logs}

@@ -11,7 +11,7 @@ import click
 import msgspec
 
 from api.cli.options import json_option
-from api.cli.output import command, human_bytes, human_seconds, print_json
+from api.cli.output import command, describe_space, human_bytes, human_seconds, print_json
 from api.client.endpoint import directory_of, find
 from api.client.http import Client, decode
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
@@ -33,12 +33,16 @@ WATCH_S = 2.0
 @click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
 @json_option
 @click.option("--watch", is_flag=True, help="Show it again every two seconds, until Ctrl-C.")
+@click.option("--strict", is_flag=True, help="Exit with 8 in every state but ok.")
 @command
-def status(directory: str | None, dir_option: str | None, endpoint: str | None, as_json: bool, watch: bool) -> None:
+def status(
+    directory: str | None, dir_option: str | None, endpoint: str | None, as_json: bool, watch: bool, strict: bool
+) -> None:
     """Show the health of the cluster, its processes, disks, and the progress of repairs.
 
     \b
-    Exit codes: 0 all chunks are replicated; 5 no response; 8 chunks lack replicas.
+    Exit codes: 0 all chunks have their replicas; 5 no response;
+    8 chunks have too few reachable replicas, or the cluster accepts no writes.
     """
     if directory is not None and dir_option not in (None, directory):
         raise click.UsageError("DIRECTORY and --dir name two clusters; give one of them")
@@ -49,7 +53,8 @@ def status(directory: str | None, dir_option: str | None, endpoint: str | None, 
         with contextlib.suppress(Unavailable):
             _show(folder, endpoint, as_json=as_json)
         time.sleep(WATCH_S)
-    if _show(folder, endpoint, as_json=as_json).get("under_replicated"):
+    facts = _show(folder, endpoint, as_json=as_json)
+    if facts.get("under_replicated") or facts["state"] == "unavailable" or (strict and facts["state"] != "ok"):
         sys.exit(CommandExit.INCOMPLETE)
 
 
@@ -112,9 +117,22 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]]) -> None:
             state = _member(node) if isinstance(node, MemberFacts) else _chunkd(node)
         where = f"  on {node.host}" if is_spread and node.host else ""
         click.echo(f"  {node.name:<10} {state}{where}")
-    if is_spread and local:
-        click.echo("processes of this host (APIs and stewards of other hosts are not shown):")
+    for service in facts.services if is_spread or not local else ():
+        click.echo(f"  {service.name:<10} {service.state:<10}{f' on {service.host}' if service.host else ''}".rstrip())
+    for line in _layout(facts):
+        click.echo(line)
+    if local:
+        click.echo("processes of this host:")
     _print_processes(local)
+
+
+def _layout(facts: StatusFacts) -> Iterator[str]:
+    """Lines about the space of all disks, and about the losses that the layout survives."""
+    if facts.capacity is not None and facts.capacity.file_systems:
+        yield describe_space(facts.capacity)
+    if facts.protection is not None:
+        yield "layout:" if facts.state == "ok" else "layout, when the state is ok again:"
+        yield from (f"  {line}" for line in facts.protection.summary)
 
 
 def _member(member: MemberFacts) -> str:

@@ -21,7 +21,7 @@ from api.cli.local.new_node import add_node, plan_node
 from api.cli.options import directory_argument, shape_of, shape_options
 from api.cli.output import command, say
 from api.client.endpoint import directory_of
-from cluster.config import FILE_NAME, Config, load
+from cluster.config import FILE_NAME, Config, TcpAddress, address, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.limits import Timings
@@ -62,13 +62,13 @@ def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
 
 def _shape_for_hosts(given: dict[str, Any]) -> Shape | None:
     """The shape of a cluster that other hosts will join; None if the options are those of a cluster on one machine."""
-    address = given["listen"]
-    if address in (None, "0.0.0.0", "::") or is_loopback(address):  # noqa: S104 - compared only
+    host = given["listen"]
+    if host in (None, "0.0.0.0", "::") or is_loopback(host):  # noqa: S104 - compared only
         return None
     if given.get("insecure_listen") or given.get("transport") == "unix":
         return None
-    require_reachable_name(address)
-    return replace(shape_of(given | {"listen": None, "transport": "tcp"}, chunkds=1), address=address)
+    require_reachable_name(host)
+    return replace(shape_of(given | {"listen": None, "transport": "tcp"}, chunkds=1), address=host)
 
 
 @click.command()
@@ -260,7 +260,8 @@ def _print_ready(folder: Path) -> None:
         names = ", ".join(node.name for node in local_nodes_only(load(folder / FILE_NAME)).nodes)
         click.echo(f"this host's nodes run: {names}")
         return
-    click.echo(f"Trilith is ready: objects {endpoints.object}, operator {endpoints.operator}")
+    objects, operator = map(foreground.as_listened, (endpoints.object, endpoints.operator))
+    click.echo(f"Trilith is ready: objects {objects}, operator {operator}")
     click.echo(f"keys {folder / 'credentials.json'}")
 
 
@@ -280,7 +281,10 @@ def _options(shape: dict[str, Any]) -> list[str]:
 @directory_argument()
 @command
 def down(directory: str | None) -> None:
-    """Stop the cluster in DIRECTORY (default ./data)."""
+    """Stop the cluster in DIRECTORY (default ./data).
+
+    If the cluster has several hosts, this stops only the nodes of this one.
+    """
     stop_cluster(directory_of(directory))
 
 
@@ -297,7 +301,20 @@ def stop_cluster(folder: Path) -> None:
             raise Unavailable(
                 "StillRunning", f"the supervisor has not ended after {timeout_s:.0f} s; see {folder / RUN_NAME}"
             )
-    click.echo(f"the cluster in {folder} has ended")
+    if _is_for_hosts(folder):
+        click.echo(f"the nodes of this host in {folder} have ended; other hosts are not stopped")
+    else:
+        click.echo(f"the cluster in {folder} has ended")
+
+
+def _is_for_hosts(folder: Path) -> bool:
+    """Whether other hosts can reach the members. The file does not show whether such hosts have joined."""
+    try:
+        config = load(folder / FILE_NAME)
+    except Refused:
+        return False
+    places = [address(member.dial or member.listen, config.base) for member in config.member]
+    return any(isinstance(place, TcpAddress) and not is_loopback(place.host) for place in places)
 
 
 def _shutdown_s(folder: Path) -> float:

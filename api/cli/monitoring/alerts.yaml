@@ -16,13 +16,20 @@ groups:
         annotations:
           summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. See its log, and start it with `trilith up`.
           runbook_url: docs/troubleshooting.md#common-problems
+      - alert: TrilithServiceDown
+        expr: max without (instance) (trilith_service_up) == 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.service }} does not run. See its log on its host, and start it with `trilith node start`."
+          runbook_url: docs/runbook.md#an-api-process-or-a-steward-is-down
       - alert: TrilithChunksLost
         expr: max without (instance) (trilith_lost_chunks) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
           summary: "{{ $value }} chunks have no replica. Mount the disks that had them, or list the affected objects with `trilith check`."
-          runbook_url: docs/disks.md#check-replicas-and-disks
+          runbook_url: docs/runbook.md#chunks-are-lost
       - alert: TrilithMemberDown
         expr: max without (instance) (trilith_member_up) == 0
         for: 5m
@@ -87,6 +94,13 @@ groups:
         annotations:
           summary: "{{ $value }} chunks lack replicas, and do not get fewer. Start the disks and the steward that `trilith status` names, or add a disk."
           runbook_url: docs/disks.md#lost-and-corrupt-replicas
+      - alert: TrilithReplicasCrowded
+        expr: max without (instance) (trilith_crowded_chunks + trilith_wrong_zone_disks) > 0
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: Chunks have or may get several replicas on one host or drive. `trilith status` names the disks whose zones are wrong.
+          runbook_url: docs/runbook.md#replicas-share-a-host-or-a-drive
       - alert: TrilithCorruptReplicas
         expr: max without (instance) (trilith_disk_corrupt_replicas) > 0
         for: 1h

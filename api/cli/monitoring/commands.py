@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 import click
 
 from api.cli.monitoring.dashboard import dashboard as build_dashboard
-from api.cli.monitoring.targets import Node, find_targets, hosts_of, listens_on_all_addresses, unreachable
+from api.cli.monitoring.targets import Node, find_targets, hosts_of, unreachable
 from api.cli.options import dir_option
 from api.cli.output import command, print_json, say
 from api.client.endpoint import directory_of, find
@@ -19,7 +19,7 @@ from cluster.disk import write_file
 from cluster.errors import Unavailable
 from cluster.identity import make_token, read_token, speaks_tcp
 from cluster.local.endpoints import read_endpoints
-from cluster.ports import is_loopback, parse_listen
+from cluster.ports import is_loopback, listens_on_all_addresses, parse_listen
 
 ALERTS = Path(__file__).with_name("alerts.yaml")
 

@@ -117,15 +117,15 @@ ROWS: tuple[tuple[str, tuple[Panel, ...]], ...] = (
             _graph(
                 "All disks",
                 "bytes",
-                ("sum(max by (disk) (trilith_disk_size_bytes))", "size"),
-                ("sum(max by (disk) (trilith_disk_free_bytes))", "free"),
-                ("sum(max by (disk) (predict_linear(trilith_disk_free_bytes[1d], 7 * 86400)))", "free in a week"),
+                ("max(trilith_size_bytes)", "size"),
+                ("max(trilith_free_bytes)", "free"),
+                ("max(predict_linear(trilith_free_bytes[1d], 7 * 86400))", "free in a week"),
                 ("max(trilith_garbage_bytes)", "of deleted objects"),
             ),
             _number(
                 "Time until the disks are full (10 years: never)",
-                "clamp_max(sum(max by (disk) (trilith_disk_free_bytes))"
-                " / clamp_min(-sum(max by (disk) (deriv(trilith_disk_free_bytes[1d]))), 1), 10 * 365 * 86400)",
+                "clamp_max(max(trilith_free_bytes)"
+                " / clamp_min(-max(deriv(trilith_free_bytes[1d])), 1), 10 * 365 * 86400)",
                 "s",
                 colours=_A_WEEK_EXPECTED,
             ),

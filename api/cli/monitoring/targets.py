@@ -8,7 +8,6 @@ import socket
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from pathlib import Path
 
 from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import Config
@@ -16,7 +15,6 @@ from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.ports import is_loopback, join_listen, parse_listen
 
 _ANY = ("0.0.0.0", "::")  # noqa: S104 - compared, not listened on
-_LISTEN = "0A"  # TCP_LISTEN in /proc/net/tcp
 
 _REACH_S = 3.0
 """Timeout of a connection to an operator port (chosen)."""
@@ -75,20 +73,6 @@ def _host_name() -> str:
         socket.getaddrinfo(name, 0)
         return name
     return "127.0.0.1"
-
-
-def listens_on_all_addresses(port: int) -> bool:
-    """Whether a socket listens on this port of 0.0.0.0 or ::, according to proc_net(5).
-
-    No file has this fact: `trilith up --admin-listen` is not stored, and endpoints.json has a loopback address instead.
-    """
-    for table in ("tcp", "tcp6"):
-        with suppress(FileNotFoundError):  # no IPv6
-            for line in Path("/proc/net", table).read_text("ascii").splitlines()[1:]:
-                _, local, _, state, *_ = line.split()
-                if state == _LISTEN and local.lstrip("0") == f":{port:04X}":
-                    return True
-    return False
 
 
 def unreachable(targets: list[str]) -> list[str]:

@@ -7,11 +7,13 @@ import msgspec
 import trio
 
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, human_bytes, human_seconds, print_json
+from api.cli.output import command, describe_space, human_bytes, human_seconds, print_json
 from api.cli.session import operate
 from api.client.progress import shown
+from api.data.layout import capacity_of
 from api.data.nodes import Nodes, NodeState
 from api.data.space import disks_in_use
+from cluster.volumes import Capacity
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Disk, SpaceInfo
 
@@ -45,11 +47,11 @@ class Listed(msgspec.Struct, frozen=True):
 def show(directory: str | None, as_json: bool) -> None:
     """List the chunk daemons with their disks."""
 
-    async def act(meta: MetaClient, nodes: Nodes) -> list[Listed]:
+    async def act(meta: MetaClient, nodes: Nodes) -> tuple[list[Listed], Capacity]:
         info = await nodes.space.read(since=trio.current_time())
-        return list(listed(info, nodes.status(), meta.state_time_ms))
+        return list(listed(info, nodes.status(), meta.state_time_ms)), capacity_of(nodes)
 
-    found = operate(config_of(directory), act)
+    found, space = operate(config_of(directory), act)
     if as_json:
         print_json(found)
         return
@@ -57,6 +59,8 @@ def show(directory: str | None, as_json: bool) -> None:
     widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
     for row in rows:
         click.echo("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    if space.file_systems:
+        click.echo(describe_space(space))
 
 
 def listed(info: SpaceInfo, states: list[NodeState], now_ms: int) -> Iterator[Listed]:

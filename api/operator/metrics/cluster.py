@@ -6,7 +6,8 @@ from typing import get_args
 from prometheus_client.core import Metric
 
 from api.operator.metrics.families import Row, gauges, states
-from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.schema import ChunkdFacts, MemberFacts, ProtectionFacts, RepairFacts, ServiceFacts, StatusFacts
+from cluster.volumes import Capacity
 from metaraft.protocol.messages import Role
 from metaraft.protocol.queries.buckets import UsageFound
 
@@ -21,13 +22,34 @@ _CLUSTER: tuple[Row[StatusFacts], ...] = (
     ("trilith_leader_term", "Term of the leader: each new leader has a higher one.", _leader_term),
     (
         "trilith_under_replicated_chunks",
-        "Chunks with too few replicas.",
+        "Chunks with too few reachable replicas.",
         lambda facts: 0 if facts.under_replicated is None else facts.under_replicated.chunks,
     ),
     (
         "trilith_lost_chunks",
         "Chunks without any replica.",
         lambda facts: 0 if facts.under_replicated is None else facts.under_replicated.lost,
+    ),
+    ("trilith_crowded_chunks", "Chunks with several replicas on one host or drive.", lambda facts: facts.crowded),
+    ("trilith_wrong_zone_disks", "Disks whose zones allow crowded chunks.", lambda facts: len(facts.wrong_zones)),
+)
+
+_CAPACITY: tuple[Row[Capacity], ...] = (
+    ("trilith_size_bytes", "Size of all disks that respond, each file system once.", lambda one: one.bytes_total),
+    ("trilith_free_bytes", "Free space on these disks.", lambda one: one.bytes_free),
+)
+
+_PROTECTION: tuple[Row[ProtectionFacts], ...] = (
+    ("trilith_survives_host_loss", "Whether the layout survives the loss of any host.", lambda one: one.survives_host),
+    ("trilith_survives_drive_loss", "Whether it survives the loss of any drive.", lambda one: one.survives_drive),
+    ("trilith_single_copy_buckets", "Buckets that survive no loss.", lambda one: one.single_copy_buckets),
+)
+
+_SERVICES: tuple[Row[ServiceFacts], ...] = (
+    (
+        "trilith_service_up",
+        "Whether the API process or steward runs, on whichever host.",
+        lambda service: None if service.state == "unknown" else service.state == "up",
     ),
 )
 
@@ -100,6 +122,9 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     possible = ("ok", "degraded", "unavailable")
     yield states("trilith_cluster_state", "State as in `trilith status`.", ("state",), possible, [((), facts.state)])
     yield from gauges((), _CLUSTER, [((), facts)])
+    yield from gauges((), _CAPACITY, [] if facts.capacity is None else [((), facts.capacity)])
+    yield from gauges((), _PROTECTION, [] if facts.protection is None else [((), facts.protection)])
+    yield from gauges(("service", "role"), _SERVICES, [((one.name, one.role), one) for one in facts.services])
     members = [((member.name,), member) for member in facts.members]
     roles = [((member.name,), member.role) for member in facts.members]
     yield states("trilith_member_role", "Role in Raft.", ("member", "role"), get_args(Role.__value__), roles)

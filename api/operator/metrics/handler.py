@@ -22,7 +22,7 @@ from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
 from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.schema import StatusFacts
-from api.operator.status import Status
+from api.operator.status.handler import Status
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
 from cluster.identity import read_token

@@ -28,6 +28,7 @@ from typing import Any
 import msgspec
 import trio
 
+from api.data.layout import Layout
 from api.data.nodes import Nodes
 from api.steward.jobs import Job
 from api.steward.repair.count_triggers import CountTriggers
@@ -91,7 +92,7 @@ class Count:
     `short` counts the chunks with too few replicas. Of these, `lost` have no replica and `singles` have one. `names`
     and `single` list the first `REMEMBERED_MAX` short and single chunks. `missing` is the number and the bytes of the
     replicas to make for short chunks. `moving` is the same for replicas that belong on another disk. `surplus` counts
-    the replicas to drop.
+    the replicas to drop, and `crowded` the chunks with several replicas on one host or drive.
     """
 
     chunks: int = 0
@@ -101,6 +102,7 @@ class Count:
     missing: tuple[int, int] = (0, 0)
     moving: tuple[int, int] = (0, 0)
     surplus: int = 0
+    crowded: int = 0
     garbage_bytes: int = 0
     draining: dict[bytes, int] = field(default_factory=dict)
     names: dict[Scheme, list[bytes]] = field(default_factory=dict)
@@ -348,12 +350,13 @@ class Reconciler:
         disks, now_ms = self._disks(space), self._meta.state_time_ms
         last = self._progress
         if last.step == "done":
-            last = RepairProgress(b"", "counting", now_ms, now_ms, draining=last.draining)
+            last = RepairProgress(b"", "counting", now_ms, now_ms, draining=last.draining, crowded=last.crowded)
         self._progress = msgspec.structs.replace(last, disks=disks.identity, step="counting", cursor=b"", checked=0)
-        found = Count()
+        found, layout = Count(), Layout.of(space, self._nodes)
 
         async def check(page: ChunksFound) -> Work:
             found.garbage_bytes += page.garbage_bytes
+            found.crowded += sum(layout.crowding(chunk.scheme, chunk.holders) is not None for chunk in page.chunks)
             located = await self._replicas.locate(page.chunks)
             for one, plan in zip(located, self._replicas.plan(located, disks), strict=True):
                 found.add(one, plan, disks.absent)
@@ -369,7 +372,7 @@ class Reconciler:
         finally:
             self._triggers.note_scanned(trio.current_time(), trio.current_time() - began)
         if 0 < found.short <= REMEMBERED_MAX:
-            if space.under_replicated is not None:  # otherwise they may be new chunks with replicas in flight
+            if found.lost or space.under_replicated is not None:  # otherwise their replicas may be in flight
                 await self._report_count(space.revision, found)
             await trio.sleep(SETTLE_S)
             found = await self._recheck(found, disks)
@@ -381,6 +384,7 @@ class Reconciler:
             left=found.missing[0] + found.moving[0],
             left_bytes=found.missing[1] + found.moving[1],
             garbage_bytes=found.garbage_bytes,
+            crowded=found.crowded,
             draining={disk_id: found.draining.get(disk_id, 0) for disk_id in sorted(disks.draining)},
         )
         self._triggers.note_finished()
@@ -462,6 +466,8 @@ class Reconciler:
         except Refused as error:
             if error.code != "LevelTooLow":
                 raise
+            if self._progress.crowded:  # below level 3 the progress is stored without this number
+                return await self._save(crowded=0)
             self._can_drop = False  # at level 1 the metadata has no progress, and drops no surplus replicas
 
     def _disks(self, space: SpaceInfo) -> DiskSet:

@@ -5,7 +5,7 @@ import trio
 
 from api.console.gate import Gate
 from api.http.messages import Response
-from api.operator.status import Status
+from api.operator.status.handler import Status
 from api.server.failed_logins import FailedLogins
 from tests.api.console.signed_in import Browser
 from tests.api.whole_cluster import KEY, refused, running_cluster

@@ -28,8 +28,9 @@ def watch_cluster(visitor: Visitor) -> None:
     """The state, charts with samples, all disks and members, and events."""
     visitor.go("overview")
     visitor.see("Everything works")
-    for name in ("chunk-1", "chunk-3", "meta-1"):
+    for name in ("chunk-1", "chunk-3", "meta-1", "steward-1"):
         visitor.page.get_by_role("rowheader", name=name).wait_for()
+    visitor.see("One disk: no protection against its loss.")
     assert visitor.page.locator(".chart canvas").count() == 4
     visitor.page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
     visitor.page.locator(".events li").first.wait_for()

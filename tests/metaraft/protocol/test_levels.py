@@ -13,7 +13,7 @@ from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
-from metaraft.protocol.commands.steward import CountUnderReplicated, Touch
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Touch
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart, CreateUpload, PutPart
 from metaraft.protocol.iam.commands import (
     AccessCommand,
@@ -100,7 +100,7 @@ FIELDS_OF_2 = {
     "RemoveDisk": ["disk_id", "others", "restore", "active"],
     "NoteDown": ["disk_id", "since_ms", "epoch"],
     "ReportRepair": ["progress", "epoch"],
-    "RepairProgress": [*RepairProgress.__struct_fields__],
+    "RepairProgress": [*RepairProgress.__struct_fields__[:13]],
     "DropSurplus": ["scheme", "replicas", "epoch"],
     "SetScheme": ["bucket", "scheme"],
     "Convert": ["limit", "epoch"],
@@ -118,6 +118,7 @@ FIELDS_OF_2 = {
 }
 
 FIELDS_OF_3 = {
+    "RepairProgress": ["crowded"],
     "SetBucketSetting": ["replaces"],
     "CreateProfile": ["profile"],
     "SetProfileRole": ["profile", "role", "member"],
@@ -212,6 +213,8 @@ def level_in_bb3c8c7(command: Any) -> int:
 
 def is_of_level_3(command: Any) -> bool:
     """Whether a command uses something that bb3c8c7 does not know."""
+    if isinstance(command, ReportRepair):
+        return is_of_level_3(command.progress)
     defaults = {field.name: field.default for field in msgspec.structs.fields(command)}
     if any(getattr(command, name) != defaults[name] for name in FIELDS_OF_3.get(type(command).__name__, ())):
         return True

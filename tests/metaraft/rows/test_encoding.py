@@ -58,7 +58,7 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(value if value.access_revision else astuple(value)[:-1])
         case Version() | Upload():
             return encode(value if value.acl is not None else astuple(value)[:-1])
-        case AccountCounts(profile=0):
+        case AccountCounts(profile=0) | RepairProgress(crowded=0):
             return encode(astuple(value)[:-1])
         case Assembly():
             return encode(value if value.bucket_id else astuple(value)[:-1])

@@ -66,7 +66,7 @@ function Charts() {
 const STATES = {
   ok: ["good", "check", "Everything works"],
   degraded: ["warn", "alert", "Something needs attention"],
-  unavailable: ["bad", "alert", "The cluster cannot serve requests"],
+  unavailable: ["bad", "alert", "The cluster is unavailable"],
 };
 
 function Attention({ status }) {
@@ -111,6 +111,35 @@ function Disk({ disk }) {
   `;
 }
 
+const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
+
+const Layout = ({ status: { state, capacity, protection } }) => html`
+  <section class="card">
+    <h2>Layout</h2>
+    ${capacity?.file_systems > 0 && html`<p>${size(capacity.bytes_free)} free of ${size(capacity.bytes_total)} on ${plural(capacity.file_systems, "file system")}.</p>`}
+    ${protection && state !== "ok" && html`<p class="soft">When everything works again:</p>`}
+    ${protection?.summary.map((line) => html`<p>${sentence(line)}</p>`)}
+  </section>
+`;
+
+const SERVICE_KINDS = { up: "good", down: "bad", unknown: "warn" };
+
+const Services = ({ services }) => html`
+  <section class="card">
+    <h2>API processes and stewards</h2>
+    <table class="stacked">
+      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col">Host</th></tr></thead>
+      <tbody>${services.map((service) => html`
+        <tr key=${service.name}>
+          <th scope="row">${service.name}</th>
+          <td data-name="State"><${Badge} kind=${SERVICE_KINDS[service.state]}>${service.state}<//></td>
+          <td data-name="Host">${service.host || "–"}</td>
+        </tr>
+      `)}</tbody>
+    </table>
+  </section>
+`;
+
 const Disks = ({ disks }) => html`
   <section class="card">
     <h2>Disks</h2>
@@ -147,7 +176,9 @@ export function Overview({ status }) {
         <${Attention} status=${status.error ? { state: "unavailable", reasons: [status.error.message] } : found} />
         <${Charts} />
         <${Disks} disks=${found.chunkds} />
+        <${Layout} status=${found} />
         <${Members} members=${found.members} />
+        <${Services} services=${found.services} />
         <${Events} />
       `}<//>
     </main>

@@ -13,13 +13,14 @@ from api.cli.check.comparison import Affected, Comparison, Report
 from api.cli.check.lost import delete_lost
 from api.cli.check.orphans import INTERVALS, Orphans, find_old_orphans
 from api.cli.check.replicas import Fault, ReplicaCheck
+from api.data import layout
 from api.steward.orphans import HORIZONS
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused, Unavailable
 from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, DropSurplus, StoredChunk, SurplusReplica
-from metaraft.protocol.commands.disks import RegisterDisk
+from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
 from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
@@ -116,6 +117,27 @@ async def test_each_chunk_is_named_with_the_daemons_that_lack_it(tmp_path: Path)
         assert (found.chunks, found.lost) == (4, 1)
         report = (await compare(o, repair=True)).report
         assert (report.made, report.added, [one.key for one in report.objects]) == (2, 1, ["lost"])
+
+
+async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    async with running_operations(tmp_path, nodes=4) as o:
+        await stored(o, "crowded")
+        [holders] = (await o.find("crowded")).holders.values()
+        first, second, _ = [client for client in o.disks.clients if client.disk_id in holders]
+        monkeypatch.setattr(layout, "host_of", lambda place: str(first.address if place == second.address else place))
+        await o.meta.commit(ChangeDisk(second.disk_id, zone="own"), deadline=trio.current_time() + 10)
+        report = (await compare(o, repair=True)).report
+        chunk = await chunk_of(o, "crowded")
+        assert report.faults == [Fault(chunk, 3, 3, crowded=(first.name, second.name), shared="host")]
+        assert (report.crowded, report.faulty, report.equal, under_replicated(o)) == (1, 0, False, None)
+        capsys.readouterr()
+        command._print(report, "/srv/t")
+        named, remedy, *_, summary = capsys.readouterr().out.splitlines()
+        assert named.endswith(f"{chunk} has 3 of 3 replicas: one host holds those on {first.name}, {second.name}")
+        assert f" node set {second.name} --zone {first.zone} --dir /srv/t`" in remedy
+        assert summary.startswith("1 chunks: 1 with several replicas on one host or drive; 1 objects")
 
 
 async def test_a_difference_that_ends_meanwhile_is_none(tmp_path: Path) -> None:
@@ -414,7 +436,7 @@ def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]
         unchecked=["orphans of chunk-4: gone"],
         beyond=3,
     )
-    command._print(report)
+    command._print(report, "data")
     out, err = capsys.readouterr()
     assert out.splitlines() == [
         "b/k\\n version null: chunk aa has 2 references, and a row that counts 1; "

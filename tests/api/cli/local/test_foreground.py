@@ -51,13 +51,30 @@ def test_nodes_of_other_hosts_are_not_awaited() -> None:
     assert foreground.missing(facts("chunk-1", "meta-3"), NONE_FAILED, set(), here) == "chunk-1 not up"
 
 
+def test_other_hosts_are_awaited_for_a_moment_if_a_majority_responds() -> None:
+    here = {"meta-1", "chunk-1", "api-1"}
+    assert foreground.is_finding_hosts(facts("meta-3", leader=None), here)
+    assert foreground.is_finding_hosts(facts("chunk-2"), here)
+    assert foreground.is_finding_hosts(facts(leader=None), here)
+    assert not foreground.is_finding_hosts(facts(), here)
+    assert not foreground.is_finding_hosts(facts("meta-2", "meta-3", leader=None), here)
+    assert not foreground.is_finding_hosts(facts("meta-2"), LOCAL)
+
+
+def test_a_port_that_is_open_on_all_addresses_is_printed_so(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(foreground, "listens_on_all_addresses", lambda port: port == 9000)
+    text = foreground.welcome(Path("data"), Path("logs"), "https://127.0.0.1:9000", "http://127.0.0.1:9001", [])
+    assert "objects   https://0.0.0.0:9000 (all addresses of this host)\n  operator  http://127.0.0.1:9001\n" in text
+    assert foreground.as_listened("http://[::1]:9000").startswith("http://[::]:9000 ")
+
+
 def test_printed_example_commands_can_be_copied_unchanged() -> None:
     folder = Path("/a b/c'd")
-    text = foreground.welcome(folder, folder / "logs", "http://o", "http://p", [])
+    text = foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2", [])
     command = next(line for line in text.splitlines() if " ls " in line)
     assert shlex.split(command)[-4:] == ["ls", "default", "--dir", str(folder)]
-    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o", "http://p", [])
-    assert "runs without meta-2" in foreground.welcome(folder, folder / "logs", "http://o", "http://p", ["meta-2"])
+    assert "--dir" not in foreground.welcome(Path("data"), folder / "logs", "http://o:1", "http://p:2", [])
+    assert "runs without meta-2" in foreground.welcome(folder, folder / "logs", "http://o:1", "http://p:2", ["meta-2"])
 
 
 def test_the_detached_process_gets_the_same_options() -> None:

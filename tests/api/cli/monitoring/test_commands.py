@@ -12,13 +12,14 @@ from api.cli.hosts.invitation import config_for
 from api.cli.hosts.places import MemberPlace
 from api.cli.main import main
 from api.cli.monitoring import targets
-from api.cli.monitoring.targets import find_targets, listens_on_all_addresses, unreachable
+from api.cli.monitoring.targets import find_targets, unreachable
 from api.operator.metrics.token import derived_tokens
 from api.operator.schema import ChunkdFacts, MemberFacts
 from cluster.config import FILE_NAME, ApiConfig, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, load
 from cluster.identity import make_cluster_key, make_credentials, read_token
 from cluster.local import hosts
 from cluster.local.endpoints import Endpoints, write_endpoints
+from cluster.ports import listens_on_all_addresses
 from tests.api.cli.status_facts import facts_of
 
 HOSTS = ("192.0.2.1", "192.0.2.2", "192.0.2.3", "192.0.2.4")

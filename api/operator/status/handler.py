@@ -4,41 +4,32 @@ All members are queried at once and each reports its own state, so this works wi
 """
 
 import contextlib
-import os
-import time
-from collections.abc import Callable
 
 import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
+from api.data.layout import Layout, Site, capacity_of, host_of, name_order
 from api.data.nodes import Nodes, NodeState
-from api.data.space import disks_in_use, is_absent
+from api.data.space import METADATA_SHARE, disks_in_use, is_absent
 from api.operator.adapter import NO_STORE
-from api.operator.schema import ApiFacts, ChunkdFacts, MemberFacts, RepairFacts, StatusFacts, UnderReplicatedFacts
+from api.operator.process import Process
+from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
+from api.operator.status.reasons import node_reasons, replica_reasons, too_few_disks
+from api.operator.status.replication import read_replication
+from api.operator.status.services import services
 from chunkd.protocol.client import NodeStatus
 from cluster.config import Address, Config, TcpAddress, address
 from cluster.errors import TrilithError
-from cluster.local.hints import check, replace_disk
+from cluster.local.hints import replace_disk
+from cluster.rpc.server import Channel
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
 
-
-class Process:
-    """The state of this process. `in_flight` and `connections` return the current numbers."""
-
-    def __init__(self, name: str, in_flight: Callable[[], int], connections: Callable[[], int]) -> None:
-        self._name = name
-        self._since = time.monotonic()
-        self._in_flight = in_flight
-        self._connections = connections
-        self.bucket_made = trio.Event()
-
-    def facts(self) -> ApiFacts:
-        """The current state."""
-        up_s = round(time.monotonic() - self._since, 1)
-        return ApiFacts(self._name, os.getpid(), up_s, self._in_flight(), self._connections())
+_SERVING = ("ok", "starting", "full", "read_only")
+"""The states of a disk whose replicas count."""
 
 
 def status_blueprint(status: "Status") -> Blueprint:
@@ -60,97 +51,87 @@ class Status:
         self._meta = meta
         self._nodes = nodes
         self._process = process
+        self._single_copy = SingleCopyBuckets(meta)
+        self._drives: dict[int, str] = {}  # by slot; kept while a member is down
 
     async def read(self) -> StatusFacts:
         """The state of the cluster."""
         members = await self._meta.status()
+        self._drives |= {member.slot: member.drive for member in members if member.role != "unreachable"}
         space = None
         if any(member.role == "leader" for member in members):
             with contextlib.suppress(TrilithError):  # a leader without a majority
                 space = await self._nodes.space.read(since=trio.current_time())
-        return self._facts(members, space)
+        nodes = self._node_states(space)
+        facts = self._of_nodes(members, nodes, space)
+        blocked, degraded = too_few_disks(facts.chunkds, space, self._config.copies)
+        degraded += node_reasons(facts)
+        if space is None:
+            blocked.insert(0, "no leader has a majority of the members")
+        else:
+            if any(member.refusal and member.name == facts.leader for member in members):
+                blocked.append("the leader refuses changes that need space")
+            degraded += await self._add_replicas(facts, nodes, space)
+        facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
+        facts.reasons = [*blocked, *degraded]
+        return facts
 
-    def _facts(self, members: list[MemberStatus], space: SpaceInfo | None) -> StatusFacts:
-        """`space` is None if the metadata is unavailable."""
+    def _node_states(self, space: SpaceInfo | None) -> list[NodeState]:
+        """The daemons by name. A disk in use whose daemon this process does not know counts as down."""
         nodes = self._nodes.status()
+        known = {node.name for node in nodes} | {node.disk_id for node in nodes}
+        for disk in () if space is None else disks_in_use(space):
+            if known.isdisjoint((disk.node, disk.disk_id)):
+                nodes.append(
+                    NodeState(
+                        disk.node, disk.disk_id, disk.zone, connected=False, registered=True, unused=False, status=None
+                    )
+                )
+        return sorted(nodes, key=lambda node: name_order(node.name))
+
+    def _of_nodes(self, members: list[MemberStatus], nodes: list[NodeState], space: SpaceInfo | None) -> StatusFacts:
+        """The facts of all processes, without a verdict. `space` is None if the metadata is unavailable."""
         now_ms = max((member.state_time_ms for member in members), default=0)
         chunkds = [_chunkd(node, space, self._config, now_ms) for node in nodes]
-        leaders = sorted((member for member in members if member.role == "leader"), key=lambda member: member.term)
-        leader = leaders[-1] if leaders else None
+        leader = max((member for member in members if member.role == "leader"), key=lambda one: one.term, default=None)
         differing = {} if leader is None else leader.differing
-        found = None if space is None else space.under_replicated
-        blocked, degraded = self._reasons(members, leader, chunkds, space)
+        reports = [(chunkd, node.status.pollers) for chunkd, node in zip(chunkds, nodes, strict=True) if node.status]
         return StatusFacts(
             cluster_id=self._config.cluster_id,
-            state="unavailable" if blocked else "degraded" if degraded else "ok",
+            state="",
             ready=self._process.bucket_made.is_set() and all(node.registered or node.unused for node in nodes),
             leader=None if leader is None else leader.name,
             term=max((member.term for member in members), default=0),
             state_time_ms=now_ms,
-            members=[_member(member, differing, self._meta.channel(member.slot).dial) for member in members],
+            members=[_member(member, differing, self._meta.channel(member.slot)) for member in members],
             chunkds=chunkds,
             api=self._process.facts(),
             level=max((member.level for member in members), default=0),
             level_max=0 if leader is None else leader.level_max,
-            under_replicated=None if found is None else UnderReplicatedFacts(found.chunks, found.lost),
-            reasons=[*blocked, *degraded],
             repair=None if space is None or space.repair is None else _repair(space.repair),
+            services=services(self._config, self._process.name, reports),
+            capacity=capacity_of(self._nodes),
         )
 
-    def _reasons(
-        self,
-        members: list[MemberStatus],
-        leader: MemberStatus | None,
-        chunkds: list[ChunkdFacts],
-        space: SpaceInfo | None,
-    ) -> tuple[list[str], list[str]]:
-        """Why the cluster is unavailable, and what else is not as it should be."""
-        blocked, degraded = _too_few_disks(chunkds, space, self._config.copies)
-        if leader is None or space is None:
-            blocked.insert(0, "no leader has a majority of the members")
-        for member in members:
-            reason = ("" if leader is None else leader.differing.get(member.slot, "")) or member.refusal or member.error
-            if member.role == "unreachable":
-                degraded.append(f"{member.name} does not respond{_because(reason)}")
-            elif reason:
-                degraded.append(f"{member.name}: {reason}")
-        for chunkd in chunkds:
-            if chunkd.state != "ok":
-                state = chunkd.state.replace("_", " ")
-                elsewhere = "; its replicas are made on other disks" if chunkd.absent else ""
-                degraded.append(f"{chunkd.name} is {state}{_because(chunkd.reason)}{elsewhere}")
-        found = None if space is None else space.under_replicated
-        if found is not None and found.chunks is None:
-            degraded.append("disks or buckets were changed; the under-replicated chunks are being counted")
-        elif found is not None and found.chunks:
-            if found.chunks > found.lost:
-                degraded.append(f"{found.chunks - found.lost} chunks have too few replicas")
-            if found.lost:
-                degraded.append(
-                    f"{found.lost} chunks have no replica; {check(self._config.base)} names the affected objects"
-                )
-        return blocked, degraded
-
-
-def _too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: int) -> tuple[list[str], list[str]]:
-    """Why writes fail for lack of disks, and why they get too few replicas."""
-    up, needed = sum(chunkd.up for chunkd in chunkds), copies // 2 + 1
-    if up < needed:
-        return [f"{up} chunk daemons are up; a write needs {needed}"], []
-    working = [chunkd for chunkd in chunkds if chunkd.up and chunkd.state not in ("failed", "new_disk")]
-    if len(working) < needed:
-        return [f"{len(working)} chunk daemons have a working disk; a write needs {needed}"], []
-    disks = () if space is None else disks_in_use(space)
-    closed = {disk.disk_id.hex() for disk in disks if disk.state == "draining" or not disk.weight}
-    taking = sum(chunkd.disk_id not in closed for chunkd in working)
-    text = f"{taking} disks take new chunks, and {len(closed)} are draining or have weight 0"
-    if taking < needed:
-        return [f"{text}; a write needs {needed}"], []
-    return [], [f"{text}; chunks need {copies} replicas"] if closed and taking < copies else []
-
-
-def _because(reason: str) -> str:
-    return f": {reason}" if reason else ""
+    async def _add_replicas(self, facts: StatusFacts, nodes: list[NodeState], space: SpaceInfo) -> list[str]:
+        """Add the facts of the replicas and of the layout. Returns what is wrong with them."""
+        config, layout = self._config, Layout.of(space, self._nodes)
+        deadline = trio.current_time() + METADATA_SHARE * config.timings.metadata_deadline_s
+        pairs = zip(facts.chunkds, nodes, strict=True)
+        serving = {node.disk_id: node.status for chunkd, node in pairs if chunkd.state in _SERVING}
+        found = await read_replication(
+            self._meta, space, layout, serving, absent_after_s=config.timings.absent_after_s, deadline=deadline
+        )
+        wrong_zones = list(layout.wrong_zones(config.copies))
+        members = [
+            Site(one.name, b"", "", host_of(self._meta.channel(one.slot).dial), self._drives.get(one.slot, ""))
+            for one in facts.members
+        ]
+        cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max))
+        facts.protection = protection(cluster, await self._single_copy.read(deadline))
+        facts.under_replicated, facts.crowded = found.under_replicated, found.crowded
+        facts.wrong_zones = [wrong.name for wrong in wrong_zones]
+        return [*replica_reasons(found, config.base), *(wrong.describe(config.base) for wrong in wrong_zones)]
 
 
 def _repair(progress: RepairProgress) -> RepairFacts:
@@ -170,12 +151,14 @@ def _repair(progress: RepairProgress) -> RepairFacts:
     )
 
 
-def _member(status: MemberStatus, differing: dict[int, str], place: Address) -> MemberFacts:
+def _member(status: MemberStatus, differing: dict[int, str], channel: Channel) -> MemberFacts:
+    is_cut_off = status.role == "unreachable" and not channel.connected
+    error = channel.failure or "not connected yet" if is_cut_off else status.error
     facts = msgspec.structs.asdict(status) | {
         "up": status.role != "unreachable",
         "bytes_free": status.free_bytes,
-        "error": differing.get(status.slot, status.error),
-        "host": _host(place),
+        "error": differing.get(status.slot, error),
+        "host": _host(channel.dial),
     }
     return msgspec.convert(facts, MemberFacts)
 

@@ -1,0 +1,141 @@
+"""Where the disks really are: on which host, drive and file system. Pure.
+
+Zones decide where replicas go, but a zone is only a name that an operator or a command gave to a disk. This module
+compares zones and replicas with the hardware.
+
+* A disk's host is the host in the address of its daemon. Unix sockets and loopback addresses are one host.
+* Its drive and file system are those that its daemon last reported (`cluster.volumes`).
+* A chunk is **crowded** if its replicas share a host or a drive although the cluster has a further one.
+"""
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Literal, Self
+
+from api.data.nodes import Nodes
+from api.data.space import disks_in_use
+from chunkd.protocol.messages import NodeStatus
+from cluster.config import Address, TcpAddress, address
+from cluster.local.hints import set_zone
+from cluster.ports import is_loopback
+from cluster.volumes import Capacity
+from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.protocol.zones import Zones
+
+type Shared = Literal["host", "drive"]
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    """The place of a disk. `host` is empty for this machine, and `drive` is empty if it is not known."""
+
+    name: str
+    disk_id: bytes
+    zone: str
+    host: str
+    drive: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class WrongZone:
+    """The disk `name` shares a host or a drive with the disk `beside`, and belongs into that disk's `zone`."""
+
+    name: str
+    beside: str
+    shared: Shared
+    zone: str
+
+    def describe(self, folder: str) -> str:
+        """The fault, and the command that corrects it in the cluster of `folder`."""
+        return (
+            f"{self.name} is on the {self.shared} of {self.beside} but in another zone, so both may get replicas of "
+            f"one chunk; {set_zone(self.name, self.zone, folder)} corrects that"
+        )
+
+
+class Layout:
+    """The sites of the disks in use, sorted by name."""
+
+    def __init__(self, sites: Iterable[Site]) -> None:
+        self.sites = sorted(sites, key=lambda site: name_order(site.name))
+        self._names = {site.disk_id: site.name for site in self.sites}
+        # A drive below several hosts counts once for each of them, because no choice of zones could separate both.
+        self._domains: dict[Shared, Zones] = {
+            "host": Zones({site.disk_id: site.host for site in self.sites}),
+            "drive": Zones({site.disk_id: f"{site.host} {site.drive or site.disk_id.hex()}" for site in self.sites}),
+        }
+        self._domains = {shared: one for shared, one in self._domains.items() if 1 < one.count < len(self.sites)}
+
+    @classmethod
+    def of(cls, space: SpaceInfo, nodes: Nodes) -> Self:
+        """The layout as this process knows it."""
+        statuses = {node.disk_id: node.status for node in nodes.status()}
+        sites = []
+        for disk in disks_in_use(space):
+            node, status = nodes.node(disk.disk_id), statuses.get(disk.disk_id)
+            place = node.address if node else address(disk.address) if disk.address.startswith("tcp:") else None
+            drive = status.volume.drive if status is not None and status.disk_id == disk.disk_id else ""
+            sites.append(Site(disk.node, disk.disk_id, disk.zone, "" if place is None else host_of(place), drive))
+        return cls(sites)
+
+    @property
+    def may_crowd(self) -> bool:
+        """Whether any chunk can be crowded."""
+        return bool(self._domains)
+
+    def crowding(self, scheme: Scheme, holders: Sequence[bytes]) -> tuple[Shared, tuple[str, ...]] | None:
+        """What the replicas of a crowded chunk share, and the names of the disks that share it. Otherwise None."""
+        for shared, domains in self._domains.items():
+            if domains.is_crowded(scheme, holders):
+                groups = grouped([one for one in self._names if one in holders], domains.by_disk.__getitem__)
+                return shared, tuple(self._names[disk_id] for disk_id in max(groups.values(), key=len))
+        return None
+
+    def wrong_zones(self, copies: int) -> Iterator[WrongZone]:
+        """The disks whose zones let chunks with so many replicas become crowded."""
+        if len(self.sites) <= copies:  # every disk gets every chunk, whatever its zone
+            return
+        named = set()
+        for shared, domains in self._domains.items():
+            for sites in grouped(self.sites, lambda site: domains.by_disk[site.disk_id]).values():  # noqa: B023
+                first = next((site for site in sites if site.zone == site.host), sites[0])
+                for site in sites:
+                    if site.zone != first.zone and site.name not in named:
+                        yield WrongZone(site.name, first.name, shared, first.zone)
+                named |= {site.name for site in sites}
+
+
+def capacity(statuses: Iterable[NodeStatus]) -> Capacity:
+    """The space of these disks. Those on one file system together have no more than that file system."""
+    groups = grouped(statuses, lambda status: status.volume.file_system or status.disk_id.hex())
+    total = free = 0
+    for disks in groups.values():
+        total += min(sum(one.bytes_total for one in disks), max(one.volume_total or one.bytes_total for one in disks))
+        free += min(sum(one.bytes_free for one in disks), max(one.volume_free or one.bytes_free for one in disks))
+    return Capacity(total, free, len(groups))
+
+
+def capacity_of(nodes: Nodes) -> Capacity:
+    """The space of the disks in use whose daemons respond."""
+    responding = {node.disk_id for node in nodes.responding()}
+    return capacity(node.status for node in nodes.status() if node.status and node.disk_id in responding)
+
+
+def host_of(place: Address) -> str:
+    """The host in an address; empty if only this machine can reach the address."""
+    return place.host if isinstance(place, TcpAddress) and not is_loopback(place.host) else ""
+
+
+def name_order(name: str) -> list[str]:
+    """The key that sorts `chunk-2` before `chunk-10`."""
+    return [part.zfill(20) if part.isdigit() else part for part in re.split(r"(\d+)", name)]
+
+
+def grouped[T](items: Iterable[T], key: Callable[[T], str]) -> dict[str, list[T]]:
+    """The items by their keys, in their order."""
+    groups = defaultdict(list)
+    for item in items:
+        groups[key(item)].append(item)
+    return groups

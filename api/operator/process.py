@@ -1,0 +1,25 @@
+"""The state of this API process, for the status and the health checks."""
+
+import os
+import time
+from collections.abc import Callable
+
+import trio
+
+from api.operator.schema import ApiFacts
+
+
+class Process:
+    """The state of this process. `in_flight` and `connections` return the current numbers."""
+
+    def __init__(self, name: str, in_flight: Callable[[], int], connections: Callable[[], int]) -> None:
+        self.name = name
+        self._since = time.monotonic()
+        self._in_flight = in_flight
+        self._connections = connections
+        self.bucket_made = trio.Event()
+
+    def facts(self) -> ApiFacts:
+        """The current state."""
+        up_s = round(time.monotonic() - self._since, 1)
+        return ApiFacts(self.name, os.getpid(), up_s, self._in_flight(), self._connections())

@@ -1,0 +1,149 @@
+"""Says which losses the layout of a cluster survives. It describes the layout, not which nodes are up at present.
+
+The cluster survives the loss of a host, a drive or a zone if all of these hold:
+
+* A majority of the members remains.
+* No write can be acknowledged by the lost disks alone (`metaraft.protocol.zones`).
+* The remaining disks can acknowledge a write.
+"""
+
+import math
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+import trio
+
+from api.data.layout import Site, grouped
+from api.operator.schema import ProtectionFacts
+from cluster.errors import TrilithError
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.zones import Zones
+
+ZONES_LEVEL = 3
+"""Releases that do not know this feature level acknowledge a write by any disks, whatever their zones."""
+
+NAMES_MAX = 5
+"""Names in one sentence."""
+
+FRESH_S_PER_BUCKET = 0.01
+"""How long the list of buckets is reused, for each bucket in it. Reading the list then takes a fixed share of the time,
+however many buckets there are."""
+
+_NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nine")
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """The sites of the members and of the disks, the default number of replicas, and the highest feature level that
+    all members know."""
+
+    members: Sequence[Site]
+    disks: Sequence[Site]
+    copies: int
+    level: int
+
+    def domains(self, key: Callable[[Site], str]) -> dict[str, list[Site]]:
+        """Members and disks by host, drive or zone."""
+        return grouped([*self.members, *self.disks], key)
+
+    def harm(self, lost: Sequence[Site]) -> str:
+        """Why the cluster does not survive the loss of these members and disks; empty if it does."""
+        members = [site for site in lost if not site.disk_id]
+        if 2 * len(members) >= len(self.members):
+            return f"the metadata has no quorum without {_listed([site.name for site in members])}"
+        disks = {site.disk_id: site.name for site in lost if site.disk_id}
+        by_zone = self.level >= ZONES_LEVEL
+        zones = Zones({site.disk_id: site.zone if by_zone else site.name for site in self.disks})
+        scheme, names = Replicated(self.copies), _listed([*disks.values()])
+        if zones.is_durable(scheme, disks):
+            return f"a write may be acknowledged by {names} alone"
+        if disks and not zones.is_durable(scheme, zones.by_disk.keys() - disks.keys()):
+            return f"writes stop without {names}"
+        return ""
+
+
+def protection(cluster: Cluster, single_copy_buckets: Sequence[str]) -> ProtectionFacts:
+    """What the layout survives."""
+    hosts = cluster.domains(lambda site: site.host)
+    drives = cluster.domains(lambda site: site.drive)
+    host_harms, drive_harms = _harms(cluster, hosts), _harms(cluster, drives)
+    # The drive of a node that has never responded is not known, but no drive is larger than the machine that has it.
+    survives_drive = not host_harms if "" in drives and not drive_harms.keys() - {""} else not drive_harms
+    lines = []
+    if len(hosts) == len(drives) == 1 and "" not in drives:
+        lines.append("one disk: no protection against its loss")
+    else:
+        lines += _verdict("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
+        if "" not in drives and (host_harms or drive_harms):
+            lines += _drive_verdict(drives, drive_harms, is_spread=len(hosts) > 1)
+        lines += _zone_verdict(cluster, len(hosts))
+    if single_copy_buckets:
+        lines.append(f"buckets with one copy survive no loss: {_listed(single_copy_buckets)}")
+    return ProtectionFacts(not host_harms, survives_drive, len(single_copy_buckets), lines)
+
+
+def _harms(cluster: Cluster, domains: dict[str, list[Site]]) -> dict[str, str]:
+    return {name: harm for name, sites in domains.items() if (harm := cluster.harm(sites))}
+
+
+def _verdict(
+    kind: str, domains: dict[str, list[Site]], harms: dict[str, str], title: Callable[[str], str]
+) -> Iterator[str]:
+    if len(domains) == 1:
+        yield f"one {kind}: no protection against its loss"
+    elif not harms:
+        count = len(domains)
+        yield f"survives the loss of any one of {_NUMBERS[count - 1] if count <= len(_NUMBERS) else count} {kind}s"
+    else:
+        for name, harm in [*harms.items()][:NAMES_MAX]:
+            yield f"no protection against the loss of {title(name)}: {harm}"
+
+
+def _drive_verdict(drives: dict[str, list[Site]], harms: dict[str, str], *, is_spread: bool) -> Iterator[str]:
+    if is_spread and len(drives) == 1:
+        yield "all hosts store their data on the same drive of one machine, whose loss is not survived"
+    else:
+        yield from _verdict("disk", drives, harms, lambda drive: f"the disk of {drives[drive][0].name}")
+
+
+def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
+    """Zones get a sentence only if they group hosts, as racks do. A member is in the zone of its host's disks."""
+    zone_of = {site.host: site.zone for site in cluster.disks}
+    is_by_host = all(zone_of[site.host] == site.zone for site in cluster.disks)
+    if is_by_host and 1 < len(set(zone_of.values())) < len(zone_of) == hosts:
+        zones = cluster.domains(lambda site: zone_of[site.host])
+        yield from _verdict("zone", zones, _harms(cluster, zones), lambda zone: f"zone {zone}")
+
+
+def _listed(names: Sequence[str]) -> str:
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    return ", ".join(names[:NAMES_MAX]) + more
+
+
+class SingleCopyBuckets:
+    """The names of the buckets that keep one copy."""
+
+    def __init__(self, meta: Metadata) -> None:
+        self._meta = meta
+        self._names: list[str] = []
+        self._fresh_until = -math.inf
+
+    async def read(self, deadline: float) -> list[str]:
+        """The names; those of the last reading if the metadata does not respond."""
+        if trio.current_time() >= self._fresh_until:
+            with suppress(TrilithError):
+                await self._renew(deadline)
+        return self._names
+
+    async def _renew(self, deadline: float) -> None:
+        names, count, after, more = [], 0, "", True
+        while more:
+            page = await self._meta.read(ListBuckets(after), deadline=deadline)
+            names += [bucket.name for bucket in page.buckets if bucket.scheme.disks == 1]
+            count, more = count + len(page.buckets), page.more
+            if more:
+                after = page.next_after or page.buckets[-1].name
+        self._names, self._fresh_until = names, trio.current_time() + FRESH_S_PER_BUCKET * count

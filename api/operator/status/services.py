@@ -1,0 +1,35 @@
+"""The API processes and stewards of all hosts, from the reports of the chunk daemons (`chunkd.pollers`). Pure."""
+
+from collections import defaultdict
+from collections.abc import Sequence
+
+from api.data.layout import name_order
+from api.operator.schema import ChunkdFacts, ServiceFacts
+from chunkd.protocol.messages import PollerReport
+from cluster.config import Config
+
+
+def services(config: Config, own_name: str, reports: Sequence[tuple[ChunkdFacts, PollerReport]]) -> list[ServiceFacts]:
+    """The processes that this host's configuration or that of a daemon names. `reports` has each daemon's last one.
+
+    A process is `up` if a daemon hears it, and `down` if none does although one has listened for long enough. Otherwise
+    it is `unknown`: the daemons have just started, are down, or run a release that does not report.
+    """
+    roles = {node.name: "api" for node in config.api} | {node.name: "steward" for node in config.steward}
+    hosts = defaultdict[str, set[str]](set)
+    for daemon, report in reports:
+        roles |= dict.fromkeys(report.apis, "api") | dict.fromkeys(report.stewards, "steward")
+        for name in (*report.apis, *report.stewards):
+            hosts[name].add(daemon.host)
+    present = [report for daemon, report in reports if daemon.up]
+    heard = {own_name}.union(*(report.heard for report in present))
+    otherwise = "down" if any(report.is_complete for report in present) else "unknown"
+    return [
+        ServiceFacts(
+            name=name,
+            role=roles[name],
+            state="up" if name in heard else otherwise,
+            host=hosts[name].pop() if len(hosts[name]) == 1 else "",  # a shared configuration does not reveal the host
+        )
+        for name in sorted(roles, key=lambda name: (roles[name], name_order(name)))
+    ]

@@ -1,0 +1,37 @@
+"""The processes that poll this daemon's status. Pure: the caller passes the time.
+
+API processes and stewards have no address that another host could call, and only the configuration of their own host
+names them. But each of them polls every daemon. So a daemon reports which of these processes it expects and which it
+hears, and the status of the cluster combines the reports of all daemons.
+"""
+
+from chunkd.protocol.failure_detector import DOWN_S
+from chunkd.protocol.messages import PollerReport
+from cluster.config import Config
+from cluster.rpc.server import Peer
+
+
+class Pollers:
+    """The time of the last poll on each open connection."""
+
+    def __init__(self, config: Config) -> None:
+        self._config = config
+        self._polled_at: dict[Peer, float] = {}
+        self._first_poll_at: float | None = None
+
+    def note_connection(self, peer: Peer, is_open: bool) -> None:
+        """Forget a process as soon as its connection closes."""
+        if not is_open:
+            self._polled_at.pop(peer, None)
+
+    def note_poll(self, peer: Peer, now: float) -> PollerReport:
+        """Record a poll, and return the report for its response."""
+        if self._first_poll_at is None:
+            self._first_poll_at = now
+        self._polled_at = {other: at for other, at in self._polled_at.items() if now - at < DOWN_S} | {peer: now}
+        return PollerReport(
+            apis=tuple(node.name for node in self._config.api),
+            stewards=tuple(node.name for node in self._config.steward),
+            heard=tuple({other.name for other in self._polled_at}),
+            is_complete=now - self._first_poll_at >= DOWN_S,
+        )

@@ -1,0 +1,80 @@
+"""Finds the file system and the drive that hold a folder, so that folders which share them can be recognized.
+
+Two processes get equal names only if they run under one kernel, as containers of one machine do. The names change when
+the machine restarts, so they are never stored.
+
+Partitions and logical volumes count as the drive below them. A device that spans several drives, such as a RAID or a
+ZFS pool, counts as one drive. What the kernel cannot see is not found: virtual disks or network shares on common
+hardware count as different drives.
+
+Sources: proc_pid_mountinfo(5), proc_pid_fdinfo(5), sysfs(5).
+"""
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+import msgspec
+
+
+class Volume(msgspec.Struct, frozen=True, array_like=True):
+    """The names of a file system and of its drive. Both are empty if the system does not reveal them."""
+
+    file_system: str = ""
+    drive: str = ""
+
+
+class Capacity(msgspec.Struct, frozen=True):
+    """The space of some disks, with each of their `file_systems` counted once."""
+
+    bytes_total: int
+    bytes_free: int
+    file_systems: int
+
+
+def volume_of(folder: Path) -> Volume:
+    """The volume that holds a folder. Blocking."""
+    with suppress(OSError, KeyError):
+        boot = Path("/proc/sys/kernel/random/boot_id").read_text("ascii").strip()
+        found = volume_of_mount(_mounts()[_mount_id(folder)], Path("/sys"))
+        return Volume(f"{boot}/{found.file_system}", f"{boot}/{found.drive}")
+    return Volume()
+
+
+def volume_of_mount(line: str, sysfs: Path) -> Volume:
+    """The volume in a line of mountinfo, named within this machine.
+
+    The line's device number is used and not `st_dev`, which differs between the subvolumes of one btrfs.
+    """
+    number = line.split(" ")[2]
+    kind, source, *_ = line.partition(" - ")[2].split(" ")
+    if kind == "zfs":  # the datasets of a pool share its free space
+        pool = f"zfs:{source.partition('/')[0]}"
+        return Volume(pool, pool)
+    devices = [sysfs / "dev/block" / number]
+    if source.startswith("/dev/"):  # the number of a btrfs is not that of a device
+        devices.append(sysfs / "class/block" / Path(source).resolve().name)
+    return Volume(number, next((_drive(device) for device in devices if device.exists()), number))
+
+
+def _drive(device: Path) -> str:
+    """The name of the one drive below a block device. If there are several drives, the name of the device itself."""
+    device = device.resolve()
+    if (device / "partition").exists():
+        return _drive(device.parent)
+    below = {_drive(lower) for lower in device.glob("slaves/*")}
+    return below.pop() if len(below) == 1 else device.name
+
+
+def _mounts() -> dict[str, str]:
+    lines = Path("/proc/self/mountinfo").read_text(errors="replace").split("\n")
+    return {line.partition(" ")[0]: line for line in lines}
+
+
+def _mount_id(folder: Path) -> str:
+    fd = os.open(folder, os.O_PATH | os.O_CLOEXEC)
+    try:
+        lines = Path(f"/proc/self/fdinfo/{fd}").read_text("ascii").splitlines()
+    finally:
+        os.close(fd)
+    return {name: value.strip() for name, _, value in (line.partition(":") for line in lines)}["mnt_id"]

@@ -1,0 +1,54 @@
+"""Hosts, drives and file systems, compared with zones, replicas and capacities."""
+
+from api.data.layout import Layout, Site, WrongZone, capacity, name_order
+from chunkd.protocol.messages import NodeStatus
+from cluster.volumes import Capacity, Volume
+from metaraft.protocol.model import Replicated
+
+
+def layout(disks: str) -> Layout:
+    """Each word is a disk: the letter of its host, the digit of its drive, and its zone."""
+    words = enumerate(disks.split(), 1)
+    return Layout(Site(f"chunk-{n}", bytes([n]), word[2], word[0], word[1]) for n, word in words)
+
+
+def crowding(found: Layout, *holders: int):
+    return found.crowding(Replicated(3), [bytes([number]) for number in holders])
+
+
+def test_replicas_are_crowded_only_if_the_cluster_has_a_further_host_or_drive() -> None:
+    hosts = layout("a1a b2b c3c b4z")
+    assert crowding(hosts, 4, 2, 1) == ("host", ("chunk-2", "chunk-4"))
+    assert crowding(hosts, 1, 3, 4) is crowding(hosts, 1, 2) is crowding(hosts, 1, 2, 3, 4) is None
+    assert crowding(layout("a1x a1y a2z a3w"), 1, 2, 3) == ("drive", ("chunk-1", "chunk-2"))
+    assert not layout("a1x a1y a1z a1w").may_crowd
+    assert not layout("a1a b1b c1c d2d").may_crowd  # containers of one machine
+    assert crowding(layout("a1a a2a b3b"), 1, 2, 3) is None
+
+
+def test_a_disk_belongs_into_the_zone_of_its_host_or_drive() -> None:
+    assert [*layout("b4z a1a b2b c3c").wrong_zones(3)] == [WrongZone("chunk-1", "chunk-3", "host", "b")]
+    assert [*layout("a1x a1y a2z a3w").wrong_zones(3)] == [WrongZone("chunk-2", "chunk-1", "drive", "x")]
+    for harmless in ("a1a b2b c3c b4b", "a1x a2y a3z a4w", "a1x a1y a1z a1w", "a1x a1y a2z", "a1r b2r c3s d4t"):
+        assert not [*layout(harmless).wrong_zones(3)]
+
+
+def test_each_file_system_counts_once() -> None:
+    def disk(number: int, file_system: str, total: int = 100, free: int = 40) -> NodeStatus:
+        volume = {"volume": Volume(file_system), "volume_total": 100, "volume_free": 40} if file_system else {}
+        return NodeStatus("", bytes([number]), b"", "ok", "", total, free, 0, 0, **volume)
+
+    assert capacity([disk(1, "a"), disk(2, "a"), disk(3, "a")]) == Capacity(100, 40, 1)
+    assert capacity([disk(1, "a"), disk(2, "a"), disk(3, "b")]) == Capacity(200, 80, 2)
+    assert capacity([disk(1, "a", 30, 10), disk(2, "a", 30, 25)]) == Capacity(60, 35, 1)  # with capacities
+    assert capacity([disk(1, "a", 60, 30), disk(2, "a", 60, 30)]) == Capacity(100, 40, 1)
+    assert capacity([disk(1, ""), disk(2, "")]) == Capacity(200, 80, 2)  # daemons of an earlier release
+
+
+def test_names_are_sorted_by_their_numbers() -> None:
+    assert sorted(["chunk-10", "ssd", "chunk-2", "chunk-1"], key=name_order) == [
+        "chunk-1",
+        "chunk-2",
+        "chunk-10",
+        "ssd",
+    ]

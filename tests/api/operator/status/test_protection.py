@@ -1,0 +1,106 @@
+"""The losses that a layout survives."""
+
+import pytest
+
+from api.data.layout import Site
+from api.operator.status.protection import Cluster, protection
+
+THREE_HOSTS = "survives the loss of any one of three hosts"
+ONE_HOST = "one host: no protection against its loss"
+
+
+def cluster(members: str, disks: str, *, copies: int = 3, level: int = 3) -> Cluster:
+    """Each word is a node: the letter of its host, the digit of its drive (`?`: unknown), and a disk's zone."""
+
+    def drive(word: str) -> str:
+        return "" if word[1] == "?" else word[1]
+
+    return Cluster(
+        [Site(f"meta-{n}", b"", "", word[0], drive(word)) for n, word in enumerate(members.split(), 1)],
+        [Site(f"chunk-{n}", bytes([n]), word[2], word[0], drive(word)) for n, word in enumerate(disks.split(), 1)],
+        copies,
+        level,
+    )
+
+
+def no_host(host: str, why: str) -> str:
+    return f"no protection against the loss of host {host}: {why}"
+
+
+@pytest.mark.parametrize(
+    ("layout", "host", "drive", "summary"),
+    [
+        (cluster("a1 a1 a1", "a1x a1y a1z"), False, False, ["one disk: no protection against its loss"]),
+        (cluster("a1 a1 a?", "a1x a1y a1z"), False, False, [ONE_HOST]),
+        (cluster("a1 a2 a3", "a1x a2y a3z"), False, True, [ONE_HOST, "survives the loss of any one of three disks"]),
+        (
+            cluster("a4 a4 a4", "a1x a2y a3z"),
+            False,
+            False,
+            [
+                ONE_HOST,
+                "no protection against the loss of the disk of meta-1: the metadata has no quorum without meta-1, "
+                "meta-2, meta-3",
+            ],
+        ),
+        (cluster("a1 b2 c3", "a1x b2y c3z"), True, True, [THREE_HOSTS]),
+        (cluster("a1 b2 c?", "a1x b2y c?z"), True, True, [THREE_HOSTS]),
+        (cluster("a1 b2 c3", "a1x a4x b2y b5y c3z c6z"), True, True, [THREE_HOSTS]),
+        (
+            cluster("a1 b1 c1", "a1x b1y c1z"),
+            True,
+            False,
+            [THREE_HOSTS, "all hosts store their data on the same drive of one machine, whose loss is not survived"],
+        ),
+        *(
+            (
+                layout,
+                False,
+                True,
+                [
+                    no_host("a", "a write may be acknowledged by chunk-1, chunk-4 alone"),
+                    "survives the loss of any one of four disks",
+                ],
+            )
+            for layout in (cluster("a1 b2 c3", "a1x b2y c3z a4w"), cluster("a1 b2 c3", "a1x b2y c3z a4x", level=2))
+        ),
+        (
+            cluster("a? a? b?", "a?x b?y"),
+            False,
+            False,
+            [
+                no_host("a", "the metadata has no quorum without meta-1, meta-2"),
+                no_host("b", "writes stop without chunk-2"),
+            ],
+        ),
+        (
+            cluster("a? b? c?", "a?x b?y c?z", copies=1),
+            False,
+            False,
+            [no_host(host, f"a write may be acknowledged by chunk-{n} alone") for n, host in enumerate("abc", 1)],
+        ),
+        (
+            cluster("a1 b2 c3", "a1x b2y c3z d4x"),
+            True,
+            True,
+            ["survives the loss of any one of four hosts", "survives the loss of any one of three zones"],
+        ),
+        (
+            cluster("a1 b2 d4", "a1x b2y c3z d4x"),
+            True,
+            True,
+            [
+                "survives the loss of any one of four hosts",
+                "no protection against the loss of zone x: the metadata has no quorum without meta-1, meta-3",
+            ],
+        ),
+    ],
+)
+def test_a_layout_survives_what_its_hardware_survives(layout: Cluster, host: bool, drive: bool, summary: list) -> None:
+    found = protection(layout, [])
+    assert (found.survives_host, found.survives_drive, found.summary) == (host, drive, summary)
+
+
+def test_only_the_first_buckets_with_one_copy_are_named() -> None:
+    found = protection(cluster("a1 b2 c3", "a1x b2y c3z"), list("abcdefg"))
+    assert found.summary == [THREE_HOSTS, "buckets with one copy survive no loss: a, b, c, d, e and 2 more"]

@@ -1,0 +1,158 @@
+"""The text and the exit code of `trilith status` in each state of docs/runbook.md."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+import trio
+
+from api.steward.repair import reconciler
+from chunkd import pollers
+from chunkd.protocol import failure_detector
+from cluster.limits import Limits
+from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
+from tests.api.operator.status.watched import disk_id, spread, watched
+from tests.api.operator.test_metrics import scrape, value
+from tests.polling import PATIENCE_S, until
+from tests.steady import skip_idle_time
+
+HEADINGS = re.findall(r"^## (.+)$", (Path(__file__).parents[4] / "docs" / "runbook.md").read_text(), re.MULTILINE)
+STATES = {}
+
+
+def state(heading: str):
+    """Register the scenario of a section."""
+    return lambda scenario: STATES.setdefault(heading, scenario)
+
+
+@pytest.mark.parametrize("heading", HEADINGS)
+async def test_the_status_shows_the_state_of_each_section(heading: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    await STATES[heading](monkeypatch)
+
+
+def test_each_scenario_has_its_section() -> None:
+    assert sorted(STATES) == sorted(HEADINGS)
+
+
+@state("A disk is lost")
+async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
+    async with watched(4) as w:
+        await w.shows("ok", 0, "one disk: no protection against its loss", "on 1 file system\n")
+        await w.cluster.stop("chunk-2")
+        await w.shows("degraded", 8, "  chunk-2 is down\n  4 chunks have too few replicas\n", "chunk-2    down")
+        assert value(await scrape(w.cluster), "trilith_under_replicated_chunks") == 4
+        await w.cluster.start("chunk-2")
+        await w.shows("ok", 0)
+        shutil.rmtree(Path(w.cluster.config.base, "chunk-3"))
+        await w.cluster.stop("chunk-3")  # as the daemon does within a second
+        await w.shows("degraded", 8, "  chunk-3 is down\n  4 chunks have too few replicas\n")
+
+
+@state("A disk is lost, and cannot be replaced in place")
+async def _(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.01)
+    monkeypatch.setattr(reconciler, "POLL_S", 0.2)
+    monkeypatch.setattr(failure_detector, "DOWN_S", 1.0)
+    async with watched(6, chunkds=4, stewards=1, absent_after_s=1.0) as w:
+        lost = w.files()[0].parents[2].name
+        await w.cluster.stop(lost)
+        await w.shows("degraded", 8, f"{lost} is down", "chunks have too few replicas")
+        await w.cluster.start("steward-1")
+        skip_idle_time()
+        await until(w.status, lambda shown: shown[0] == 0)
+        await w.shows("degraded", 0, f"{lost} is down; its replicas are made on other disks")
+        await w.commit(RemoveDisk(disk_id(int(lost[-1]))))
+        assert lost not in await w.shows("ok", 0)
+
+
+@state("A host is lost")
+async def _(monkeypatch: pytest.MonkeyPatch) -> None:
+    spread(monkeypatch, {})
+    async with watched(2, members=3) as w:
+        await w.shows("ok", 0, "layout:\n  survives the loss of any one of three hosts\n")
+        for name in ("meta-3", "chunk-3"):
+            await w.cluster.stop(name)
+        texts = ("meta-3 does not respond", "chunk-3 is down", "2 chunks have too few replicas")
+        await w.shows("degraded", 8, *texts, "layout, when the state is ok again:\n")
+
+
+@state("A member is corrupt, or its disk is lost")
+async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
+    async with watched(1, members=3) as w:
+        await w.cluster.stop("meta-2")
+        assert "NotConnected" not in await w.shows("degraded", 0, "meta-2 does not respond: ", "meta-2     down")
+
+
+@state("The quorum is lost")
+async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
+    async with watched(1, members=3, metadata_deadline_s=3.0) as w:
+        for name in ("meta-1", "meta-2"):
+            await w.cluster.stop(name)
+        await w.shows("unavailable", 8, "no leader has a majority of the members", "meta-1 does", "meta-2 does")
+
+
+@state("A disk is full")
+async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
+    limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0)
+    async with watched(1, limits=limits) as w:
+        first, second, _ = w.cluster.apps.nodes.up()
+        await first.set_capacity(1 << 20, deadline=trio.current_time() + PATIENCE_S)
+        await w.shows("degraded", 0, "chunk-1 is full: ")
+        await second.set_capacity(1 << 20, deadline=trio.current_time() + PATIENCE_S)
+        await w.shows("unavailable", 8, "1 disks are neither full nor read-only; a write needs 2")
+
+
+@state("A node is slow")
+async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
+    async with watched(1, chunkds=4) as w:
+        nodes = w.cluster.apps.nodes
+        with nodes.reading(nodes.node(disk_id(2))) as latency:
+            latency.add(5.0)
+        assert re.search(r"chunk-2    ok .* \d[\d.]* ms", await w.shows("ok", 0))
+        await w.commit(ChangeDisk(disk_id(2), state="draining"))
+        await w.shows("ok", 0, "  draining")
+
+
+@state("Chunks are lost")
+async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
+    async with watched(2) as w:  # no steward counts
+        for number, file in enumerate(w.files()[:3]):
+            file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1]))
+            node = w.cluster.apps.nodes.node(disk_id(int(file.parents[2].name[-1])))
+            assert await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S) == "bad"
+            await w.shows("degraded", 8, "1 chunks have no replica; " if number == 2 else "1 chunks have too few")
+        assert value(await scrape(w.cluster), "trilith_lost_chunks") == 1
+
+
+@state("Replicas share a host or a drive")
+async def _(monkeypatch: pytest.MonkeyPatch) -> None:
+    spread(monkeypatch, {4: 2})
+    async with watched(12, members=3, chunkds=4, stewards=1) as w:
+        on = [{file.name for file in w.files() if file.parents[2].name == name} for name in ("chunk-2", "chunk-4")]
+        crowded = len(on[0] & on[1])
+        await w.shows(
+            "degraded",
+            0,
+            f"  {crowded} chunks have several replicas on one host or drive; ",
+            "chunk-4 is on the host of chunk-2 but in another zone",
+            " node set chunk-4 --zone z2 --dir ",
+            "no protection against the loss of host 10.0.0.2: a write may be acknowledged by chunk-2, chunk-4 alone",
+        )
+        found = await scrape(w.cluster)
+        names = ("crowded_chunks", "wrong_zone_disks", "survives_host_loss")
+        assert [value(found, f"trilith_{name}") for name in names] == [crowded, 1, 0]
+        await w.commit(ChangeDisk(disk_id(4), zone="z2"))
+        await w.cluster.start("steward-1")
+        await w.shows("ok", 0, "survives the loss of any one of three hosts")
+
+
+@state("An API process or a steward is down")
+async def _(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pollers, "DOWN_S", 1.0)
+    async with watched(stewards=1, apis=2) as w:
+        await w.cluster.start("steward-1")
+        await w.shows("degraded", 0, "  api-2 is down\n", "api-1      up", "api-2      down", "steward-1  up")
+        await w.cluster.stop("steward-1")
+        await w.shows("degraded", 0, "  steward-1 is down\n", "steward-1  down")
+        assert value(await scrape(w.cluster), "trilith_service_up", service="steward-1") == 0

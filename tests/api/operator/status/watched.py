@@ -1,0 +1,83 @@
+"""A whole cluster in one process, watched by the real `trilith status`, on hosts and drives that a test invents."""
+
+import re
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+import pytest
+import trio
+from click.testing import CliRunner
+
+from api.cli.main import main
+from api.data import layout
+from api.operator.status import handler
+from tests.api.cli.served import NO_KEYS
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import ACCESS, SECRET, WholeCluster, running_cluster
+from tests.polling import PATIENCE_S, until
+from tests.seeded import random_bytes
+
+
+@dataclass(frozen=True)
+class Watched:
+    """The cluster, and the endpoint of its operator port."""
+
+    cluster: WholeCluster
+    endpoint: str
+
+    async def status(self, *options: str) -> tuple[int, str]:
+        """The exit code and the output of `trilith status`."""
+        environment = NO_KEYS | {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET}
+        words = ["status", "--endpoint", self.endpoint, *options]
+        done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(main, words, env=environment))
+        # The runner captures the output of the whole process, which includes the cluster's log.
+        return done.exit_code, re.sub(r"\d{4}-\d\d-\d\d [\d:]+ \[.*\n?", "", done.stdout)
+
+    async def shows(self, state: str, code: int, *texts: str) -> str:
+        """Wait for a state with these texts, check the exit codes, and return the output."""
+        found, output = await until(
+            self.status, lambda shown: f"  {state}  leader " in shown[1] and all(text in shown[1] for text in texts)
+        )
+        assert found == code, output
+        assert (await self.status("--strict"))[0] == (0 if state == "ok" else 8), output
+        return output
+
+    async def fill(self, count: int) -> None:
+        """Store objects of one chunk each, with three replicas."""
+        for number in range(count):
+            await self.cluster.put(f"/objects/k{number}", random_bytes(5000))
+            await self.cluster.wait_for_copies(f"k{number}", 3)
+
+    async def commit(self, command: object) -> None:
+        await self.cluster.apps.meta.commit(command, deadline=trio.current_time() + PATIENCE_S)
+
+    def files(self) -> list[Path]:
+        """The files of all replicas, sorted by chunk."""
+        return sorted(Path(self.cluster.config.base).glob("chunk-*/space-1/??/*"), key=lambda file: file.name)
+
+
+def disk_id(number: int) -> bytes:
+    return number.to_bytes(16)
+
+
+@asynccontextmanager
+async def watched(objects: int = 0, **options: object) -> AsyncIterator[Watched]:
+    """A cluster with some objects, once all its daemons have reported."""
+    async with running_cluster(**options) as cluster, served(cluster, operator=True) as access:
+        await cluster.apps.nodes.wait_answered()
+        found = Watched(cluster, access.endpoint)
+        await found.fill(objects)
+        yield found
+
+
+def spread(monkeypatch: pytest.MonkeyPatch, moved: Mapping[int, int]) -> None:
+    """Put each member and disk on the host of its number, except for the disks that are `moved` to another host."""
+
+    def host_of(place: object) -> str:
+        number = int(str(place)[-1])
+        return f"10.0.0.{moved.get(number, number)}"
+
+    for module in (layout, handler):
+        monkeypatch.setattr(module, "host_of", host_of)
