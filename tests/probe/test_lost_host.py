@@ -1,0 +1,173 @@
+"""Three hosts with two disks each: whichever host is lost, every acknowledged object can be read. Each host is a
+network namespace with its own address and folder."""
+
+import json
+import os
+import shutil
+import signal
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager, suppress
+from http.client import HTTPException
+from itertools import count
+from random import Random
+
+import pytest
+
+from api.client.endpoint import Access
+from cluster.config import FILE_NAME, address, load
+from cluster.process import read_pid
+from tests.patience import be_patient
+from tests.polling import block_until
+from tests.probe.conftest import Http
+from tests.probe.namespaces import NEEDED, address_of, connected_hosts, entered, ip, name_of, trilith
+from tests.probe.test_joining_hosts import OK_S, Hosts
+
+pytestmark = [pytest.mark.probe, pytest.mark.long, NEEDED]
+
+HOSTS = (1, 2, 3)
+WRITERS = 3
+"""Clients on each host."""
+
+PAUSE_S = 0.3
+"""How long the daemons of a slow host stand still at a time."""
+
+ALONE_S = 3.0
+"""How long a host takes writes while the daemons of the others stand still."""
+
+
+@pytest.fixture(scope="module")
+def hosts(short_folder):
+    """Three hosts, each with a second disk that was added without options."""
+    with connected_hosts(len(HOSTS)):
+        made = Hosts(short_folder)
+        first = made.folders[1]
+        try:
+            trilith(1, "init", str(first), "--listen", address_of(1))
+            be_patient(first)
+            trilith(1, "up", str(first), "--detach")
+            with made.invitation("--hosts", "2") as token:
+                made.join(token, 2, 3)
+            for host in HOSTS:
+                name = f"chunk-{3 + host}"
+                if host != 1:
+                    made.run(1, "node", "cert", name, "--new")
+                    for file in (first / "tls").glob(f"{name}.*"):
+                        shutil.copy(file, made.folders[host] / "tls")
+                made.run(host, "node", "add", name)
+            made.wait_ok(1)
+            yield made
+        finally:
+            for host in HOSTS:
+                if made.folders[host].exists():
+                    trilith(host, "down", str(made.folders[host]), check=False)
+
+
+def content(key):
+    return Random(key).randbytes(20_000)
+
+
+def request(hosts, host, method, key, **options):
+    """Send a request for an object to the API process of a host, from that host."""
+    keys = json.loads((hosts.folders[1] / "credentials.json").read_text())
+    http = Http(Access("http://127.0.0.1:9000", keys["access_key"], keys["secret_key"]))
+    with entered(host):
+        return http(method, f"/objects/{key}", content(key) if method == "PUT" else None, **options)
+
+
+def disks(hosts, host):
+    """The configured chunk daemons of a host."""
+    config = load(hosts.folders[host] / FILE_NAME)
+    return [node for node in config.chunkd if address(node.listen).host == address_of(host)]
+
+
+@contextmanager
+def standing_still(hosts, *which):
+    """The chunk daemons of these hosts are stopped, and keep their connections."""
+    pids = [read_pid(hosts.folders[host] / "run" / f"{node.name}.pid") for host in which for node in disks(hosts, host)]
+    try:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
+@contextmanager
+def writing(hosts, prefix):
+    """Clients write through all hosts. Yields the keys that each host has acknowledged, and an event that ends them."""
+    acknowledged, ended = {host: [] for host in HOSTS}, threading.Event()
+
+    def write(host, writer):
+        for number in count():
+            key = f"{prefix}-{host}-{writer}-{number}"
+            with suppress(OSError, HTTPException):
+                if request(hosts, host, "PUT", key, timeout_s=10).status in (200, 201):
+                    acknowledged[host].append(key)
+            if ended.wait(0.05):
+                return
+
+    with ThreadPoolExecutor(len(HOSTS) * WRITERS) as threads:
+        running = [threads.submit(write, host, writer) for host in HOSTS for writer in range(WRITERS)]
+        try:
+            yield acknowledged, ended
+        finally:
+            ended.set()
+    for writer in running:
+        writer.result()
+
+
+def test_an_added_disk_has_the_zone_of_its_host_and_a_documented_port(hosts):
+    zones = {disk["name"]: disk["zone"] for disk in json.loads(hosts.run(1, "node", "list", "--json"))}
+    for host in HOSTS:
+        assert [zones[node.name] for node in disks(hosts, host)] == [address_of(host)] * 2
+        assert all(9010 <= address(node.listen).port <= 9029 for node in disks(hosts, host))
+
+
+def test_the_steward_spreads_the_replicas_after_a_disk_was_put_into_the_zone_of_its_host(hosts):
+    def chunks(host):
+        """The chunks on each disk of a host."""
+        folders = [hosts.folders[host] / node.directory for node in disks(hosts, host)]
+        return [{file.name for file in folder.glob("space-1/??/*") if len(file.name) == 64} for folder in folders]
+
+    def lacking():
+        by_host = [set.union(*chunks(host)) for host in HOSTS]
+        return set.union(*by_host) - set.intersection(*by_host)
+
+    hosts.run(2, "node", "set", "chunk-5", "--zone", "zone-5")
+    numbers = count()
+
+    def write_and_count_on_host_2_twice():
+        assert request(hosts, 1, "PUT", f"crowded-{next(numbers)}").status in (200, 201)
+        return len(set.intersection(*chunks(2)))
+
+    block_until(write_and_count_on_host_2_twice, lambda twice: twice >= 5, timeout_s=OK_S)
+    assert lacking()
+    hosts.run(2, "node", "set", "chunk-5", "--zone", address_of(2))
+    block_until(lacking, lambda found: not found, timeout_s=OK_S)
+
+
+@pytest.mark.parametrize("lost", HOSTS)
+def test_every_acknowledged_object_survives_a_host_that_is_cut_off_while_another_is_slow(hosts, lost):
+    slow, third = (HOSTS[(lost + step) % 3] for step in (0, 1))
+    hosts.wait_ok(lost)
+    try:
+        with writing(hosts, f"lost-{lost}") as (acknowledged, ended):
+
+            def pause_slow_host():
+                with standing_still(hosts, slow):
+                    ended.wait(PAUSE_S)
+                return min(map(len, acknowledged.values()))
+
+            block_until(pause_slow_host, lambda fewest: fewest >= 40, timeout_s=OK_S)
+            with standing_still(hosts, slow, third):  # only the disks of one host can acknowledge
+                ended.wait(ALONE_S)
+                ip("-n", name_of(0), "link", "set", f"port{lost}", "down")
+            before = len(acknowledged[third])
+            block_until(lambda: len(acknowledged[third]) >= before + 10, timeout_s=OK_S)
+        for key in (key for keys in acknowledged.values() for key in keys):
+            found = request(hosts, third, "GET", key)
+            assert (found.status, found.body) == (200, content(key)), key
+    finally:
+        ip("-n", name_of(0), "link", "set", f"port{lost}", "up")
