@@ -119,7 +119,7 @@ async def run_api(
     async with trio.open_nursery() as services:
         for service in (apps.key_updates, apps.meta, apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
             await services.start(service.run)
-        for task in (apps.audit, apps.key_uses, apps.traffic, apps.events, apps.siblings):
+        for task in (apps.reader.notes, apps.audit, apps.key_uses, apps.traffic, apps.events, apps.siblings):
             services.start_soon(task.run)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)

@@ -15,11 +15,11 @@ from chunkd.protocol.chunk_format import PIECE_BYTES
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import Method
 from chunkd.requests import check_disk, chunk_name, chunk_names, decode, space_of
-from chunkd.store.scrub import IDLE_S, Scrub
 from chunkd.store.short_chunks import ShortChunks
 from chunkd.store.store import Store
 from chunkd.threads import Threads
 from chunkd.transfers import Transfers
+from chunkd.verifier import Verifier
 from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity
@@ -55,7 +55,7 @@ class ChunkServer:
         self._limits = config.limits
         self._threads = Threads()
         self._transfers = Transfers(store, node, config, self._threads)
-        self._scrub: Scrub | None = None
+        self._verifier = Verifier(store, config.path(node.directory), config, self._threads)
         self._short = ShortChunks()
         self._pollers = Pollers(config)
         self._sources: dict[str, ChunkClient] = {}
@@ -71,6 +71,8 @@ class ChunkServer:
             Method.LIST: self._list,
             Method.COPY_FROM: self._copy_from,
             Method.REPORT: self._report,
+            Method.VERIFY: self._verify,
+            Method.NOTE_READ: self._note_read,
             Method.STATUS: self._status,
             Method.PRESENT: self._present,
             Method.FILES: self._files,
@@ -94,7 +96,7 @@ class ChunkServer:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._upkeep)
-                nursery.start_soon(self._scrub_forever)
+                nursery.start_soon(self._verifier.run)
                 nursery.start_soon(self._watch_disk)
                 await serve(service, listen, self._me, self._limits, self._config.timings, task_status=task_status)
         finally:
@@ -143,7 +145,9 @@ class ChunkServer:
     async def _delete(self, request: Request) -> bytes:
         body = decode(request, messages.DeleteRequest)
         check_disk(self._node, self._store, body.disk_id)
-        return _results(await self._threads.write(self._store.delete, chunk_names(request, body.ids), body.horizon))
+        names = chunk_names(request, body.ids)
+        self._verifier.note_deleted(names)
+        return _results(await self._threads.write(self._store.delete, names, body.horizon))
 
     async def _list(self, request: Request) -> bytes:
         body = decode(request, messages.ListRequest)
@@ -166,6 +170,17 @@ class ChunkServer:
                 "replica_reported", chunk=name[1].hex(), space=name[0], verdict=verdict, peer=request.peer.name
             )
         return _encode(messages.ReportResponse(verdict))
+
+    async def _verify(self, request: Request) -> bytes:
+        body = decode(request, messages.VerifyRequest)
+        check_disk(self._node, self._store, body.disk_id)
+        return _encode(messages.Verdicts(tuple(await self._verifier.verify(chunk_names(request, body.ids)))))
+
+    async def _note_read(self, request: Request) -> bytes:
+        body = decode(request, messages.VerifyRequest)
+        check_disk(self._node, self._store, body.disk_id)
+        self._verifier.note_read(chunk_names(request, body.ids))
+        return b""
 
     async def _note_short(self, request: Request) -> bytes:
         body = decode(request, messages.NoteShortRequest)
@@ -193,7 +208,7 @@ class ChunkServer:
         decode(request, messages.StatusRequest)
         pollers = self._pollers.note_poll(request.peer, trio.current_time())
         state, reason, total, free = await self._threads.read(self._store.state)
-        bad, capacity = self._store.quarantined(), self._store.capacity
+        bad, capacity, scrub = self._store.quarantined(), self._store.capacity, self._verifier.scrub
         return _encode(
             messages.NodeStatus(
                 name=self._node.name,
@@ -209,8 +224,8 @@ class ChunkServer:
                 bad_count=len(bad),
                 missing=tuple(messages.CorruptReplica(*name) for name in self._store.missing()),
                 nearly_full=await self._threads.read(self._store.is_nearly_full),
-                scrubbed_ms=0 if self._scrub is None else self._scrub.done_ms,
-                scrub_share=0.0 if self._scrub is None else self._scrub.share,
+                scrubbed_ms=0 if scrub is None else scrub.done_ms,
+                scrub_share=0.0 if scrub is None else scrub.share,
                 bad_bytes=self._store.quarantined_bytes,
                 errors=self._store.health.errors,
                 short=len(self._short),
@@ -219,6 +234,7 @@ class ChunkServer:
                 volume_total=capacity.volume_space[0],
                 volume_free=capacity.volume_space[1],
                 pollers=pollers,
+                verifier=self._verifier.status(),
             )
         )
 
@@ -272,20 +288,6 @@ class ChunkServer:
             except Unavailable as error:
                 _log.error("trash_not_emptied", reason=error.message)
             await trio.sleep(UPKEEP_S)
-
-    async def _scrub_forever(self) -> None:
-        directory = self._config.path(self._node.directory)
-        self._scrub = scrub = await self._threads.read(
-            Scrub, self._store, directory, self._config.timings.chunk_scrub_s
-        )
-        wait_s = IDLE_S
-        while True:
-            await trio.sleep(wait_s)
-            try:
-                wait_s = await self._threads.read(scrub.step)
-            except Unavailable as error:
-                _log.warning("scrub_interrupted", reason=error.message)
-                wait_s = IDLE_S
 
 
 def _results(results: list[bool]) -> bytes:

@@ -94,6 +94,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # chunk daemon
     transfers_max: int = 64  # chunk bodies in flight per daemon
     disk_reserve_bytes: int = 256 * MIB  # puts are refused below this
+    verified_after_read_max: int = 100_000  # replicas a day; a daemon remembers each in about 200 bytes
     repair_bytes_per_s: int = 64 * MIB  # replicas that the steward restores; clients must not slow down
 
     # uploads

@@ -20,6 +20,11 @@ class Meter:
         self._progress = progress
         self._task = None if progress is None else progress.add_task("", total=None)
 
+    @property
+    def is_shown(self) -> bool:
+        """Whether there is a progress bar."""
+        return self._progress is not None
+
     def start(self, name: str, total: int | None) -> None:
         """Reset for a new file or a new attempt."""
         if self._progress is not None and self._task is not None:

@@ -3,7 +3,8 @@
 While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
 first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
 fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
-they are not. See `api.data.segments` for the queries to the metadata, and `api.data.download` for slow clients.
+they are not. See `api.data.segments` for the queries to the metadata, `api.data.download` for slow clients, and
+`api.data.read_notes` for the replicas that a read does not use.
 """
 
 from collections.abc import AsyncIterator
@@ -16,6 +17,7 @@ from api.data.buffers import Buffer, BufferPool
 from api.data.download import Download
 from api.data.nodes import Nodes
 from api.data.pipe import filled
+from api.data.read_notes import ReadNotes
 from api.data.replica_reader import Fault, ReplicaReader, Sink
 from api.data.segments import Page, Pages, gone
 from chunkd.protocol.client import ChunkClient
@@ -38,9 +40,10 @@ _HOLDERS_MAX = 1000
 
 
 class Reader:
-    """The reader of one API process. `run` must be running."""
+    """The reader of one API process. `run` must be running, and so should `notes.run`."""
 
     def __init__(self, nodes: Nodes, meta: Metadata, buffers: BufferPool, config: Config) -> None:
+        self.notes = ReadNotes(nodes, config.timings)
         self._nodes = nodes
         self._meta = meta
         self._buffers = buffers
@@ -97,9 +100,11 @@ class Reader:
                 # with two buffers the older one is free: the sink has requested pieces of the newer one
                 buffer = buffers[count % len(buffers)].view
                 count += 1
+                holders = page.holders.get(segment.chunk_id, ())
+                self.notes.add(space, segment.chunk_id, holders)
                 replicas = ReplicaReader(
                     segment,
-                    page.holders.get(segment.chunk_id, ()),
+                    holders,
                     buffer,
                     nodes=self._nodes,
                     timings=self._timings,

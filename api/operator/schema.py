@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from api.access.rights import Grant, Right
+from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 
 
@@ -55,7 +56,7 @@ class ChunkdFacts(msgspec.Struct):
     are not counted yet.
 
     The last scrub ended at `scrubbed_ms` (wall clock). The present scrub is `scrub_percent` done, and ends in about
-    `scrub_seconds_left`.
+    `scrub_seconds_left`. `verifier` counts the replicas that the daemon has verified since its start.
 
     `host` is where other nodes reach the daemon. It is empty for a Unix socket, and for a daemon of another host while
     there is no leader.
@@ -84,6 +85,7 @@ class ChunkdFacts(msgspec.Struct):
     bad_bytes: int = 0
     errors: int = 0
     host: str = ""
+    verifier: VerifierStatus | None = None
 
 
 class ApiFacts(msgspec.Struct):

@@ -5,7 +5,6 @@ next range transfers only its blocks. Chunks are content-addressed, so every cal
 raised as Unavailable.
 """
 
-from collections import OrderedDict
 from collections.abc import AsyncGenerator, Buffer, Generator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
@@ -15,19 +14,17 @@ import trio
 
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
+from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
 from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
 from cluster.config import ChunkdConfig, Config, UnixAddress, address
 from cluster.disk import READS_CACHE
 from cluster.errors import UNDECODABLE, Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity
-from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB, MIB
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, KIB
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 
-__all__ = ["ChunkClient", "ChunkStat", "Fetched", "HashLists", "NodeStatus", "Pieces", "Verdict"]
-
-HASH_LISTS_BYTES_MAX = 16 * MIB
-"""Size of the cache of hash lists; enough for 32 GiB of full chunks."""
+__all__ = ["ChunkClient", "ChunkStat", "Fetched", "NodeStatus", "Pieces", "Verdict"]
 
 AS_FILE_BYTES_MIN = 256 * KIB
 """For shorter ranges the daemon's open file costs more than the bytes (measured)."""
@@ -35,31 +32,6 @@ AS_FILE_BYTES_MIN = 256 * KIB
 type Bools = list[bool]
 
 _encode = msgspec.msgpack.Encoder().encode
-
-
-class HashLists:
-    """LRU cache of verified hash lists by chunk id. May be shared by all clients."""
-
-    def __init__(self, bytes_max: int = HASH_LISTS_BYTES_MAX) -> None:
-        self._bytes_max = bytes_max
-        self._bytes = 0
-        self._lists: OrderedDict[bytes, tuple[int, bytes]] = OrderedDict()
-
-    def get(self, chunk_id: bytes) -> tuple[int, bytes] | None:
-        """(length, hash list) of a chunk, if cached."""
-        found = self._lists.get(chunk_id)
-        if found is not None:
-            self._lists.move_to_end(chunk_id)
-        return found
-
-    def add(self, chunk_id: bytes, length: int, hashes: bytes) -> None:
-        """Add a list that was verified against the chunk's id."""
-        if chunk_id not in self._lists:
-            self._lists[chunk_id] = length, hashes
-            self._bytes += len(hashes)
-            while self._bytes > self._bytes_max:
-                _, (_, dropped) = self._lists.popitem(last=False)
-                self._bytes -= len(dropped)
 
 
 @dataclass(frozen=True)
@@ -404,6 +376,19 @@ class ChunkClient:
             Method.REPORT, messages.ChunkRequest(chunk_id), messages.ReportResponse, deadline, trace_id, space
         )
         return found.verdict
+
+    async def verify(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> tuple[Verdict, ...]:
+        """As `report`, but throttled, for as many of the first chunks as the daemon verifies in one turn. Raises
+        Refused (NoSuchMethod) if its program does not have this call yet."""
+        body = messages.VerifyRequest(tuple(ids), self.disk_id)
+        found = (await self._call(Method.VERIFY, body, messages.Verdicts, deadline, "", space)).verdicts
+        if not 0 < len(found) <= len(ids):
+            raise Unavailable("BadAnswer", f"{self.name} returned {len(found)} verdicts for {len(ids)} chunks")
+        return found
+
+    async def note_read(self, ids: Sequence[bytes], *, deadline: float, space: int = 1) -> None:
+        """Name chunks that clients have read, so that the daemon verifies its replicas later. Raises as `verify`."""
+        await self._send(Method.NOTE_READ, messages.VerifyRequest(tuple(ids), self.disk_id), deadline, "", space)
 
     async def note_short(self, ids: Sequence[bytes], *, dropped: bool, deadline: float) -> None:
         """Report chunks with too few replicas, and whether further ones were `dropped`. The daemon need not have them.

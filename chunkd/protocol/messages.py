@@ -62,6 +62,8 @@ class Method(IntEnum):
     NEXT_SHORT = 15
     PUT_SMALL = 16
     GET_SMALL = 17
+    VERIFY = 18
+    NOTE_READ = 19
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -194,6 +196,19 @@ class ReportResponse(msgspec.Struct, frozen=True, array_like=True):
     verdict: Verdict
 
 
+class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
+    """Verify replicas: now (VERIFY), or in the background because clients have read the chunks (NOTE_READ)."""
+
+    ids: ChunkIds
+    disk_id: bytes
+
+
+class Verdicts(msgspec.Struct, frozen=True, array_like=True):
+    """One verdict for each of the first ids of a VERIFY, in order. The caller sends the other ids again."""
+
+    verdicts: tuple[Verdict, ...]
+
+
 class PresentRequest(msgspec.Struct, frozen=True, array_like=True):
     """The current revision of a space, read after a status response with this boot id."""
 
@@ -263,6 +278,18 @@ class PollerReport(msgspec.Struct, frozen=True, array_like=True):
     is_complete: bool = False
 
 
+class VerifierStatus(msgspec.Struct):
+    """Replicas since a daemon's start: `verified` by the scrub, on request and after reads, and the `corrupt` ones
+    among them. Of the replicas whose chunks were read, `after_read` were verified, `waiting` will be, and `skipped`
+    were over the daily limit."""
+
+    verified: int = 0
+    corrupt: int = 0
+    after_read: int = 0
+    waiting: int = 0
+    skipped: int = 0
+
+
 class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     """A daemon and its disk. `boot` changes at each start; `bad` has the first 1,000 of `bad_count` replicas in
     quarantine, `missing` some that a reader did not find. `nearly_full`: garbage on the disk must be deleted soon
@@ -294,3 +321,4 @@ class NodeStatus(msgspec.Struct, frozen=True, array_like=True):
     volume_total: int = 0
     volume_free: int = 0
     pollers: PollerReport = PollerReport()
+    verifier: VerifierStatus = msgspec.field(default_factory=VerifierStatus)

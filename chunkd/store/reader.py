@@ -71,21 +71,33 @@ class OpenChunk:
 def verify_replica(disk: Disk, path: Path, name: bytes, *, sync: bool) -> str | None:
     """Read a chunk file in full, from the disk and not from the page cache; returns what is wrong with it, or None.
 
-    `sync` makes it durable first. Raises FileNotFoundError, and the OSError of the sync; a read error counts as
+    The file is in the page cache afterwards only if it was there before, so that it displaces nothing that clients
+    read. `sync` makes it durable first. Raises FileNotFoundError, and the OSError of the sync; a read error counts as
     corruption.
     """
     fd = disk.open_readonly(path)
     try:
         if sync:
             disk.fdatasync(fd)
+        file_bytes = disk.size(fd)
+        was_cached = _is_cached(disk, fd, file_bytes // 2)
         disk.drop_cache(fd)
         try:
-            _verify(OpenChunk(disk, fd, name), disk.size(fd))
+            _verify(OpenChunk(disk, fd, name), file_bytes)
         except Corrupt as error:
             return error.message
+        if not was_cached:
+            disk.drop_cache(fd)
         return None
     finally:
         disk.close(fd)
+
+
+def _is_cached(disk: Disk, fd: int, offset: int) -> bool:
+    try:
+        return disk.read_nowait(fd, _thread_buffer()[:1], offset) == 1
+    except OSError:
+        return False
 
 
 def _verify(chunk: OpenChunk, file_bytes: int) -> None:

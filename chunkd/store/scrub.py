@@ -1,7 +1,7 @@
 """Verifies all replicas of a disk in the background, each once in `timings.chunk_scrub_s`.
 
-A corrupt replica goes to quarantine, where the steward finds it and has it replaced. A scrub continues where the last
-process stopped: the position is in the file `scrub`, which may be lost.
+`chunkd.verifier` runs and throttles the steps, so a scrub takes longer on a disk that is too full for the interval.
+A scrub continues where the last process stopped: the position is in the file `scrub`, which may be lost.
 """
 
 import time
@@ -12,6 +12,7 @@ from pathlib import Path
 
 import msgspec
 
+from chunkd.protocol.messages import Verdict
 from chunkd.store.layout import SCRUB
 from chunkd.store.seen_revisions import Name
 from chunkd.store.store import Store
@@ -22,9 +23,6 @@ PAGE = 1000
 SAVE_S = 60.0
 IDLE_S = 60.0
 """Longest wait between two steps: chunks may arrive meanwhile."""
-
-SLEEP_PER_CHECK = 3.0
-"""So a scrub reads a quarter of the time at most, on a disk that is too full for the interval (chosen)."""
 
 _log = get_logger("chunkd")
 
@@ -41,15 +39,20 @@ class Scrub:
     """The scrub of one disk. Its methods block."""
 
     def __init__(
-        self, store: Store, directory: Path, interval_s: float, clock: Callable[[], float] = time.monotonic
+        self,
+        store: Store,
+        verify: Callable[[Name], Verdict],
+        directory: Path,
+        interval_s: float,
+        clock: Callable[[], float] = time.monotonic,
     ) -> None:
         self._store = store
+        self._verify = verify
         self._file = directory / SCRUB
         self._interval_s = interval_s
         self._clock = clock
         self._saved_at = clock()
         self._verified_at = self._saved_at - interval_s  # the first one is due: a process may run for a short time only
-        self._rest_s = 0.0
         self._names: deque[Name] = deque()
         self._bad = 0
         self._position = Position()
@@ -68,19 +71,15 @@ class Scrub:
 
     def step(self) -> float:
         """Verify the next replica, if it is due; returns how long to wait for the next step. Raises Unavailable."""
-        began = self._clock()
-        wait_s = self._verified_at + self._rest_s + self._interval_s / max(1, self._store.count) - began
+        wait_s = self._verified_at + self._interval_s / max(1, self._store.count) - self._clock()
         if wait_s > 0:
             return min(wait_s, IDLE_S)
         if not self._names and not self._read_page():
             return IDLE_S
         name = self._names.popleft()
-        if self._store.report(name) == "bad":
-            self._bad += 1
-            _log.warning("corruption_found", chunk=name[1].hex(), space=name[0])
+        self._bad += self._verify(name) == "bad"
         self._position = Position(*name, self._position.done_ms)
         self._verified_at = self._clock()
-        self._rest_s = SLEEP_PER_CHECK * (self._verified_at - began)
         if self._verified_at > self._saved_at + SAVE_S:
             self.save()
         return 0.0

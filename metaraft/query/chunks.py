@@ -38,6 +38,7 @@ from metaraft.rows.schema import (
     Reader,
     bucket_key,
     chunk_key,
+    invalid_key,
     parse_scheme,
     part_key,
     part_number,
@@ -97,6 +98,8 @@ def _is_counted_elsewhere(rows: Reader, space: int, schemes: list[bytes], positi
 
 def list_references(rows: Reader, space: int, query: ListReferences, rows_max: int) -> ReferencesFound | Failed:
     """A page of the versions and uploads, with the chunks of their parts."""
+    if query.prefix and (reason := invalid_key(query.prefix, query.prefix.encode())):
+        return refused("BadQuery", f"no key begins with this prefix: {reason}")
     position, listed = b"", 0
     if query.cursor:
         position = query.cursor[_CURSOR.size :]
@@ -106,7 +109,7 @@ def list_references(rows: Reader, space: int, query: ListReferences, rows_max: i
         (listed,) = _CURSOR.unpack_from(query.cursor)
     budget = _Budget(min(max(query.limit, 1), REFERENCES_MAX), min(rows_max, PARTS_MAX))
     found: list[Reference] = []
-    for key, value in _rows_with_parts(rows, space, position):
+    for key, value in _rows_with_parts(rows, space, query, position):
         if key != position:
             listed = 0
         if budget.spent:
@@ -137,10 +140,12 @@ class _Budget:
         return self.references <= 0 or self.rows <= 0
 
 
-def _rows_with_parts(rows: Reader, space: int, position: bytes) -> Iterator[tuple[bytes, bytes]]:
+def _rows_with_parts(rows: Reader, space: int, query: ListReferences, position: bytes) -> Iterator[tuple[bytes, bytes]]:
     """The rows of versions, then those of uploads, starting at a row key."""
     for kind in (Kind.VERSION, Kind.UPLOAD):
         begin = space_key(space, kind)
+        if query.bucket_id:
+            begin = bucket_key(space, query.bucket_id, kind) + query.prefix.encode()
         stop = successor(begin)
         if position < stop:
             yield from rows.scan(max(begin, position), stop)

@@ -10,7 +10,8 @@ import trio
 
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import DATA_OFFSET, PIECE_BYTES, name_chunk
-from chunkd.protocol.client import ChunkClient, HashLists
+from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.hash_lists import HashLists
 from chunkd.transfers import Transfers
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.identity import NodeIdentity

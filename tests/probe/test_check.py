@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
@@ -18,6 +19,7 @@ from chaos.harness.processes import Roles
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from cluster.config import FILE_NAME, dump
 from cluster.exit_codes import CommandExit
+from tests.chunkd.chunk_files import flip
 from tests.load import load_in_threads
 from tests.polling import block_until
 from tests.probe.conftest import Http
@@ -27,6 +29,7 @@ pytestmark = pytest.mark.probe
 
 HORIZON_S = 2.0
 ORPHAN = "ab" * 32
+NOT_READ = "no stored bytes were read; --read verifies them"
 
 
 @contextmanager
@@ -72,7 +75,11 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         assert http("PUT", "/objects/whole-too", http("GET", "/objects/whole").body).status == 201
         block_until(lambda: all(len(files) == 3 for files in chunk_files(folder).values()))
         healthy = check(folder)
-        assert (healthy.returncode, healthy.stdout, healthy.stderr) == (0, "4 chunks: no differences\n", "")
+        assert (healthy.returncode, healthy.stdout, healthy.stderr) == (
+            0,
+            f"{NOT_READ}\n4 chunks: no differences\n",
+            "",
+        )
 
         files = chunk_files(folder)
         files[chunk["missing"]][0].unlink()
@@ -96,13 +103,14 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
             f"default/lost version null: chunk {chunk['lost']} lost: missing on chunk-1, chunk-2, chunk-3",
             f"default/missing version null: chunk {chunk['missing']} has 2 of 3 replicas: missing on chunk-1",
             f"chunk-3: 1 orphans with 4.9 KiB that should have been deleted: {ORPHAN}",
+            NOT_READ,
             "4 chunks: 1 lost, 2 with too few replicas, 1 orphans; 3 objects and uploads are affected",
         ]
 
         added.unlink()
         repaired = check(folder, "--repair")
         assert repaired.returncode == CommandExit.INCOMPLETE, repaired
-        assert repaired.stdout.splitlines()[1:] == ["4 chunks: 1 lost; 1 objects and uploads are affected"]
+        assert repaired.stdout.splitlines()[1:] == [NOT_READ, "4 chunks: 1 lost; 1 objects and uploads are affected"]
         assert "2 replicas were made" in repaired.stderr
         refused = check(folder, "--delete-lost")
         assert refused.returncode == CommandExit.REFUSED
@@ -115,7 +123,11 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         roles.start("chunk-1")
 
         deleted = check(folder, "--delete-lost", "--yes")
-        assert deleted.stdout.splitlines() == ["deleted default/lost version null", "3 chunks: no differences"]
+        assert deleted.stdout.splitlines() == [
+            "deleted default/lost version null",
+            NOT_READ,
+            "3 chunks: no differences",
+        ]
         assert deleted.returncode == 0
         assert http("HEAD", "/objects/lost").status == 404
         assert all(http("GET", f"/objects/{key}").status == 200 for key in ("whole", "whole-too", "missing", "corrupt"))
@@ -142,5 +154,53 @@ def test_a_healthy_cluster_under_load_has_no_differences(folder: Path) -> None:
                 found = check(folder)
                 assert (found.returncode, found.stderr) == (0, ""), found
                 assert found.stdout.endswith(" chunks: no differences\n")
-                assert len(found.stdout.splitlines()) == 1
+                assert len(found.stdout.splitlines()) == 2
                 assert sum(rounds) > before + 20, "there is load"
+
+
+def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> None:
+    with Roles(folder) as roles:
+        http = Http(roles.access())
+        chunk: dict[str, str] = {}
+        for key in ("a/lost", "b/mended", "c/read"):
+            before = chunk_files(folder)
+            assert http("PUT", f"/objects/{key}", random_bytes(2 << 20)).status == 201
+            (chunk[key],) = chunk_files(folder).keys() - before.keys()
+        block_until(lambda: all(len(files) == 3 for files in chunk_files(folder).values()))
+        files = chunk_files(folder)
+        block_until(lambda: check(folder, "--read").stdout.startswith("read 9 replicas (18.0 MiB): none corrupt\n"))
+
+        def damage(*paths: Path) -> None:
+            for path in paths:
+                path.chmod(0o600)
+                flip(path, -1)
+
+        valid = files[chunk["c/read"]][0].read_bytes()
+        damage(*files[chunk["c/read"]][1:])
+        assert http("GET", "/objects/c/read", headers={"Range": "bytes=0-9"}).status == 206  # valid in all replicas
+        block_until(lambda: sum(disk["verifier"]["corrupt"] for disk in chunkds(roles) if disk["verifier"]) == 2)
+        block_until(lambda: all(path.exists() and path.read_bytes() == valid for path in files[chunk["c/read"]]))
+
+        damage(*files[chunk["a/lost"]], files[chunk["b/mended"]][1])
+        with ThreadPoolExecutor() as pool:  # they do not disturb each other's snapshots
+            at_once = list(pool.map(check, [folder] * 3))
+        assert {(one.returncode, one.stdout, one.stderr) for one in at_once} == {
+            (0, f"{NOT_READ}\n3 chunks: no differences\n", "")
+        }
+        mended = check(folder, "--read", "default/b", "--repair")
+        assert mended.returncode == 0, mended
+        assert mended.stdout.splitlines() == [
+            f"default/b/mended version null: chunk {chunk['b/mended']} was corrupt on chunk-2, and is repaired",
+            "read 3 replicas of default/b (6.0 MiB): 1 corrupt",
+            "3 chunks: no differences are left",
+        ]
+        lost = check(folder, "--read", "--repair", "--json")
+        report = msgspec.json.decode(lost.stdout)
+        assert lost.returncode == CommandExit.INCOMPLETE, lost
+        assert (report["read"]["corrupt"], [(one["key"], one["lost"]) for one in report["objects"]]) == (
+            3,
+            [("a/lost", 1)],
+        )
+        unknown = check(folder, "--read", "nowhere")
+        assert (unknown.returncode != 0, "NoSuchBucket" in unknown.stderr) == (True, True), unknown
+        assert check(folder, "--read", "default", "--delete-lost").returncode == CommandExit.USAGE

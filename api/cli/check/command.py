@@ -8,13 +8,16 @@ import click
 from api.cli.check.comparison import Affected, Comparison, Report
 from api.cli.check.counters import compare_counters
 from api.cli.check.lost import delete_lost, require_all
+from api.cli.check.reading import Read, Reading
 from api.cli.check.replicas import Fault
-from api.cli.options import config_of, directory_argument, json_option, yes_option
+from api.cli.options import TEXT, config_of, directory_argument, json_option, yes_option
 from api.cli.output import command, confirm, human_bytes, meter, print_json, say
 from api.cli.session import operate
+from api.client.names import Name, parse
 from api.client.progress import shown
 from api.data.nodes import Nodes
 from cluster.config import Config
+from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from metaraft.protocol.client import MetaClient
 from metaraft.snapshot.references import WrongCounters
@@ -28,20 +31,31 @@ _CHUNKS_SHOWN_MAX = 3
 
 @click.command()
 @directory_argument()
+@click.option(
+    "--read",
+    is_flag=False,
+    flag_value="",
+    type=TEXT,
+    metavar="[BUCKET[/PREFIX]]",
+    help="First have the disks verify the stored bytes: of all objects, or of those named.",
+)
 @click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
 @click.option("--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks.")
 @yes_option
 @json_option
 @command
-def check(directory: str | None, repair: bool, delete_lost: bool, yes: bool, as_json: bool) -> None:
+def check(directory: str | None, read: str | None, repair: bool, delete_lost: bool, yes: bool, as_json: bool) -> None:
     """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
 
     \b
     Exit codes: 0 no differences; 5 a daemon did not respond, or something else could not be compared;
-    8 differences.
+    8 differences, or corrupt replicas without --repair.
     """
+    if read and delete_lost:
+        raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
+    scope = parse(read) if read else None
     config = config_of(directory)
-    comparison = _compare(config, repair=repair)
+    comparison = _compare(config, None if read is None else _read(config, scope), repair=repair)
     report = comparison.report
     if delete_lost and report.objects_lost:
         require_all(report.silent)
@@ -52,25 +66,41 @@ def check(directory: str | None, repair: bool, delete_lost: bool, yes: bool, as_
             say(f"Versions and uploads with lost chunks, to be deleted for good: {len(accepted)}")
             confirm("nothing was deleted")
         deleted = _delete(config, comparison, accepted, as_json=as_json)
-        report = _compare(config, repair=False).report
+        report = _compare(config, None, repair=False).report
         report.deleted, report.made, report.added = deleted, comparison.report.made, comparison.report.added
+        report.read, report.damaged = comparison.report.read, comparison.report.damaged
     if as_json:
         print_json(report)
     else:
         _print(report, config.base)
     if not report.complete:
         sys.exit(CommandExit.UNAVAILABLE)
-    if not report.equal:
+    if not report.equal or (report.damaged and not repair and not report.deleted):
         sys.exit(CommandExit.INCOMPLETE)
 
 
-def _compare(config: Config, *, repair: bool) -> Comparison:
+def _read(config: Config, scope: Name | None) -> Reading:
+    async def act(meta: MetaClient, nodes: Nodes) -> Reading:
+        reading = Reading(meta, nodes, config.timings, scope, progress)
+        await reading.run()
+        return reading
+
+    try:
+        with meter() as progress:
+            return operate(config, act)
+    except Refused as error:
+        if error.code != "NoSuchBucket":
+            raise
+        raise Refused(error.code, f"{error.message}; a DIRECTORY goes before --read") from error
+
+
+def _compare(config: Config, reading: Reading | None, *, repair: bool) -> Comparison:
     counters = compare_counters(config)
     with meter() as progress:
         progress.start("chunks", None)
 
         async def act(meta: MetaClient, nodes: Nodes) -> Comparison:
-            comparison = Comparison(meta, nodes, config.timings, counters, progress.add)
+            comparison = Comparison(meta, nodes, config.timings, counters, progress.add, reading)
             await comparison.run(repair=repair)
             return comparison
 
@@ -118,12 +148,23 @@ def _print(report: Report, folder: str) -> None:
         say(f"{report.beyond} more chunks lack replicas and were not examined; --repair restores them")
     if report.added or report.made:
         say(f"{report.made} replicas were made, {report.added} were added to the metadata")
+    for unread in report.read.unread if report.read else ():
+        say(f"{unread.node} did not verify {unread.replicas} replicas: {shown(unread.reason)}")
+    click.echo(_bytes_read(report.read))
     click.echo(_summary(report))
+
+
+def _bytes_read(read: Read | None) -> str:
+    if read is None:
+        return "no stored bytes were read; --read verifies them"
+    scope = f" of {shown(read.scope)}" if read.scope else ""
+    return f"read {read.replicas} replicas{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt"
 
 
 def _summary(report: Report) -> str:
     if report.equal:
-        return f"{report.chunks} chunks: no differences{'' if report.complete else ' in what could be compared'}"
+        left = " are left" if report.damaged else ""
+        return f"{report.chunks} chunks: no differences{left}{'' if report.complete else ' in what could be compared'}"
     counts = {
         "lost": report.lost,
         "with too few replicas": report.faulty - report.lost + report.beyond,
@@ -139,7 +180,9 @@ def _summary(report: Report) -> str:
 
 def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
     """Yield a line for each of the first `_SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
-    wrong = {fault.chunk_id: _fault(fault) for fault in report.faults}
+    repaired = "" if report.silent or report.beyond else ", and is repaired"  # unless it is among the faults
+    wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
+    wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
     for one in report.counters.chunks:
         wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
     for affected in objects[:_SHOWN_MAX]:

@@ -6,12 +6,14 @@ there, and `Comparison` takes the result as an argument.
 
 import contextlib
 from collections.abc import Callable, Mapping
+from itertools import islice
 
 import msgspec
 import trio
 
 from api.cli.check.consistency import ConsistencyCheck
 from api.cli.check.orphans import Orphans, find_old_orphans, replicas_move
+from api.cli.check.reading import Read, Reading
 from api.cli.check.replicas import Fault, ReplicaCheck
 from api.cli.check.trace import trace
 from api.cli.session import silent
@@ -52,6 +54,13 @@ class Affected(msgspec.Struct, frozen=True):
     chunk_ids: tuple[str, ...]
 
 
+class Damage(msgspec.Struct, frozen=True):
+    """A chunk, and the daemons that found their replicas corrupt when they read the bytes."""
+
+    chunk_id: str
+    corrupt: tuple[str, ...]
+
+
 class Report(msgspec.Struct):
     """The result of a comparison.
 
@@ -66,6 +75,8 @@ class Report(msgspec.Struct):
     * `orphans_compared` is false while the steward moves replicas.
     * `made` counts the replicas that a repair made, and `added` the existing replicas that it added to the metadata.
     * `deleted` lists the versions and uploads that were deleted because their chunks are lost.
+    * `read` says which stored bytes were verified, and is None if none were. `damaged` lists the first chunks that had
+      corrupt replicas then. Such a chunk is not among `faults` if it has been repaired since.
     """
 
     chunks: int = 0
@@ -86,11 +97,13 @@ class Report(msgspec.Struct):
     made: int = 0
     added: int = 0
     deleted: list[Affected] = []
+    read: Read | None = None
+    damaged: list[Damage] = []
 
     @property
     def complete(self) -> bool:
         """Everything was compared."""
-        return not self.silent and not self.unchecked
+        return not self.silent and not self.unchecked and not (self.read and self.read.unread)
 
     @property
     def equal(self) -> bool:
@@ -101,7 +114,8 @@ class Report(msgspec.Struct):
 
 
 class Comparison:
-    """One comparison of a cluster. `counters` is None if the counters could not be compared."""
+    """One comparison of a cluster. `counters` is None if the counters could not be compared. `reading` is the
+    finished verification of the stored bytes, if there was one."""
 
     def __init__(
         self,
@@ -110,6 +124,7 @@ class Comparison:
         timings: Timings,
         counters: WrongCounters | None,
         on_chunks: Callable[[int], object] = lambda _count: None,
+        reading: Reading | None = None,
     ) -> None:
         self._meta = meta
         self._nodes = nodes
@@ -118,7 +133,8 @@ class Comparison:
         self._counters = counters
         self._faults: Mapping[Place, Fault] = {}
         self._referenced: set[Place] = set()
-        self.report = Report()
+        self._corrupt = {} if reading is None else reading.corrupt
+        self.report = Report(read=None if reading is None else reading.read)
 
     async def run(self, *, repair: bool) -> Report:
         """Compare everything, after a repair if `repair` is set. Raises the errors of the metadata client."""
@@ -195,11 +211,13 @@ class Comparison:
     async def _trace(self) -> None:
         """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
-        await trace(self._meta, self._faults.keys() | counts, self._timings, self._note)
+        await trace(self._meta, self._faults.keys() | self._corrupt.keys() | counts, self._timings, self._note)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
         self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]
         self.report.crowded += sum(bool(fault.crowded) for fault in faults)
         self.report.lost = sum(fault.lost for fault in faults)
+        damaged = islice(self._corrupt.items(), NAMED_MAX)
+        self.report.damaged = [Damage(chunk_id.hex(), tuple(sorted(names))) for (_, chunk_id), names in damaged]
 
     def _note(self, reference: Reference, places: set[Place]) -> None:
         self._referenced |= places

@@ -1,7 +1,9 @@
 """Compares the reference counts and usage counters of the metadata with the rows that they count."""
 
+import fcntl
 import subprocess
 import sys
+from contextlib import ExitStack
 
 import msgspec
 
@@ -29,12 +31,16 @@ def compare_counters(config: Config) -> WrongCounters | None:
 def _print_comparison(directory: str) -> None:
     config = config_of(directory)
     file = config.path(config.run) / "check.snapshot"
-    with meter() as progress:
-        save_snapshot(config, file, progress, replace=True)
-        with open_snapshot(file) as txn:
+    with meter() as progress, ExitStack() as opened:
+        # Checks take turns at one name, so the next check replaces what a killed one has left.
+        with file.with_suffix(".lock").open("a") as lock:
+            progress.start("waiting for another check", None)
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            save_snapshot(config, file, progress, replace=True)
+            txn = opened.enter_context(open_snapshot(file))
             file.unlink()  # the file stays readable until it is closed
-            progress.start("comparing references", None)
-            found = compare(LmdbReader(txn))
+        progress.start("comparing references", None)
+        found = compare(LmdbReader(txn))
     print_json(found)
 
 

@@ -7,6 +7,7 @@ from prometheus_client.core import Metric
 
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import ChunkdFacts, MemberFacts, ProtectionFacts, RepairFacts, ServiceFacts, StatusFacts
+from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 from metaraft.protocol.messages import Role
 from metaraft.protocol.queries.buckets import UsageFound
@@ -96,6 +97,14 @@ _RUNNING_DISKS: tuple[Row[ChunkdFacts], ...] = (
     ),
 )
 
+_VERIFIER: tuple[Row[VerifierStatus], ...] = (
+    ("trilith_disk_verified_replicas_total", "Verified by scrub, check or after a read.", lambda one: one.verified),
+    ("trilith_disk_verified_corrupt_replicas_total", "Of these, the corrupt ones.", lambda one: one.corrupt),
+    ("trilith_disk_read_verified_replicas_total", "Verified after a read of the chunk.", lambda one: one.after_read),
+    ("trilith_disk_read_waiting_replicas", "To be verified after a read of the chunk.", lambda one: one.waiting),
+    ("trilith_disk_read_skipped_replicas_total", "Not verified: over the daily limit.", lambda one: one.skipped),
+)
+
 _REPAIR: tuple[Row[RepairFacts], ...] = (
     ("trilith_repair_active", "Whether replicas are being counted, restored or moved.", lambda one: one.step != "done"),
     ("trilith_repair_made_replicas", "Replicas made since the repair began.", lambda repair: repair.made),
@@ -136,6 +145,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield states("trilith_disk_state", text, ("disk", "state"), _DISK_STATES, present)
     yield from gauges(("disk",), _DISKS, disks)
     yield from gauges(("disk",), _RUNNING_DISKS, [one for one in disks if one[1].bytes_total])
+    yield from gauges(("disk",), _VERIFIER, [(name, disk.verifier) for name, disk in disks if disk.verifier])
     yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])
 
 

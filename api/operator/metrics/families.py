@@ -43,9 +43,10 @@ _RESOURCES: tuple[Row[ProcessFacts], ...] = (
 def gauges[T](
     labels: tuple[str, ...], table: Iterable[Row[T]], items: Collection[tuple[tuple[str, ...], T]]
 ) -> Iterator[Metric]:
-    """One gauge for each row of `table`. Each of `items` is the values of the labels, and the item to measure."""
+    """One gauge for each row of `table`, or a counter if the name ends in `_total`. Each of `items` is the values of
+    the labels, and the item to measure."""
     for name, text, value_of in table:
-        family = GaugeMetricFamily(name, text, labels=labels)
+        family = (CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily)(name, text, labels=labels)
         for values, item in items:
             value = value_of(item)
             if value is not None:

@@ -194,6 +194,7 @@ def _chunkd(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: in
         else 0,
         bad_bytes=0 if status is None else status.bad_bytes,
         errors=0 if status is None else status.errors,
+        verifier=None if status is None else status.verifier,
         host=_chunkd_host(node.name, disk, config),
     )
 

@@ -1,5 +1,7 @@
 """Queries on chunks and the disks that hold them, and the results of these queries."""
 
+from typing import Annotated
+
 import msgspec
 
 from metaraft.protocol.base import Query
@@ -100,10 +102,13 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
 class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references"):
     """About `limit` references to chunks, in the order of their rows and starting after `cursor`. The references of
     versions come first, then those of uploads in progress. A version or upload with many references is split over
-    several pages. Refused: BadQuery, for an invalid cursor."""
+    several pages. With a `bucket_id`, only the keys of that bucket that begin with `prefix` are listed; members of
+    earlier releases ignore both fields. Refused: BadQuery, for an invalid cursor or prefix."""
 
     cursor: bytes = b""
     limit: int = 10_000
+    bucket_id: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
+    prefix: str = ""
 
 
 class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):

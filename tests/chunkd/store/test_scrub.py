@@ -36,7 +36,7 @@ def test_each_replica_is_verified_once_in_the_interval(tmp_path: Path, monkeypat
     verified: list[Name] = []
     report = store.report
     monkeypatch.setattr(store, "report", lambda name: verified.append(name) or report(name))
-    scrub = Scrub(store, tmp_path / "disk", DAY_S, clock)
+    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S, clock)
     clock.run(scrub, DAY_S - 1)
     assert verified == names
     for name in names[3:18:7]:
@@ -49,7 +49,7 @@ def test_each_replica_is_verified_once_in_the_interval(tmp_path: Path, monkeypat
 
 def test_a_disk_that_fills_is_verified_in_the_same_interval(tmp_path: Path) -> None:
     store, clock = open_disk(tmp_path), Clock()
-    scrub = Scrub(store, tmp_path / "disk", DAY_S, clock)
+    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S, clock)
     put(store, random_bytes(5000))
     clock.run(scrub, 1)
     names = sorted(put(store, random_bytes(5000)) for _ in range(20))
@@ -63,14 +63,14 @@ def test_a_disk_that_fills_is_verified_in_the_same_interval(tmp_path: Path) -> N
 def test_a_scrub_continues_in_the_next_process(tmp_path: Path) -> None:
     store = open_disk(tmp_path)
     names = sorted(put(store, random_bytes(5000)) for _ in range(4))
-    scrub = Scrub(store, tmp_path / "disk", DAY_S)
+    scrub = Scrub(store, store.report, tmp_path / "disk", DAY_S)
     scrub.step()
     scrub.save()
     store.close()
     for name in names:
         corrupt(file_of(tmp_path, name), "flip")
     store = open_disk(tmp_path)
-    following = Scrub(store, tmp_path / "disk", DAY_S)
+    following = Scrub(store, store.report, tmp_path / "disk", DAY_S)
     following.step()
     assert store.quarantined() == [names[1]]
     store.close()
@@ -82,6 +82,6 @@ def test_an_unreadable_position_starts_the_scrub_again(tmp_path: Path, content: 
     (name,) = [put(store, random_bytes(5000))]
     corrupt(file_of(tmp_path, name), "flip")
     (tmp_path / "disk" / SCRUB).write_bytes(content)
-    Scrub(store, tmp_path / "disk", DAY_S).step()
+    Scrub(store, store.report, tmp_path / "disk", DAY_S).step()
     assert store.quarantined() == [name]
     store.close()

@@ -149,3 +149,16 @@ def test_garbage_is_what_no_scheme_refers_to_and_counts_once() -> None:
         metadata.do(DeleteObject(bucket, "k"))
         metadata.do(Dereference(1000))
         assert metadata.ask(ListChunks(b"")).garbage_bytes == garbage_bytes
+
+
+@pytest.mark.parametrize(("bucket", "prefix"), [("b", ""), ("b", "t"), ("b", "one"), ("b", "under"), ("two", "")])
+def test_references_can_be_limited_to_a_bucket_and_a_prefix(bucket: str, prefix: str) -> None:
+    metadata, _ = world()
+    found: list[Reference] = []
+    cursor: bytes | None = b""
+    while cursor is not None:
+        page = metadata.ask(ListReferences(cursor, 2, bucket_id={"b": 1, "two": 2}[bucket], prefix=prefix))
+        found += page.references
+        cursor = page.cursor
+    everything = metadata.ask(ListReferences()).references
+    assert found == [one for one in everything if one.bucket == bucket and one.key.startswith(prefix)] != []

@@ -447,6 +447,7 @@ def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]
         "bucket b: the usage counts 2 objects with 9 bytes; there are 2 with 10",
         "owner ann: the usage counts 1 objects with 5 bytes; there are 0 with 0",
         "the row MEMBER 47 is missing",
+        "no stored bytes were read; --read verifies them",
         "9 chunks: 5 with too few replicas, 2 with wrong reference counts, 2 wrong usage counters, "
         "1 wrong rows of users and policies; "
         "3 objects and uploads are affected",

@@ -1,0 +1,207 @@
+"""Has the chunk daemons verify the stored bytes of all objects, or of those in a bucket or under a prefix.
+
+Rules:
+* Each daemon reads its own disk, and throttles itself (`chunkd.verifier`). Only chunk ids and verdicts are sent. All
+  daemons work at the same time.
+* A daemon puts a corrupt replica into quarantine, and the steward may replace it within seconds. So the findings are
+  kept here: the comparison that follows may not see them.
+* A replica that could not be verified is counted, with the reason. Missing replicas are left to the comparison.
+"""
+
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import aclosing
+from itertools import batched
+
+import msgspec
+import trio
+
+from api.cli.output import human_bytes, say
+from api.client.names import Name
+from api.client.progress import Meter
+from api.data.nodes import Nodes
+from api.steward.repair.repair import Place
+from api.steward.repair.replicas import read_rows
+from api.steward.repair.throttle import throttled
+from chunkd.protocol.client import ChunkClient, Verdict
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Scheme
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, ListReferences
+
+REMEMBERED_MAX = 1_000_000
+"""The most chunks that are remembered (chosen: about 200 MB). Further corrupt chunks are only counted, and a further
+chunk that several objects under a prefix share may be verified twice."""
+
+PROGRESS_S = 60.0
+"""Interval of the lines of progress, for a log file."""
+
+_AHEAD_PAGES = 20
+"""How far the other daemons may be ahead of the slowest one."""
+
+_QUERIED_MAX = 1000
+
+
+class Unread(msgspec.Struct):
+    """The replicas of one daemon that were not verified."""
+
+    node: str
+    reason: str
+    replicas: int = 0
+
+
+class Read(msgspec.Struct):
+    """What the daemons have read: `replicas` with `bytes`, of which `corrupt` replicas were corrupt. `scope` is the
+    bucket and the prefix, or empty for all objects."""
+
+    scope: str = ""
+    replicas: int = 0
+    bytes: int = 0
+    corrupt: int = 0
+    unread: list[Unread] = []
+
+
+class Reading:
+    """One verification. `corrupt` has the names of the daemons on which each chunk was corrupt."""
+
+    def __init__(self, meta: Metadata, nodes: Nodes, timings: Timings, scope: Name | None, progress: Meter) -> None:
+        self._meta = meta
+        self._nodes = nodes
+        self._timings = timings
+        self._scope = scope
+        self._progress = progress
+        self._unread: dict[bytes, Unread] = {}
+        self.read = Read(scope="" if scope is None else str(scope))
+        self.corrupt: dict[Place, list[str]] = {}
+
+    async def run(self) -> None:
+        """Verify all replicas. Raises Refused (NoSuchBucket), and the errors of the metadata client."""
+        self._progress.start("counting", None)
+        total = 0
+        async with aclosing(self._pages()) as pages:
+            async for page in pages:
+                total += sum(chunk.size * len(chunk.holders) for chunk in page)
+        self._progress.start("verifying", total)
+        failure: TrilithError | None = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._say_progress, total)
+            async with trio.open_nursery() as workers:
+                try:
+                    await self._distribute(workers)
+                except TrilithError as error:  # raised later, because the nursery would wrap it in a group
+                    failure = error
+                    workers.cancel_scope.cancel()
+            nursery.cancel_scope.cancel()
+        if failure is not None:
+            raise failure
+        self.read.unread = sorted(self._unread.values(), key=lambda one: one.node)
+
+    async def _say_progress(self, total: int) -> None:
+        while True:
+            await trio.sleep(PROGRESS_S)
+            if not self._progress.is_shown:
+                say(f"verified {human_bytes(self.read.bytes)} of {human_bytes(total)}: {self.read.corrupt} corrupt")
+
+    async def _distribute(self, workers: trio.Nursery) -> None:
+        """Pass each chunk to the task of each disk in its row."""
+        queues: dict[bytes, trio.MemorySendChannel[list[ListedChunk]]] = {}
+        async with aclosing(self._pages()) as pages:
+            async for page in pages:
+                for disk_id in {disk_id for chunk in page for disk_id in chunk.holders}:
+                    if disk_id not in queues:
+                        disks = (await self._meta.read(GetSpace(), deadline=self._deadline())).space.disks
+                        name = next((disk.node for disk in disks if disk.disk_id == disk_id), disk_id.hex())
+                        queues[disk_id], batches = trio.open_memory_channel[list[ListedChunk]](_AHEAD_PAGES)
+                        workers.start_soon(self._verify_disk, disk_id, name, batches)
+                    await queues[disk_id].send([chunk for chunk in page if disk_id in chunk.holders])
+        for queue in queues.values():
+            queue.close()
+
+    # ---- one disk
+
+    async def _verify_disk(
+        self, disk_id: bytes, name: str, batches: trio.MemoryReceiveChannel[list[ListedChunk]]
+    ) -> None:
+        node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
+        if node is None:
+            self._unread[disk_id] = Unread(name, "it did not respond")
+        async for batch in batches:
+            left = batch
+            while left and node is not None and disk_id not in self._unread:
+                try:
+                    verdicts = await self._verify(node, left)
+                except TrilithError as error:
+                    self._unread[disk_id] = Unread(name, _reason(error))
+                else:
+                    for chunk, verdict in zip(left, verdicts, strict=False):
+                        self._note(chunk, name, verdict)
+                    left = left[len(verdicts) :]
+            if left:
+                self._unread[disk_id].replicas += len(left)
+                self._progress.add(sum(chunk.size for chunk in left))
+
+    async def _verify(self, node: ChunkClient, chunks: Sequence[ListedChunk]) -> Sequence[Verdict]:
+        """The verdicts of the first chunks. The call is repeated for long enough that the daemon can restart."""
+        deadline = trio.current_time() + self._timings.request_deadline_s
+        while True:
+            try:
+                return await node.verify([chunk.chunk_id for chunk in chunks], deadline=deadline)
+            except Unavailable:
+                if trio.current_time() + self._timings.reconnect_s >= deadline:
+                    raise
+            await trio.sleep(self._timings.reconnect_s)
+
+    def _note(self, chunk: ListedChunk, name: str, verdict: Verdict) -> None:
+        self._progress.add(chunk.size)
+        if verdict != "missing":
+            self.read.replicas += 1
+            self.read.bytes += chunk.size
+        if verdict == "bad":
+            self.read.corrupt += 1
+            if chunk.place in self.corrupt or len(self.corrupt) < REMEMBERED_MAX:
+                self.corrupt.setdefault(chunk.place, []).append(name)
+
+    # ---- the chunks
+
+    def _pages(self) -> AsyncGenerator[Sequence[ListedChunk]]:
+        return self._all_chunks() if self._scope is None else self._chunks_under(self._scope)
+
+    async def _all_chunks(self) -> AsyncGenerator[Sequence[ListedChunk]]:
+        cursor: bytes | None = b""
+        while cursor is not None:
+            async with throttled():
+                page = await self._meta.read(ListChunks(cursor), deadline=self._deadline())
+            yield page.chunks
+            cursor = page.cursor
+
+    async def _chunks_under(self, scope: Name) -> AsyncGenerator[Sequence[ListedChunk]]:
+        """The chunks of all versions and uploads under a prefix."""
+        bucket = (await self._meta.read(GetBucket(scope.bucket), deadline=self._deadline())).bucket
+        listed: set[Place] = set()
+        cursor: bytes | None = b""
+        while cursor is not None:
+            async with throttled():
+                query = ListReferences(cursor, bucket_id=bucket.bucket_id, prefix=scope.key)
+                page = await self._meta.read(query, deadline=self._deadline())
+            new: dict[Scheme, set[bytes]] = {}
+            for one in page.references:
+                # A member of an earlier release lists the references of all buckets.
+                if one.bucket == scope.bucket and one.key.startswith(scope.key):
+                    ids = new.setdefault(one.scheme, set())
+                    ids.update(chunk_id for chunk_id in one.chunk_ids if (one.scheme, chunk_id) not in listed)
+            for scheme, ids in new.items():
+                if len(listed) < REMEMBERED_MAX:
+                    listed.update((scheme, chunk_id) for chunk_id in ids)
+                for batch in batched(sorted(ids), _QUERIED_MAX, strict=False):
+                    yield await read_rows(self._meta, scheme, batch, self._deadline())
+            cursor = page.cursor
+
+    def _deadline(self) -> float:
+        return trio.current_time() + self._timings.metadata_deadline_s
+
+
+def _reason(error: TrilithError) -> str:
+    if isinstance(error, Refused) and error.code == "NoSuchMethod":
+        return "it runs an earlier release, which cannot verify on request; upgrade its host"
+    return f"{error.code}: {error.message}"

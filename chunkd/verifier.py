@@ -1,0 +1,167 @@
+"""Verifies the replicas of a disk beside the work for clients: for the scrub, after reads, and on request.
+
+Rules:
+* The three take turns, and a rest follows each turn. So together they use the disk at most a quarter of the time.
+* A corrupt replica goes to quarantine, where the steward finds it and has it replaced.
+* Reads cause one verification of a replica in `REMEMBERED_S`, and `limits.verified_after_read_max` verifications in
+  all. Further replicas are left to the scrub. A restart forgets which replicas were verified.
+"""
+
+import time
+from collections import OrderedDict, deque
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice
+from pathlib import Path
+
+import trio
+
+from chunkd.protocol.messages import Verdict, VerifierStatus
+from chunkd.store.scrub import IDLE_S, Scrub
+from chunkd.store.seen_revisions import Name
+from chunkd.store.store import Store
+from chunkd.threads import Threads
+from cluster.config import Config
+from cluster.errors import Unavailable
+from cluster.log import get_logger
+
+TURN_S = 0.05
+"""A turn ends with the first replica that is finished after this time (chosen)."""
+
+REST_PER_TURN = 3.0
+"""The rest after a turn, in multiples of its duration (chosen). Turns and rests get longer under load."""
+
+REST_AFTER_READ = 9.0
+"""The same between two turns for replicas that were read. It is longer, because clients are reading (chosen)."""
+
+REMEMBERED_S = 86_400.0
+"""One day."""
+
+BATCH = 1000
+"""The most replicas in a turn after reads."""
+
+_log = get_logger("chunkd")
+
+
+class Verifier:
+    """All routine verification of one disk. `scrub` is None until `run` has read its position."""
+
+    def __init__(self, store: Store, directory: Path, config: Config, threads: Threads) -> None:
+        self.scrub: Scrub | None = None
+        self._store = store
+        self._directory = directory
+        self._scrub_s = config.timings.chunk_scrub_s
+        self._after_read_max = config.limits.verified_after_read_max
+        self._threads = threads
+        self._turns = trio.StrictFIFOLock()
+        self._rest_until = 0.0
+        self._counts = VerifierStatus()
+        self._queue: deque[Name] = deque()
+        self._waiting: set[Name] = set()  # the queue and the present turn, without chunks that were deleted since
+        self._verified_at: OrderedDict[Name, float] = OrderedDict()  # after reads, oldest first
+        self._queued = trio.Event()
+
+    async def run(self) -> None:
+        """Scrub, and verify the replicas that were read, until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._scrub_forever)
+            nursery.start_soon(self._verify_read_forever)
+
+    def status(self) -> VerifierStatus:
+        """The counts since the start."""
+        self._counts.waiting = len(self._waiting)
+        return self._counts
+
+    async def verify(self, names: Sequence[Name]) -> list[Verdict]:
+        """Verify replicas for one turn, and return the verdicts of the first ones: at least one. Raises Unavailable."""
+        return (await self._take_turn(lambda: self._verify_some(names)))[0]
+
+    def note_read(self, names: Iterable[Name]) -> None:
+        """Clients have read these chunks, from any disk. Queue the replicas that are due."""
+        old = trio.current_time() - REMEMBERED_S
+        while next(iter(self._verified_at.values()), old + 1) <= old:
+            self._verified_at.popitem(last=False)
+        for name in names:
+            if name in self._waiting or name in self._verified_at:
+                continue
+            if len(self._queue) + len(self._verified_at) >= self._after_read_max:
+                self._counts.skipped += 1
+                continue
+            self._queue.append(name)
+            self._waiting.add(name)
+            self._queued.set()
+
+    def note_deleted(self, names: Iterable[Name]) -> None:
+        """These replicas are being deleted, so they must not be reported as missing."""
+        self._waiting.difference_update(names)
+
+    async def _scrub_forever(self) -> None:
+        self.scrub = scrub = await self._threads.read(Scrub, self._store, self._verify, self._directory, self._scrub_s)
+        wait_s = IDLE_S
+        while True:
+            await trio.sleep(wait_s)
+            try:
+                wait_s, _ = await self._take_turn(scrub.step)
+            except Unavailable as error:
+                _log.warning("scrub_interrupted", reason=error.message)
+                wait_s = IDLE_S
+
+    async def _verify_read_forever(self) -> None:
+        while True:
+            await self._queued.wait()
+            self._queued = trio.Event()
+            while self._queue:
+                try:
+                    await trio.sleep(REST_AFTER_READ * await self._verify_read())
+                except Unavailable as error:
+                    _log.warning("verification_interrupted", reason=error.message)
+                    await trio.sleep(IDLE_S)
+
+    async def _verify_read(self) -> float:
+        """Verify the first replicas of the queue, and return the duration of the turn. Raises Unavailable."""
+        names = [*islice(self._queue, BATCH)]
+        verdicts, took_s = await self._take_turn(lambda: self._verify_some(names))
+        for verdict in verdicts:
+            name = self._queue.popleft()
+            self._counts.after_read += 1
+            if verdict != "missing":
+                self._verified_at[name] = trio.current_time()
+            elif name in self._waiting:
+                self._store.note_missing(name)
+            self._waiting.discard(name)
+        return took_s
+
+    async def _take_turn[T](self, work: Callable[[], T]) -> tuple[T, float]:
+        """Run `work` in a thread after the earlier turns and their rests. Returns its result and its duration."""
+        async with self._turns:
+            await trio.sleep_until(self._rest_until)
+            began = time.monotonic()
+            result = await self._threads.read(work)
+            took_s = time.monotonic() - began
+            self._rest_until = trio.current_time() + REST_PER_TURN * took_s
+            return result, took_s
+
+    # ---- in the thread of a turn
+
+    def _verify_some(self, names: Sequence[Name]) -> list[Verdict]:
+        end = time.monotonic() + TURN_S
+        verdicts: list[Verdict] = []
+        for name in names:
+            verdicts.append(self._verify(name))
+            if time.monotonic() >= end:
+                break
+        return verdicts
+
+    def _verify(self, name: Name) -> Verdict:
+        """Raises Unavailable (Overloaded)."""
+        errors = self._store.health.errors
+        try:
+            verdict = self._store.report(name)
+        except Unavailable as error:
+            if error.code == "Overloaded":
+                raise
+            verdict = "bad"  # the disk could not move it to quarantine
+        self._counts.verified += verdict != "missing"
+        if verdict == "bad" and self._store.health.errors > errors:  # otherwise it was in quarantine already
+            self._counts.corrupt += 1
+            _log.warning("corruption_found", chunk=name[1].hex(), space=name[0])
+        return verdict

@@ -1,0 +1,162 @@
+"""The verification of replicas on request and after reads: throttled, bounded, once a day, and from the disk."""
+
+import errno
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+from trio.testing import MockClock
+
+from chunkd import verifier as module
+from chunkd.protocol.messages import VerifierStatus
+from chunkd.store.seen_revisions import Name
+from chunkd.store.store import Store
+from chunkd.verifier import REMEMBERED_S, TURN_S, Verifier
+from cluster.limits import Limits
+from tests.chunkd.chunk_files import corrupt, file_of, put
+from tests.chunkd.daemon import make_config, open_disk
+from tests.chunkd.sparse_disk import SparseDisk
+from tests.seeded import random_bytes
+
+
+class CachingDisk(SparseDisk):
+    """A disk with a page cache for one file. Reading a header takes the time of a turn."""
+
+    def __init__(self) -> None:
+        self.cached = self.read_only = False
+        self.from_disk = 0
+        self.busy_s = 0.0
+
+    def drop_cache(self, _fd: int) -> None:
+        self.cached = False
+
+    def read_nowait(self, fd: int, view: memoryview, offset: int) -> int:
+        if not self.cached:
+            raise BlockingIOError
+        return super().read_into(fd, view, offset)
+
+    def read_into(self, fd: int, view: memoryview, offset: int) -> int:
+        self.from_disk += not self.cached
+        self.cached = True
+        self.busy_s += 1.001 * TURN_S * (offset == 0)
+        return super().read_into(fd, view, offset)
+
+    def rename(self, source: Path, target: Path) -> None:
+        if self.read_only:
+            raise OSError(errno.EROFS, "Read-only file system")
+        super().rename(source, target)
+
+
+class NoThreads:
+    """Calls at once, so that virtual time can jump."""
+
+    async def read(self, call, *arguments):
+        return call(*arguments)
+
+
+@pytest.fixture
+def disk(monkeypatch: pytest.MonkeyPatch) -> CachingDisk:
+    disk = CachingDisk()
+    monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: disk.busy_s))
+    return disk
+
+
+@pytest.fixture
+def store(tmp_path: Path, disk: CachingDisk) -> Iterator[Store]:
+    store = open_disk(tmp_path, disk)
+    yield store
+    store.close()
+
+
+@asynccontextmanager
+async def running(store: Store, folder: Path, **limits: int) -> AsyncIterator[Verifier]:
+    """A verifier without its scrub."""
+    verifier = Verifier(store, folder, make_config(folder, limits=Limits(**limits)), NoThreads())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(verifier._verify_read_forever)
+        yield verifier
+        nursery.cancel_scope.cancel()
+
+
+def chunks(store: Store, count: int) -> list[Name]:
+    return [put(store, random_bytes(5000)) for _ in range(count)]
+
+
+async def test_reads_verify_a_replica_once_a_day(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
+    names = chunks(store, 3)
+    async with running(store, tmp_path) as verifier:
+        verifier.note_read(names * 2)
+        await trio.sleep(REMEMBERED_S - 10)
+        corrupt(file_of(tmp_path, names[0]), "flip")
+        verifier.note_read(names)
+        await trio.sleep(20)
+        assert verifier.status() == VerifierStatus(verified=3, after_read=3)
+        verifier.note_read(names)
+        await trio.sleep(20)
+        assert verifier.status() == VerifierStatus(verified=6, corrupt=1, after_read=6)
+        assert store.quarantined() == names[:1]
+
+
+async def test_reads_beyond_the_daily_limit_are_skipped(
+    store: Store, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    names = chunks(store, 5)
+    async with running(store, tmp_path, verified_after_read_max=2) as verifier:
+        verifier.note_read(names)
+        assert verifier.status() == VerifierStatus(waiting=2, skipped=3)
+        await trio.sleep(20)
+        verifier.note_read(names[4:])
+        assert verifier.status() == VerifierStatus(verified=2, after_read=2, skipped=4)
+        await trio.sleep(REMEMBERED_S)
+        verifier.note_read(names[4:])
+        assert verifier.status().waiting == 1
+
+
+async def test_a_replica_is_missing_unless_it_was_deleted(
+    store: Store, tmp_path: Path, autojump_clock: MockClock
+) -> None:
+    missing, deleted = (1, bytes(32)), (1, b"d" * 32)
+    async with running(store, tmp_path) as verifier:
+        verifier.note_read([missing, deleted])
+        verifier.note_deleted([deleted])
+        await trio.sleep(20)
+        assert store.missing() == [missing]
+
+
+async def test_all_callers_share_one_throttle(store: Store, tmp_path: Path, autojump_clock: MockClock) -> None:
+    names = chunks(store, 11)
+    async with running(store, tmp_path) as verifier:
+        verifier.note_read(names)
+        await trio.sleep(5.5 * 9 * TURN_S)
+        assert verifier.status().after_read == 6
+        await trio.sleep(20)
+        assert await verifier.verify(names) == ["good"]  # the turn is over
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for name in names:
+                nursery.start_soon(verifier.verify, [name])
+        assert trio.current_time() - began == pytest.approx(len(names) * 3 * TURN_S, rel=0.01)
+
+
+async def test_a_corrupt_replica_is_bad_also_on_a_read_only_disk(
+    store: Store, disk: CachingDisk, tmp_path: Path
+) -> None:
+    (name,) = chunks(store, 1)
+    corrupt(file_of(tmp_path, name), "flip")
+    disk.read_only = True
+    async with running(store, tmp_path) as verifier:
+        assert await verifier.verify([name]) == ["bad"]
+    assert store.have([name]) == [False]
+
+
+@pytest.mark.parametrize("cached", [False, True])
+def test_verification_reads_the_disk_and_leaves_the_cache_as_it_was(
+    store: Store, disk: CachingDisk, cached: bool
+) -> None:
+    (name,) = chunks(store, 1)
+    disk.cached = cached
+    assert store.report(name) == "good"
+    assert (disk.from_disk, disk.cached) == (1, cached)
