@@ -12,9 +12,12 @@ depends on a clock.
 import struct
 import zlib
 from collections.abc import Buffer, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
+
+if TYPE_CHECKING:
+    from metaraft.raft.core import CoreStatus  # the API process does not load the Raft library
 
 NO_VOTE = -1
 """The value of `Notice.membership` if the member is not a voter, or if its membership is not committed."""
@@ -53,6 +56,26 @@ class Offer(msgspec.Struct, frozen=True, array_like=True):
     level: int
     directory: str
     file: tuple[int, int]
+
+
+class NoticeWriter:
+    """Makes the notices of the incarnation in a slot. No I/O."""
+
+    def __init__(self, slot: int, incarnation: str) -> None:
+        self._slot = slot
+        self._incarnation = incarnation
+        self._led_term = 0
+        self._inherited = 0  # covers the entries of all terms before that one
+
+    def encode(self, status: "CoreStatus", applied: int, unapplied_keys: int, now: float, *, offered: bool) -> bytes:
+        """The notice for this state. Unless the database is `offered`, the notice only confirms another leader."""
+        membership = status.membership
+        votes = membership.index <= status.commit and membership.votes(self._slot, self._incarnation)
+        if status.may_read and status.term != self._led_term:
+            self._led_term, self._inherited = status.term, status.commit
+        readable = status.may_read and applied >= self._inherited and offered
+        index = membership.index if votes else NO_VOTE
+        return encode_notice(Notice(status.term, index, readable, now, encode_keys(unapplied_keys)))
 
 
 def key_bit(key: str) -> int:

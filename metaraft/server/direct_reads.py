@@ -18,7 +18,7 @@ from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.server import Request, TransferStream
 from cluster.rpc.shared_memory import SharedMemory
-from metaraft.direct.notices import NO_VOTE, NOTICE_BYTES, Notice, Offer, encode_keys, encode_notice
+from metaraft.direct.notices import NOTICE_BYTES, NoticeWriter, Offer
 from metaraft.protocol.authorization import PeerAuthorizer
 from metaraft.protocol.messages import encode
 from metaraft.raft.core import CoreStatus
@@ -42,13 +42,10 @@ class DirectReads:
     ) -> None:
         self._store = store
         self._directory = directory
-        self._slot = slot
-        self._incarnation = incarnation
+        self._writer = NoticeWriter(slot, incarnation)
         self._callers = callers
         self._bytes_max = min(limits.direct_read_bytes_max, _memory_bytes() // 4)
         self._suspended_until = -inf
-        self._led_term = 0
-        self._inherited = 0  # covers the entries of all terms before that one
         self._notice: SharedMemory | None = None
         with suppress(OSError):  # a sandbox may not allow it, nor an old C library have it
             self._notice = SharedMemory(NOTICE_BYTES)
@@ -57,14 +54,9 @@ class DirectReads:
         """Renew the notice: before anything is sent, and when more is applied."""
         if self._notice is None:
             return
-        membership, now = status.membership, time.monotonic()
-        votes = membership.index <= status.commit and membership.votes(self._slot, self._incarnation)
+        now = time.monotonic()
         offered = now >= self._suspended_until and self._store.used_bytes <= self._bytes_max
-        if status.may_read and status.term != self._led_term:
-            self._led_term, self._inherited = status.term, status.commit
-        readable = status.may_read and applied >= self._inherited and offered
-        index = membership.index if votes else NO_VOTE
-        self._notice[:] = encode_notice(Notice(status.term, index, readable, now, encode_keys(unapplied_keys)))
+        self._notice[:] = self._writer.encode(status, applied, unapplied_keys, now, offered=offered)
 
     async def serve(self, request: Request, stream: TransferStream) -> None:
         """Pass the notice, and keep the connection until one end has ended. Raises Refused (NotAClient, NotDirect)."""

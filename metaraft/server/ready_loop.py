@@ -21,7 +21,6 @@ import trio
 
 from cluster.limits import Limits
 from cluster.log import get_logger
-from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import accepted_when_full, journal_bytes
 from metaraft.journal.records import RECORD_BYTES
@@ -112,7 +111,6 @@ class ReadyLoop:
         self._wall_ms = wall_ms
         self._on_membership = on_membership
         self._publish_to = publish
-        self._unapplied = UnappliedKeys()
         self._wake = WakeEvent()
         self._wake_reads = WakeEvent()
         self._inbox: list[tuple[int, str, Message]] = []
@@ -236,8 +234,6 @@ class ReadyLoop:
         """All of a step that comes before its sync."""
         before = self.status
         ready = self._logic.step(inbox, trio.current_time(), self._wall_ms())
-        for index, _ in filter(None, ready.proposed):
-            self._unapplied.note_proposed(index, self._journal.entry(index).data)
         self._publish()
         self._note(before, ready)
         for slot, message in ready.appends:
@@ -322,7 +318,7 @@ class ReadyLoop:
     # ---- executed and applied
 
     def _publish(self) -> None:
-        self._publish_to(self.status, self.applier.applied, self._unapplied.keys)
+        self._publish_to(self.status, self.applier.applied, self._logic.unapplied.keys)
 
     def _on_executed(self, done: Iterable[Executed]) -> None:
         self._logic.executed(done)
@@ -332,7 +328,7 @@ class ReadyLoop:
             self._wake.ring()
 
     def _on_applied(self) -> None:
-        self._unapplied.note_applied(self.applier.applied)
+        self._logic.unapplied.note_applied(self.applier.applied)
         self._publish()
         self._answer_ready_reads()
 

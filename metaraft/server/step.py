@@ -14,6 +14,7 @@ from typing import Protocol
 import msgspec
 
 from cluster.limits import Limits
+from metaraft.direct.unapplied_keys import UnappliedKeys
 from metaraft.journal.journal import Journal
 from metaraft.protocol.envelope import Batch
 from metaraft.query.dispatch import Answer
@@ -65,6 +66,7 @@ class MemberLogic:
         self._second_batch_min = second_batch_min
         self.commits = ProposalQueue(limits)
         self.reads = Reads(limits)
+        self.unapplied = UnappliedKeys()
         self.clock = clock or StateClock()
         self.status = core.status
         self.hurry_to = 0
@@ -96,6 +98,8 @@ class MemberLogic:
         before, self.status = self.status, ready.status
         self._change_role(before, now, wall_ms)
         self.commits.proposed(ready.proposed, self.status.leader)
+        for index, _ in filter(None, ready.proposed):
+            self.unapplied.note_proposed(index, self._journal.entry(index).data)
         self.changes.proposed(change, ready.changed, self.status)
         for place in (*ready.proposed, ready.changed):
             if place is not None:

@@ -177,7 +177,7 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
 
         valid = files[chunk["c/read"]][0].read_bytes()
         damage(*files[chunk["c/read"]][1:])
-        assert http("GET", "/objects/c/read", headers={"Range": "bytes=0-9"}).status == 206  # valid in all replicas
+        assert http("GET", "/objects/c/read", Range="bytes=0-9").status == 206  # valid in all replicas
         block_until(lambda: sum(disk["verifier"]["corrupt"] for disk in chunkds(roles) if disk["verifier"]) == 2)
         block_until(lambda: all(path.exists() and path.read_bytes() == valid for path in files[chunk["c/read"]]))
 

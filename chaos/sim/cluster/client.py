@@ -13,6 +13,7 @@ from chaos.sim.cluster.workload import Request, Workload
 from cluster.errors import OutcomeUnknown, TrilithError
 from cluster.rpc.frames import decode_error
 from cluster.rpc.handshake import connection_lost
+from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.messages import Method, decode_commit_response, decode_read_response
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Result
@@ -57,6 +58,11 @@ class Client:
     def idle(self) -> bool:
         """Whether no call is in progress."""
         return self._call is None
+
+    @property
+    def command(self) -> AnyCommand | None:
+        """The command of the present or last call."""
+        return None if self._request is None else self._request.command
 
     def begin(self) -> None:
         """Start the next call, unless one is in progress."""

@@ -3,12 +3,16 @@
 from collections.abc import Callable
 
 from chaos.sim.cluster.client import Client
+from chaos.sim.cluster.direct_reader import DirectReader
 from chaos.sim.cluster.environment import Environment
 from chaos.sim.cluster.member import Member
 from chaos.sim.cluster.process import Process
 from chaos.sim.cluster.workload import Workload
 from chaos.sim.cluster.world import World
 from chaos.sim.oracle.invariants import Violation
+
+DIRECT_READERS = 2
+"""One may read while the other is paused."""
 
 LEADER_S = 5.0
 """Time limit, once healed, for one leader that all members follow."""
@@ -35,6 +39,8 @@ class Cluster(Environment):
             world.at(world.random_delay(0.1), member.start)
         for client in self.clients:
             world.at(world.random_delay(0.3), client.begin)
+        for number in range(1, DIRECT_READERS + 1):
+            DirectReader(self, number, lambda: self.clients).begin()
 
     # ---- the end: faults are over
 

@@ -15,6 +15,7 @@ from chaos.sim.cluster.snapshots import PIECE_BYTES, Frame, Snapshots
 from chaos.sim.oracle.invariants import Violation
 from cluster.errors import Corrupt, TrilithError, Unavailable
 from cluster.rpc.frames import encode_error
+from metaraft.direct.notices import NoticeWriter
 from metaraft.protocol.messages import LeaderNote, MemberStatus, Method, decode_note, encode
 from metaraft.raft.core import CoreStatus, Ready
 from metaraft.raft.log import BrokenInvariant
@@ -56,6 +57,11 @@ class Process(MemberProcess):
         self._slices = 0
         self._safe_cut = self._cut_below = self._cut_done = 0
         self._cut_at = 0.0
+        self._notices = NoticeWriter(self.slot, member.incarnation)
+        self.lost_power = False
+        self.notice = b""
+        """The shared memory for direct reads. It outlives the process."""
+        self._publish()
 
     def begin(self) -> None:
         """Connect to the other members, and start the loops."""
@@ -76,6 +82,15 @@ class Process(MemberProcess):
             self.member.fail(error)
         except (BrokenInvariant, AssertionError, UnknownMeaning) as error:
             raise Violation("invariant", f"{self.member.name}: {type(error).__name__}: {error}") from error
+
+    def disconnect(self, *, power_cut: bool) -> None:
+        """As the base class does."""
+        self.lost_power = power_cut
+        super().disconnect(power_cut=power_cut)
+
+    def _publish(self) -> None:
+        status, keys = self.logic.status, self.logic.unapplied.keys
+        self.notice = self._notices.encode(status, self.database.applied, keys, self.world.now, offered=True)
 
     # ---- messages of members
 
@@ -183,6 +198,7 @@ class Process(MemberProcess):
         inbox, self._inbox = self._inbox, []
         before = self.logic.status
         ready = self.logic.step(inbox, self.world.now, self.member.wall_ms)
+        self._publish()
         self._trace_change(before, ready.status)
         self.cluster.checker.stepped(self.slot, self.pid, ready.status, self.journal)
         if self._lingering and self.logic.hurry_to > self.database.applied:
@@ -283,6 +299,8 @@ class Process(MemberProcess):
         self.cluster.checker.applied(self.slot, self.database.applied, self.database.set_hash)
         self.member.crash_point()
         self._applying = False
+        self.logic.unapplied.note_applied(self.database.applied)
+        self._publish()
         self._respond()
         self._apply()
 

@@ -49,6 +49,8 @@ class InvariantChecker:
         self.committed: list[Entry] = [Entry(1, 0, b"")]  # entry 1 is at place 0
         self.seen_index = 1
         """The highest index that the end of some call has shown to a client."""
+        self.applied_index = 1
+        """The highest index that some member has applied."""
         self._majority = len(slots) // 2 + 1
         self._alone = len(slots) == 1
         self._leaders: dict[int, tuple[int, int]] = {}
@@ -179,6 +181,7 @@ class InvariantChecker:
 
     def applied(self, slot: int, index: int, set_hash: int) -> None:
         """A member committed a transaction."""
+        self.applied_index = max(self.applied_index, index)
         if self._hashes.setdefault(index, set_hash) != set_hash:
             raise Violation("state machine safety", f"S{slot} has other rows at entry {index} than another member")
 
@@ -199,7 +202,7 @@ class InvariantChecker:
             raise Violation("outcomes", f"a client was told that its command failed; entry {self._places[key]} has it")
         self._denied.add(key)
 
-    def read(self, query: AnyQuery, answer: QueryResult | Failed, must_see: int) -> None:
+    def read(self, query: AnyQuery, answer: QueryResult | Failed, must_see: int, counted_as: str = "reads") -> None:
         """A read got its response. `must_see` was the highest index seen when it began."""
         models = self._models
         first = len(models) - 1
@@ -208,7 +211,7 @@ class InvariantChecker:
         for index, model in models[first:]:
             if agrees(model, query, answer):
                 self.seen_index = max(self.seen_index, index)
-                self.counts["reads"] += 1
+                self.counts[counted_as] += 1
                 return
         expected = expected_answer(models[first][1], query)
         raise Violation(

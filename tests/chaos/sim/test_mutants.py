@@ -13,7 +13,7 @@ from chaos.sim.faults.reelection import Reelection
 from chaos.sim.mutants import MUTANTS, Mutant
 from chaos.sim.oracle.invariants import Violation
 from chaos.sim.unguarded import cluster
-from tests.chaos.sim.scripted import Restart, StaleReader, play
+from tests.chaos.sim.scripted import Restart, SlowLeader, StaleReader, play
 
 FOUND_FAST = (
     "truncates what matches",
@@ -31,6 +31,8 @@ FOUND_BY_SCENARIO = [
     ("acks before the sync", Restart, 3.0, "log matching"),
     ("forgets its vote", Restart, 3.0, "durability"),
     ("reads at a deposed leader", StaleReader, 3.0, "linearizability"),
+    ("names keys when executed", SlowLeader, 3.0, "linearizability"),
+    ("reads unapplied keys directly", SlowLeader, 3.0, "linearizability"),
     ("forgets results", LateAnswers, 8.0, "exactly once"),
     ("leader denies the uncertain", LateAnswers, 3.0, "outcomes"),
     ("client denies the uncertain", LateAnswers, 3.0, "outcomes"),

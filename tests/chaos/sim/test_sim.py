@@ -69,7 +69,7 @@ def test_no_invariant_is_violated_under_any_fault(size: int) -> None:
         outcome = simulate(seed, size)
         assert outcome.broken == "", seed
         counts.update(outcome.counts)
-        if done >= 3 and counts["acknowledged commands"] > 150 and counts["reads"] > 150:
+        if done >= 3 and min(counts[what] for what in ("acknowledged commands", "reads", "direct reads")) > 150:
             return
     pytest.fail(f"too few calls have succeeded: {counts}")
 

@@ -1,0 +1,106 @@
+"""A simulated API process that reads the leader's database directly, by the real notices and the real rule.
+
+It takes the steps of `metaraft.direct.reader`, and may be paused between any two of them. It sees the notices of all
+members, whatever happens to the network. Two things are stricter than in the product:
+* Notices count at any age, because no guarantee may depend on a clock.
+* A read must show all that any member had applied when it began, because a backup may have shown that to a client.
+"""
+
+from collections.abc import Callable
+from math import inf
+from random import Random
+
+import msgspec
+
+from chaos.sim.cluster.client import Client
+from chaos.sim.cluster.environment import Environment
+from chaos.sim.cluster.process import Process
+from metaraft.direct import notices
+from metaraft.direct.notices import Notice
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.objects import DeleteObject, PutObject
+from metaraft.protocol.commands.uploads import CompleteUpload
+from metaraft.protocol.messages import encode
+from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.protocol.queries import QueryRequest, QueryResult
+from metaraft.protocol.queries.objects import GetObject
+
+INTERVAL_S = 0.02
+"""Mean time between two reads."""
+
+PAUSED, PAUSE_S = 0.002, 1.5
+"""The chance of a pause between two steps of a read, and its longest duration: longer than an election."""
+
+FOLLOWS = 0.01
+"""The chance, before a read, that the reader drops the notices of processes that have ended."""
+
+_decode_answer: msgspec.msgpack.Decoder[QueryResult] = msgspec.msgpack.Decoder(QueryResult)
+
+
+class DirectReader:
+    """Reads what clients have just written, in a loop. It has its own random source and changes nothing, so the rest of
+    a seed's history does not depend on it."""
+
+    def __init__(self, cluster: Environment, number: int, clients: Callable[[], list[Client]]) -> None:
+        self._clients = clients
+        self._cluster = cluster
+        self._world = cluster.world
+        self._name = f"D{number}"
+        self._random = Random(f"{cluster.world.seed} {self._name}")
+        self._processes: dict[int, Process] = {}
+        self._query = GetObject("bucket", "key", with_holders=False)
+        self._must_see = 0
+
+    def begin(self) -> None:
+        """Begin the next read after a while."""
+        self._world.at(2 * INTERVAL_S * self._random.random(), self._start)
+
+    def has_lost_a_member(self) -> bool:
+        """Whether the connection to one of the processes is closed."""
+        return any(process.member.process is not process for process in self._processes.values())
+
+    def _start(self) -> None:
+        if self._random.random() < FOLLOWS:
+            self._processes = {slot: one for slot, one in self._processes.items() if one.member.process is one}
+        for slot, member in self._cluster.members.items():
+            if member.process is not None:
+                self._processes.setdefault(slot, member.process)
+        # Without holders: a write to another key may add some, and a reader needs only those of the commit.
+        match self._random.choice(self._clients()).command:
+            case PutObject(bucket=bucket, key=key) | DeleteObject(bucket, key) | CompleteUpload(bucket, key):
+                self._query = GetObject(bucket, key, with_holders=False)
+            case CreateBucket(bucket) | DeleteBucket(bucket):
+                self._query = GetObject(bucket, self._query.key, with_holders=False)
+            case _:
+                pass
+        checker = self._cluster.checker
+        self._must_see = max(checker.seen_index, checker.applied_index)
+        self._read_notices([])
+
+    def _read_notices(self, found: list[Notice | None]) -> None:
+        processes = [*self._processes.values()]
+        while len(found) < len(processes):
+            found.append(notices.decode_notice(processes[len(found)].notice))
+            if self._pauses(self._read_notices, found):
+                return
+        leader = notices.confirmed_leader(found, self._query.key, len(self._cluster.slots) // 2 + 1, -inf)
+        if leader is None or self.has_lost_a_member():
+            self._cluster.count("direct reads left to the leader")
+            self.begin()
+        elif not self._pauses(self._read_database, processes[leader]):
+            self._read_database(processes[leader])
+
+    def _read_database(self, process: Process) -> None:
+        if not process.lost_power:  # otherwise the reader, which is on the same host, has ended too
+            request = encode(QueryRequest(DEFAULT_SPACE, self._query))
+            answer = _decode_answer.decode(process.database.run_query(request).encoded)
+            self._world.trace(self._name, "reads {} at {}: {}", self._query, process.member.name, answer)
+            self._cluster.checker.read(self._query, answer, self._must_see, counted_as="direct reads")
+        self.begin()
+
+    def _pauses[T](self, step: Callable[[T], None], argument: T) -> bool:
+        """Perhaps pause, and take the step afterwards."""
+        if self._random.random() >= PAUSED:
+            return False
+        self._world.at(PAUSE_S * self._random.random(), step, argument)
+        return True
