@@ -143,7 +143,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     keyring = Keyring(meta, sealer, root, trio.current_time, uses=key_uses)
     key_updates = KeyUpdates(config, name, keyring, sealer, cursors)
     authorizer = Authorizer(meta, keyring, may_exist, Regions(config.s3.region).of)
-    access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root))
+    access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root), config.s3.new_buckets == "acls")
     native = compose_native(config, operations, access, Authenticator(keyring), cursors)
     s3 = compose_s3(config, name, operations, keyring, access)
     router = Router(native, s3.dialect, compose_iam(meta, keyring, sealer, config.oidc), config.s3.domains)

@@ -13,7 +13,7 @@ import json
 import re
 import tomllib
 from pathlib import Path
-from typing import Any
+from typing import Any, Literal
 from urllib.parse import urlsplit
 
 import msgspec
@@ -142,6 +142,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
       presign URLs and forms.
     * `trusted_proxies` lists the addresses and networks whose `X-Forwarded-For` gives the address of a client.
     * `public_url` is the URL at which browsers reach the object port.
+    * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
     """
 
     domains: tuple[str, ...] = ("s3.localhost",)
@@ -149,6 +150,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     sigv2: bool = True
     trusted_proxies: tuple[str, ...] = ()
     public_url: str = ""
+    new_buckets: Literal["policies", "acls"] = "policies"
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

@@ -3,8 +3,9 @@
 The rules of identities and buckets are cached with the access revision that they were read at; `api.access.authority`
 makes sure that they are in force. A refusal is always based on rules that were read after the request arrived.
 
-As in S3, a caller with a key gets NoSuchBucket for a missing bucket and AccessDenied for one that it may not use;
-without a key the response does not reveal whether a bucket exists.
+As in S3, every caller gets NoSuchBucket for a missing bucket. A caller gets NoSuchKey for a missing object only if a
+listing that it may request would show that key (S3: 'GetObject', 'Permissions'), and then also without the right to
+read the object.
 """
 
 from collections.abc import Callable, Mapping
@@ -16,24 +17,29 @@ from api.access.identities import bucket_rules
 from api.access.keyring import Keyring
 from api.access.policies.acl import DELETIONS, owner_of_new_object
 from api.access.policies.actions import ACTIONS
+from api.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredObject, decide
 from api.access.policies.decision import Bucket as Rules
-from api.access.policies.decision import Caller, Decision, StoredObject, decide
 from api.access.policies.document import Policy
+from api.access.policies.listings import READS, decide_listing
 from api.access.principal import Context, account_id, denied, tag_facts
 from api.http.records import record
 from api.http.version_ids import which_id
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
-from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS
-from metaraft.protocol.model import Bucket, Version, Which
+from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
+from metaraft.protocol.model import Bucket, DeleteMarker, Version, Which
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
 from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.queries.uploads import GetUpload
 
 _CACHE_MAX = 1024
 """Buckets whose rules are cached (chosen)."""
 
 _EXISTING_TAG = "s3:existingobjecttag/"
+
+MISSING = ("NoSuchKey", "NoSuchVersion")
+"""The codes for an object that does not exist."""
 
 
 @record
@@ -48,6 +54,10 @@ class Check:
     version: Which | None = None
     new: bool = False
     """The request creates the object, or (without a key) the bucket."""
+    upload: bytes | None = None
+    """The id of the multipart upload that the request names."""
+    listed: str = ""
+    """For an action that lists: any listing that shows this key will do, whatever the request itself asks for."""
 
     @property
     def on_bucket(self) -> bool:
@@ -98,12 +108,26 @@ class Authorizer:
         version: Which | None = None,
         *,
         new: bool = False,
+        upload: bytes | None = None,
     ) -> None:
-        """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket) if the caller may not do it;
-        Unavailable."""
-        check = Check(action, bucket, key, context, version, new)
+        """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket, MISSING) if the caller may not
+        do it; Unavailable."""
+        check = Check(action, bucket, key, context, version, new, upload)
         decide_for = partial(self._require, check)
         call.authority.add(self._meta, decide_for, await decide_for(call))
+
+    async def require_if_match(self, bucket: str, key: str, call: Call, context: Context) -> None:
+        """Raises as `require` unless the caller may read the object, because the response to a write with If-Match
+        shows whether the caller knows the object."""
+        try:
+            await self.require("s3:GetObject", bucket, key, call, context)
+        except Refused as error:
+            raise denied(call.principal, "do GetObject") if error.code in MISSING else error from None
+
+    async def hide_missing(self, error: Refused, bucket: str, key: str, call: Call, context: Context) -> None:
+        """Raises as `require` if the error says that an object is missing, and the caller may not list its key."""
+        if error.code in MISSING:
+            await self._require(Check("s3:ListBucket", bucket, "", context, listed=key), call)
 
     async def require_any(self, actions: tuple[str, ...], bucket: str, call: Call) -> None:
         """Raises Refused as `require` if the caller may do none of the actions on any object of the bucket, or (without
@@ -175,6 +199,7 @@ class Authorizer:
             revision = self._meta.access_revision
             try:
                 decision = await self._decide(check, call, fresh=fresh)
+                missing = await self._missing(check, call) if fresh and decision.by == "nothing" else None
             except Refused as error:
                 if error.code == "NoSuchBucket" and call.principal.kind == "root":
                     return revision  # there is nothing to protect, and the operation itself reports it
@@ -186,8 +211,22 @@ class Authorizer:
             if decision.allowed:
                 return revision
             if fresh:
-                raise denied(call.principal, f"do {check.action.removeprefix('s3:')}")
+                raise missing or denied(call.principal, f"do {check.action.removeprefix('s3:')}")
             fresh = True
+
+    async def _missing(self, check: Check, call: Call) -> Refused | None:
+        """The error for a read that nothing allows, if the object is missing and the caller could list it."""
+        if check.action not in READS:
+            return None
+        action = "s3:ListBucket" if check.version is None else "s3:ListBucketVersions"
+        listing = Check(action, check.bucket, "", check.context, listed=check.key)
+        if not (await self._decide(listing, call, fresh=False)).allowed:
+            return None
+        found = await self._read_version(ObjectName(check.bucket, check.key, check.version), call)
+        if found is not None and (check.version is not None or not isinstance(found.body, DeleteMarker)):
+            return None
+        code = "NoSuchKey" if check.version is None else "NoSuchVersion"
+        return Refused(code, f"there is no such object as {check.key[:200]!r}", detail={"key": check.key})
 
     async def explain(self, caller: Caller, check: Check, call: Call, policy: Policy | None = None) -> Decision:
         """What decides a request of some caller, by the rules as they are now, or with this policy of the bucket. The
@@ -215,18 +254,24 @@ class Authorizer:
         if rules is not None and rules.policy is not None:
             keys |= rules.policy.condition_keys
         facts = self._facts(check, row) if keys else {}
+        if check.listed:
+            return decide_listing(caller, check.action, check.arn, facts, rules, check.listed)
         stored = None
         if known is not None and check.key:
             needs_tags = any(key.startswith(_EXISTING_TAG) for key in keys)
             if check.new:
-                stored = StoredObject(self._owner_of_new(caller.account, known.rules))
+                stored = StoredObject(self._owner_of_new(caller.account, known.rules), _acl_of_new(caller, known.rules))
             elif needs_tags or known.rules.needs_object(check.action):
                 name = ObjectName(check.bucket, check.key, check.version)
                 version = await call.authority.depend_on(name, partial(self._read_version, name, call))
                 if version is not None:
                     stored = StoredObject(self.owner_of(version, known.row), version.acl or ())
                     facts |= {_EXISTING_TAG + tag.lower(): value for tag, value in version.tags.items()}
-        return decide(caller, check.action, check.arn, facts, rules, stored)
+        decision = decide(caller, check.action, check.arn, facts, rules, stored)
+        if decision.by == "nothing" and check.upload is not None and check.action in OF_INITIATOR and caller.account:
+            initiator = await self._read_initiator(GetUpload(check.bucket, check.key, check.upload), call)
+            return decide(caller, check.action, check.arn, facts, rules, stored, initiator)
+        return decision
 
     def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
         """The condition keys of the request, and those of the version and the bucket that it names."""
@@ -255,10 +300,8 @@ class Authorizer:
     async def _read_and_keep(self, name: str, call: Call) -> _Known:
         try:
             known = await self._read_bucket(name, call)
-        except Refused as error:
+        except Refused:
             self._buckets.pop(name, None)
-            if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":
-                raise denied(call.principal, "") from None
             raise
         if len(self._buckets) >= _CACHE_MAX:
             self._buckets.clear()
@@ -283,9 +326,26 @@ class Authorizer:
         except Refused:
             return None
 
+    async def _read_initiator(self, query: GetUpload, call: Call) -> str:
+        """The initiator of an upload, which never changes; empty if there is no such upload."""
+        try:
+            return (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).upload.initiator
+        except Refused:
+            return ""
+
     def owner_of(self, version: Version, bucket: Bucket) -> str:
         """Canonical id of the account that owns an object, if the bucket's owner does not own all."""
         return bucket.owner if version.owner in ("", self._keyring.root) else version.owner
+
+
+def _acl_of_new(caller: Caller, rules: Rules) -> Acl:
+    """The grants that a writer has on the object that it creates.
+
+    In S3 an anonymous writer owns its object, and so may choose the object's ACL. Here the bucket's owner owns that
+    object, and the writer keeps that one right if the bucket's ACL lets everybody write.
+    """
+    is_open = any(grant.grantee == ALL_USERS and grant.permission in ("WRITE", "FULL_CONTROL") for grant in rules.acl)
+    return (Grant(ALL_USERS, "WRITE_ACP"),) if is_open and caller.kind == "anonymous" else ()
 
 
 def _may_some(actions: tuple[str, ...], caller: Caller, rules: Rules | None) -> bool:

@@ -2,8 +2,8 @@
 
 Conditions are read from headers into the metadata's `Condition`: entity tags without quotes, dates in
 milliseconds. On a write they travel with the command and are decided at its place in the log; here a write is only
-refused early when it can no longer succeed. Tags without quotes are accepted, because S3 clients send them. An invalid
-date is ignored, as the RFC demands.
+refused early when it can no longer succeed. Tags without quotes are accepted, because S3 clients send them. A malformed
+tag matches nothing, as in S3. An invalid date is ignored, as the RFC demands.
 """
 
 import calendar
@@ -24,51 +24,35 @@ type Verdict = Literal["go", "not_modified", "failed"]
 
 CONDITION_HEADERS = ("if-match", "if-none-match", "if-modified-since", "if-unmodified-since")
 
+_MEMBER = re.compile(r'(?:"[^"]*"|[^,])+')
 _TAG = re.compile(r'(W/)?"([\x21\x23-\x7e\x80-\U0010ffff]*)"|([^\s",]+)')
 _DATE_FORMATS = ("%a, %d %b %Y %H:%M:%S GMT", "%A, %d-%b-%y %H:%M:%S GMT", "%a %b %d %H:%M:%S %Y")
 
 
 def parse_conditions(headers: Mapping[str, str], prefix: str = "") -> Condition:
-    """The conditions of a request; `prefix` is put before each header's name (for a copy's source).
-
-    Raises Refused (InvalidHeader) for an invalid list of entity tags.
-    """
+    """The conditions of a request; `prefix` is put before each header's name (for a copy's source)."""
     if headers.keys().isdisjoint([prefix + name for name in CONDITION_HEADERS] if prefix else CONDITION_HEADERS):
         return NO_CONDITION
     return Condition(
-        if_match=parse_tags(prefix + "if-match", headers.get(prefix + "if-match"), weak=False),
-        if_none_match=parse_tags(prefix + "if-none-match", headers.get(prefix + "if-none-match"), weak=True),
+        if_match=parse_tags(headers.get(prefix + "if-match"), weak=False),
+        if_none_match=parse_tags(headers.get(prefix + "if-none-match"), weak=True),
         if_modified_since_ms=parse_date_ms(headers.get(prefix + "if-modified-since")),
         if_unmodified_since_ms=parse_date_ms(headers.get(prefix + "if-unmodified-since")),
     )
 
 
-def parse_tags(name: str, value: str | None, *, weak: bool) -> tuple[str, ...] | None:
-    """Entity tags of a list; `("*",)` for any. Not `weak`: weak tags are left out, as the strong comparison demands.
+def parse_tags(value: str | None, *, weak: bool) -> tuple[str, ...] | None:
+    """The well-formed entity tags of a list; `("*",)` for any.
 
-    Raises Refused (InvalidHeader).
+    Not `weak`: weak tags are left out, as the strong comparison demands.
     """
     if value is None:
         return None
-    text = value.strip()
-    if text == "*":
+    members = [member.strip() for member in _MEMBER.findall(value)]
+    if set(members) == {"*"}:
         return ("*",)
-    tags: list[str] = []
-    position = 0
-    while position < len(text):
-        match = _TAG.match(text, position)
-        if match is None or match.group(3) == "*":
-            raise Refused("InvalidHeader", f"{name} {value[:80]!r} is neither * nor a list of entity tags")
-        if weak or not match.group(1):
-            tags.append(match.group(2) if match.group(3) is None else match.group(3))
-        position = match.end()
-        rest = text[position:].lstrip()
-        if rest and not rest.startswith(","):
-            raise Refused("InvalidHeader", f"{name} {value[:80]!r} is neither * nor a list of entity tags")
-        position = len(text) - len(rest[1:].lstrip(" \t,")) if rest else len(text)
-    if not text:
-        raise Refused("InvalidHeader", f"{name} is empty; it must be * or a list of entity tags")
-    return tuple(tags)
+    found = [tag for member in members if member != "*" and (tag := _TAG.fullmatch(member))]
+    return tuple(tag[3] or tag[2] for tag in found if weak or not tag[1])
 
 
 def parse_date_ms(value: str | None) -> int | None:

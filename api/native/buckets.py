@@ -60,7 +60,9 @@ class BucketHandlers:
         if copies is not None:
             await self._check(copies, request)
         scheme = None if copies is None else Replicated(copies)
-        bucket = await self._buckets.create(request.bucket, request.call, scheme)
+        bucket = await self._buckets.create(
+            request.bucket, request.call, scheme, settings=self._access.first_settings()
+        )
         return json_response(201, descriptions.bucket_entry(bucket))
 
     async def _check(self, copies: int, request: NativeRequest) -> None:

@@ -31,8 +31,10 @@ from api.native.uploads import UploadHandlers
 from api.operations.names import decode_key
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
+from api.operations.values import Source, maybe_upload_id
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
+from metaraft.protocol.model import Which
 
 type Handler = Callable[[NativeRequest], Awaitable[Response]]
 type Table = Mapping[Target, Mapping[str, tuple[str, Handler, tuple[str, ...]]]]
@@ -100,22 +102,37 @@ class NativeDialect:
             raise
         call = Call(principal, request.deadline, request.request_id, idempotency_key(headers), notes=request.notes)
         context = Context(request.client, partial(_facts, request, route.target, action, query))
-        await self._authorizer.require(action, bucket, key, call, context, version)
-        if "if-match" in headers and action == "s3:PutObject":  # the response shows whether the client knows the object
-            await self._authorizer.require("s3:GetObject", bucket, key, call, context)
-        if COPY_SOURCE in headers and action == "s3:PutObject":
-            source = copied(headers)
-            reading = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
-            await self._authorizer.require(reading, source.bucket, source.key, call, context, source.version)
-        known_parameters(query, *parameters)
         upload, part = (unquote_to_bytes(raw).decode("latin-1") for raw in (route.upload, route.part))
+        native = NativeRequest(request, bucket, key, upload, part, query, call, context)
+        source = await self._authorize(native, action, version)
+        known_parameters(query, *parameters)
         try:
-            return await handler(NativeRequest(request, bucket, key, upload, part, query, call, context))
+            return await handler(native)
         except Refused as error:
-            if error.code in ("NoSuchKey", "NoSuchVersion") and request.method in ("GET", "HEAD"):
-                # Only a caller that may list the bucket learns that the object is missing.
-                await self._authorizer.require("s3:ListBucket", bucket, "", call, context)
+            if source is not None:
+                await self._authorizer.hide_missing(error, source.bucket, source.key, call, context)
+            elif request.method in ("GET", "HEAD"):
+                await self._authorizer.hide_missing(error, bucket, key, call, context)
             raise
+
+    async def _authorize(self, request: NativeRequest, action: str, version: Which | None) -> Source | None:
+        """Returns the source if the request is a copy. Raises Refused, Unavailable."""
+        require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
+        bucket, key = request.bucket, request.key
+        try:
+            await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))
+        except Refused as error:
+            if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":  # wget waits for a challenge
+                raise denied(call.principal, "") from None
+            raise
+        if "if-match" in headers and action == "s3:PutObject":
+            await self._authorizer.require_if_match(bucket, key, call, context)
+        if COPY_SOURCE not in headers or action != "s3:PutObject":
+            return None
+        source = copied(headers)
+        reading = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
+        await require(reading, source.bucket, source.key, call, context, source.version)
+        return source
 
 
 def _facts(request: Request, target: Target, action: str, query: Mapping[str, str]) -> Facts:

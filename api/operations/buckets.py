@@ -47,13 +47,22 @@ class Buckets:
         self._clock = clock
         self._cache: dict[str, tuple[float, Bucket]] = {}
 
-    async def create(self, name: str, call: Call, scheme: Scheme | None = None, *, region: str = "") -> Bucket:
-        """Create a bucket. `scheme` None: the default of the cluster; `region`: the one that the client named, if any.
+    async def create(
+        self,
+        name: str,
+        call: Call,
+        scheme: Scheme | None = None,
+        *,
+        region: str = "",
+        settings: dict[str, bytes] | None = None,
+    ) -> Bucket:
+        """Create a bucket. `scheme` None: the default of the cluster; `region`: the one that the client named, if any;
+        `settings`: those that it starts with.
 
-        Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a region).
+        Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a region or settings).
         """
         check_bucket(name)
-        command = CreateBucket(name=name, owner=call.principal.name, scheme=scheme or self._scheme, region=region)
+        command = CreateBucket(name, call.principal.name, scheme or self._scheme, region, settings or {})
         content = (command.scheme, region) if region else command.scheme
         done = await commit(self._meta, command, call, call.commit_key("CreateBucket", name, "", content))
         return done.bucket

@@ -9,6 +9,8 @@ import os
 from collections.abc import Sequence
 from typing import NamedTuple
 
+import msgspec
+
 from api.access.call import Call
 from api.operations.commits import Commits
 from api.operations.multipart_completion import (
@@ -66,9 +68,15 @@ class Uploads:
             checksum=checksum,
             owner=call.owner_in(bucket),
             acl=new.acl,
+            initiator=call.principal.caller.as_initiator if call.principal.kind == "user" else "",
         )
         commit_key = call.commit_key("CreateUpload", bucket, key, (description, checksum, *new.key_suffix()))
-        done = await self._commits.commit(command, call, commit_key)
+        try:
+            done = await self._commits.commit(command, call, commit_key)
+        except Refused as error:
+            if error.code != "LevelTooLow" or not command.initiator:
+                raise
+            done = await self._commits.commit(msgspec.structs.replace(command, initiator=""), call, commit_key)
         return done.upload
 
     async def complete(

@@ -145,6 +145,12 @@ def upload_id(raw: bytes) -> str:
 
 def parse_upload_id(text: str) -> bytes:
     """The inverse of `upload_id`. Raises Refused (NoSuchUpload) for any other text."""
-    if _UPLOAD.fullmatch(text) is None:
+    raw = maybe_upload_id(text)
+    if raw is None:
         raise Refused("NoSuchUpload", "there is no upload of this id; it may have been completed or aborted")
-    return bytes.fromhex(text)
+    return raw
+
+
+def maybe_upload_id(text: str) -> bytes | None:
+    """The inverse of `upload_id`, or None for any other text."""
+    return bytes.fromhex(text) if text and _UPLOAD.fullmatch(text) else None

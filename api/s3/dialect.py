@@ -1,27 +1,30 @@
 """The entry point of the S3 dialect: dispatches requests to their handlers and writes errors as XML.
 
-A request is checked in this order: its signature, before any name in it; the permission of the caller, so only
-authenticated callers learn that a bucket is missing; the bucket owner that the client expects; unsupported features,
-which are refused, never ignored. Then its handler runs.
+A request is checked in this order: its signature, before any name in it; that the bucket exists; the permission of
+the caller; the bucket owner that the client expects; unsupported features, which are refused, never ignored. Then its
+handler runs.
 """
 
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 from api.access.authorizer import Authorizer
 from api.access.call import Call, invocation_id
 from api.access.policies.actions import action_of
 from api.access.principal import ANONYMOUS, Context
+from api.http.conditions import CONDITION_HEADERS
 from api.http.messages import Request, Response, parse_query
 from api.http.version_ids import parse_version
 from api.operations.buckets import Buckets
 from api.operations.names import decode_key
+from api.operations.values import maybe_upload_id
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.control import ControlApi, is_control_call
 from api.s3.cross_origin import CorsHandlers
+from api.s3.formats.headers import without_empty
 from api.s3.formats.multipart_form import is_form
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.regions import Regions
@@ -36,9 +39,6 @@ from api.s3.protocol.routing import methods, route, unknown_parameter
 from api.s3.protocol.unsupported_headers import not_implemented, refuse_unsupported
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.model import Which
-
-_MISSING = ("NoSuchKey", "NoSuchVersion")
-"""S3: 'GetObject', 'Permissions': without the right to list the bucket, a missing object is AccessDenied."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +111,8 @@ class S3Dialect:
             return await self._components.posts.handle(request, bucket)
         sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
+        if "" in request.headers.values():
+            request = replace(request, headers=without_empty(request.headers, request.method))
         query = parse_query(request.query) if request.query else {}
         operation = _operation(target, request, query)
         request.notes.operation = operation.name
@@ -133,8 +135,8 @@ class S3Dialect:
         try:
             response = await handler(S3Request(request, operation, bucket, key, query, call, sender.payload, context))
         except Refused as error:
-            if error.code in _MISSING and operation.method in ("GET", "HEAD"):  # only who may list learns that
-                await self._components.authorizer.require("s3:ListBucket", bucket, "", call, context)
+            if operation.method in ("GET", "HEAD"):
+                await self._components.authorizer.hide_missing(error, bucket, key, call, context)
             raise
         if not call.authority.confirmed:
             await self._components.buckets.disks(call)  # any read: it shows whether the rules were in force
@@ -165,16 +167,16 @@ class S3Dialect:
             await authorizer.require_any(("s3:CreateBucket",), "", call)
             return
         action = action_of(operation.name, version="versionId" in query)
-        await authorizer.require(action, bucket, key, call, context, _version_of(query))
+        upload = maybe_upload_id(query.get("uploadId", ""))
+        await authorizer.require(action, bucket, key, call, context, _version_of(query), upload=upload)
         if operation.name == "GetObjectAttributes":  # needs both actions
             reading = action_of("GetObject", version="versionId" in query)
             await authorizer.require(reading, bucket, key, call, context, _version_of(query))
-        elif action == "s3:PutObject" and expects:  # the response shows whether the client knows the object
-            await authorizer.require("s3:GetObject", bucket, key, call, context)
+        elif action == "s3:PutObject" and expects:
+            await authorizer.require_if_match(bucket, key, call, context)
 
     async def _with_region(self, error: Refused, bucket: str, call: Call) -> Refused:
-        """The error for a HeadBucket with the bucket's region, which SDKs look up without credentials. A missing bucket
-        looks like one without a region of its own."""
+        """The error for a HeadBucket with the bucket's region, which SDKs look up without credentials."""
         try:
             found = await self._components.buckets.for_writing(bucket, call)
         except Refused:
@@ -215,7 +217,7 @@ def _target(address: Address) -> Target:
 
 def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Operation:
     found = route(target, request.method, query, request.headers)
-    unknown = unknown_parameter(found, query) if query else None
+    unknown = unknown_parameter(found, _without_hoisted(query, request.headers)) if query else None
     if unknown is not None:
         raise not_implemented(f"an operation on the subresource {unknown[:80]!r}")
     if found is None:
@@ -227,6 +229,12 @@ def _operation(target: Target, request: Request, query: Mapping[str, str]) -> Op
         message = f"At least one of the pre-conditions you specified did not hold: {condition}"
         raise Refused("PreconditionFailed", message, detail={"condition": condition})
     return found
+
+
+def _without_hoisted(query: Mapping[str, str], headers: Mapping[str, str]) -> dict[str, str]:
+    """The parameters without the conditions that are also among the headers, where they have their effect."""
+    hoisted = headers.keys() & CONDITION_HEADERS
+    return {name: value for name, value in query.items() if name.lower() not in hoisted}
 
 
 def _version_of(query: Mapping[str, str]) -> Which | None:

@@ -156,7 +156,8 @@ class Which(msgspec.Struct, frozen=True, array_like=True):
 
 class Upload(msgspec.Struct, frozen=True, array_like=True):
     """A multipart upload in progress, with the properties of its future object. `generation` rises with every change of
-    its parts. `checksum` is what the client requested: the algorithm, and what the object's checksum will cover."""
+    its parts. `checksum` is what the client requested: the algorithm, and what the object's checksum will cover.
+    `initiator` names the identity that created the upload, if the API recorded it."""
 
     upload_id: bytes
     key: str
@@ -169,8 +170,9 @@ class Upload(msgspec.Struct, frozen=True, array_like=True):
     tags: dict[str, str] = {}
     checksum: tuple[ChecksumAlgorithm, ChecksumType] | None = None
     acl: Acl | None = None
+    initiator: str = ""
 
-    added: ClassVar = {"acl": 2}
+    added: ClassVar = {"acl": 2, "initiator": 3}
 
 
 class PartHead(msgspec.Struct, frozen=True, array_like=True):

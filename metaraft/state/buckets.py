@@ -51,6 +51,9 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
         return refused("InvalidScheme", reason)
     if len(command.region.encode()) > REGION_BYTES_MAX:
         return refused("InvalidRegion", f"a region's name has at most {REGION_BYTES_MAX} bytes")
+    reason = _invalid_settings(command.settings)
+    if reason is not None:
+        return refused("BadSetting", reason)
     if counters.bucket(command.name) is not None:
         return refused("BucketAlreadyExists", f"there is a bucket {command.name!r} already")
     state = counters.state
@@ -67,6 +70,8 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
         region=command.region,
     )
     counters.add_bucket(bucket)
+    for name, value in command.settings.items():
+        counters.rows.insert(setting_key(space, bucket.bucket_id, name), value)
     return BucketDone(bucket)
 
 
@@ -146,6 +151,12 @@ def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSet
     if command.name in ACCESS_SETTINGS:
         counters.revise_access()
     return Done(counters.revise(bucket.space))
+
+
+def _invalid_settings(settings: dict[str, bytes]) -> str | None:
+    if len(settings) > SETTINGS_MAX:
+        return f"a bucket has at most {SETTINGS_MAX} settings, not {len(settings)}"
+    return next(filter(None, (_invalid_setting(name, value) for name, value in settings.items())), None)
 
 
 def _invalid_setting(name: str, value: bytes | None) -> str | None:

@@ -58,6 +58,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         tags=command.tags,
         checksum=command.checksum,
         acl=command.acl,
+        initiator=command.initiator,
     )
     row_key = upload_key(space, place.bucket.bucket_id, command.key.encode(), upload.upload_id)
     counters.rows.insert(row_key, encode_row(upload))

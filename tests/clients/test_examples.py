@@ -29,12 +29,12 @@ def store(cluster: Store) -> Store:
 
 
 @pytest.fixture
-def bucket(programs: Programs) -> str:
-    """A new bucket. The programs get the key of a user who may use only this bucket."""
+def bucket(programs: Programs, request: pytest.FixtureRequest) -> str:
+    """A new bucket. The programs get the key of a user who may use only this bucket, or the prefix in the parameter."""
     name, trilith = new_name("photos"), Path(sys.executable).with_name("trilith")
     endpoint, operator = (programs.store.roles.access(operator=each).endpoint for each in (False, True))
     programs(trilith, "mb", name, "--endpoint", endpoint)
-    rights = ("--bucket", name, "--rights", "read,write,delete,list")
+    rights = ("--bucket", name + getattr(request, "param", ""), "--rights", "read,write,delete,list")
     user = json.loads(programs(trilith, "user", "add", name, *rights, "--endpoint", operator, "--json"))
     programs.environ |= {
         "AWS_ENDPOINT_URL": endpoint,
@@ -57,3 +57,16 @@ def test_the_remote_for_rclone_copies_a_single_file(programs: Programs, bucket: 
     rclone = (program("rclone"), "--config", "rclone.conf")
     programs(*rclone, "copyto", "cat.jpg", f"trilith:{bucket}/cat.jpg")
     assert programs(*rclone, "cat", f"trilith:{bucket}/cat.jpg") == "a cat"
+
+
+@pytest.mark.parametrize("bucket", ["/team/"], indirect=True)
+def test_the_remote_for_rclone_copies_into_the_prefix_of_a_user(programs: Programs, bucket: str) -> None:
+    remote = example("rclone").replace("http://127.0.0.1:9000", programs.store.access.endpoint)
+    (programs.folder / "rclone.conf").write_text(remote)
+    rclone, team = (program("rclone"), "--config", "rclone.conf", "--retries", "1"), f"trilith:{bucket}/team"
+    programs(*rclone, "copy", "cat.jpg", f"{team}/")
+    programs(*rclone, "copyto", "cat.jpg", f"{team}/other.jpg")
+    programs(*rclone, "copy", "--include", "cat.jpg", ".", f"{team}/pictures")
+    listed = programs(*rclone, "lsf", "--recursive", "--files-only", f"{team}/")
+    assert sorted(listed.split()) == ["cat.jpg", "other.jpg", "pictures/cat.jpg"]
+    programs(*rclone, "copyto", "cat.jpg", f"trilith:{bucket}/outside.jpg", refused="403")

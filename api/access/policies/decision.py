@@ -12,6 +12,8 @@ Amazon S3 authorizes a request'. In this order:
 5. In the account that owns the resource, one side suffices. If the resource names the caller itself, boundary and
    session policies do not limit it; if it names the role or user, they do. For another account, both sides must allow.
 6. The policy of an access key limits everything that its key does.
+7. The initiator of a multipart upload, and the root of its account, may abort that upload and list its parts, as far as
+   boundary and session policies allow (S3 User Guide, 'Multipart upload API and permissions').
 
 An object belongs to the account that wrote it if the bucket's ownership setting says so. Its owner, not the bucket's
 policy, then allows to read it and its ACL; a Deny of the bucket's policy still holds.
@@ -46,6 +48,9 @@ _OF_OBJECT_OWNER = frozenset(
     | {"s3:GetObjectAttributes", "s3:GetObjectVersionAttributes"}
 )
 """Actions that the owner of an object allows. All others on objects are up to the owner of the bucket."""
+
+OF_INITIATOR = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
+"""Actions that the initiator of an upload needs no grant for."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,6 +109,11 @@ class Caller:
                 if self.session_policies:  # who names the root or user does not name its session
                     return Names(frozenset({EVERYBODY}), own, account)
                 return Names(own | {EVERYBODY}, account=account)
+
+    @property
+    def as_initiator(self) -> str:
+        """How an upload records that this caller created it. Part of the storage format."""
+        return f"{self.account_id} {bound_name(self.arn, self.incarnation)}"
 
     def _names_of(self, arn: str) -> frozenset[str]:
         return frozenset({arn, bound_name(arn, self.incarnation)})
@@ -224,13 +234,15 @@ def decide(
     context: Context,
     bucket: Bucket | None = None,
     stored: StoredObject | None = None,
+    initiator: str = "",
 ) -> Decision:
     """Whether a caller may perform an action, one of ACTIONS, on a resource.
 
     `arn`: `arn:aws:s3:::BUCKET`, `arn:aws:s3:::BUCKET/KEY`, `arn:aws:s3:::*` to list buckets, or that of a user, group,
     role or policy; `*` if the action has none. `context` has the request's condition keys in lower case, at least those
     that `Policy.condition_keys` lists. `aws:sourceip` comes from the socket or a configured proxy, never from a client.
-    `bucket` is None for actions on none, and to create one; `stored` is for `Bucket.needs_object`.
+    `bucket` is None for actions on none, and to create one; `stored` is for `Bucket.needs_object`. `initiator` is that
+    of the upload that the request names.
     """
     assert action in ACTIONS, action
     facts = {**context, **caller.context}
@@ -243,13 +255,11 @@ def decide(
             return _by_caller(caller, action, arn, facts)
         return _nothing("the account of the resource")
 
-    at_home = caller.superuser or caller.account == bucket.owner
+    if denied := _denied_by_bucket(caller, action, arn, facts, bucket):
+        return denied
+    if initiator and action in OF_INITIATOR and _initiated(caller, initiator):
+        return _exceeded(caller.limits, action, arn, facts) or Decision(True, "owner", "the initiator of the upload")
     owner, policy = bucket.owner, bucket.policy
-    if policy is not None and not (at_home and caller.kind == "root" and action in _POLICY_ACTIONS):
-        if statement := policy.deny(action, arn, facts, caller.names):
-            return _by_statement(statement, "the bucket policy")
-        if bucket.restricted and not at_home:
-            return _nothing("the public access block")
     if stored is not None and action in _OF_OBJECT_OWNER and bucket.ownership != "BucketOwnerEnforced":
         owner = stored.owner
     granted = None
@@ -292,11 +302,26 @@ def _settle(caller: Caller, granted: _Granted, action: str, arn: str, facts: Con
     return mine if own or not mine.allowed else decision
 
 
+def _initiated(caller: Caller, initiator: str) -> bool:
+    if caller.kind == "root":
+        return initiator.partition(" ")[0] == caller.account_id
+    return initiator == caller.as_initiator
+
+
 def _denied(caller: Caller, action: str, arn: str, facts: Context) -> Decision | None:
     for attached in caller.policies:
         if statement := attached.policy.deny(action, arn, facts):
             return _by_statement(statement, attached.name)
     return None
+
+
+def _denied_by_bucket(caller: Caller, action: str, arn: str, facts: Context, bucket: Bucket) -> Decision | None:
+    at_home = caller.superuser or caller.account == bucket.owner
+    if bucket.policy is None or (at_home and caller.kind == "root" and action in _POLICY_ACTIONS):
+        return None
+    if statement := bucket.policy.deny(action, arn, facts, caller.names):
+        return _by_statement(statement, "the bucket policy")
+    return _nothing("the public access block") if bucket.restricted and not at_home else None
 
 
 def _by_caller(caller: Caller, action: str, arn: str, facts: Context) -> Decision:

@@ -45,17 +45,27 @@ from metaraft.protocol.queries.buckets import BucketAccessFound
 CONFIRM_REMOVAL = "x-amz-confirm-remove-self-bucket-access"
 """The header by which a client confirms a policy that would keep the client from changing the policy again."""
 
+WITH_ACLS = 'Buckets that are created with `new_buckets = "acls"` in [s3] of cluster.toml accept such an ACL.'
+"""Ends the errors for an ACL that the default rules of a bucket refuse."""
+
 POLICY_BODY_BYTES_MAX = 4 * TEXT_BYTES_MAX
 """Four bytes for each character, because a policy may be sent in UTF-32."""
 
 
 @dataclass(frozen=True, slots=True)
 class BucketAccess:
-    """Operations on the rules of a bucket."""
+    """Operations on the rules of a bucket. `new_with_acls`: new buckets accept ACLs, also public ones."""
 
     buckets: Buckets
     authorizer: Authorizer
     accounts: Accounts
+    new_with_acls: bool = False
+
+    def first_settings(self, ownership: Ownership | None = None) -> dict[str, bytes]:
+        """The rules that a new bucket starts with, where they are not the defaults. `ownership`: the requested one."""
+        if not self.new_with_acls:
+            return {}
+        return {BUCKET_OWNERSHIP: encode_setting(ownership or "ObjectWriter"), BUCKET_PUBLIC_ACCESS_BLOCK: REMOVED}
 
     async def rules(self, bucket: str, call: Call) -> Rules:
         """The rules in force. Raises Refused (NoSuchBucket)."""
@@ -195,10 +205,13 @@ def accept_acl(rules: Rules, acl: Acl) -> None:
     own; AccessDenied if `acl` is public and the bucket blocks public ACLs.
     """
     if not accepts_acl(rules.ownership, rules.owner, acl):
-        message = "The bucket does not allow ACLs: its owner owns all objects in it (BucketOwnerEnforced)"
+        message = (
+            "The bucket does not allow ACLs: its owner owns all objects in it (BucketOwnerEnforced)."
+            f" PutBucketOwnershipControls changes that. {WITH_ACLS}"
+        )
         raise Refused("AccessControlListNotSupported", message)
     if blocks_acl(rules.block, acl):
-        raise _blocked("refuses public ACLs")
+        raise _blocked(f"refuses public ACLs. DeletePublicAccessBlock changes that. {WITH_ACLS}")
 
 
 def _check_policy(policy: Policy, rules: Rules) -> None:

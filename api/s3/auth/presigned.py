@@ -5,10 +5,13 @@ Rules: a query with some of the parameters and not all is refused, never treated
 seven days. Like S3, a presigned URL cannot have a body in aws-chunked framing.
 """
 
+import base64
 import re
 from collections.abc import Mapping
 from urllib.parse import unquote_to_bytes
 
+from api.http.conditions import CONDITION_HEADERS
+from api.http.digests import DIGESTS
 from api.http.messages import Request, parse_query
 from api.s3.auth import signature_v2
 from api.s3.auth.claims import ClaimV4
@@ -18,13 +21,14 @@ from api.s3.auth.signing_key import (
     EXPIRES_S_MAX,
     S3_ALONE,
     SKEW_S_MAX,
+    TOKEN,
     check_scope_date,
     iso,
     parse_credential,
     parse_signed_headers,
     parse_timestamp,
 )
-from api.s3.protocol.checksums import is_value_header
+from api.s3.protocol.checksums import HEADERS
 from cluster.errors import Refused
 
 _CODE = "AuthorizationQueryParametersError"
@@ -37,9 +41,10 @@ _REQUIRED = (
     "X-Amz-SignedHeaders",
     "X-Amz-Expires",
 )
-_OWN = frozenset({name.lower() for name in _REQUIRED} | {"x-amz-security-token", HEADER})
+_OWN = frozenset({name.lower() for name in _REQUIRED} | {TOKEN})
 _SIGNALS = frozenset({"x-amz-algorithm", "x-amz-credential", "x-amz-signature"})
 _SDK_ALGORITHM = "x-amz-sdk-checksum-algorithm"
+_OF_EMPTY_BODY = {algorithm: base64.b64encode(DIGESTS[algorithm].begin().digest()).decode() for algorithm in HEADERS}
 _NUMBER = re.compile(r"-?[0-9]{1,18}")
 
 
@@ -67,7 +72,8 @@ def parse_presigned(request: Request, parameters: Mapping[str, str], services: t
         raise Refused(_CODE, "X-Amz-Date must be in the ISO8601 Long Format \"yyyyMMdd'T'HHmmss'Z'\"")
     access_key, scope = parse_credential(parameters["X-Amz-Credential"], _CODE, _CREDENTIAL, services=services)
     check_scope_date(scope, timestamp, _CODE, _CREDENTIAL)
-    payload_hash = parameters.get("X-Amz-Content-Sha256") or request.headers.get(HEADER, UNSIGNED_PAYLOAD)
+    in_query = {name.lower(): value for name, value in parameters.items()}.get(HEADER)
+    payload_hash = in_query or request.headers.get(HEADER, UNSIGNED_PAYLOAD)
     payload = parse_payload(payload_hash)
     if isinstance(payload, Chunked):
         raise Refused("AccessDenied", "A presigned URL cannot be used with a body in aws-chunked framing.")
@@ -98,10 +104,10 @@ def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
 
 
 def hoisted_headers(request: Request) -> dict[str, str]:
-    """The headers that a presigned URL has as parameters: some SDKs put all x-amz-* headers there, signed.
+    """The headers that a presigned URL has as parameters, with their names in any case.
 
-    For a PUT, the checksum of the body is left out, as S3 does: the signer does not have the body yet, and the AWS SDK
-    for JavaScript signs the checksum of an empty one.
+    SDKs move all x-amz-* headers there, so that the holder of the URL need not send them. Some also copy conditions
+    there, which must not be ignored. The dialect adds the result to the headers before anything reads them.
     """
     if not request.query or b"signature" not in unquote_to_bytes(request.query).lower():  # the fast path
         return {}
@@ -110,11 +116,21 @@ def hoisted_headers(request: Request) -> dict[str, str]:
     if not is_v4 and not signature_v2.is_presigned(parameters):
         return {}
     found = signature_v2.hoisted_headers(parameters)
-    if is_v4:
-        found = {name: value for name, value in found.items() if name not in _OWN}
-    if request.method != "PUT":
-        return found
-    return {name: value for name, value in found.items() if name != _SDK_ALGORITHM and not is_value_header(name)}
+    found |= {name.lower(): value for name, value in parameters.items() if name.lower() in CONDITION_HEADERS}
+    ignored = (_OWN if is_v4 else frozenset()) | (_of_no_body(found) if request.method == "PUT" else frozenset())
+    return {name: value.strip(" ") for name, value in found.items() if name not in ignored}
+
+
+def _of_no_body(hoisted: Mapping[str, str]) -> frozenset[str]:
+    """The names of the checksums that say nothing about the body of a PUT, and of the algorithm that repeats them.
+
+    The AWS SDK for JavaScript signs the checksum of what it has when it makes the URL: of an empty body, or by default
+    the CRC32 of whatever the application passed in place of the body. S3 ignores both.
+    """
+    names = {name for algorithm, name in HEADERS.items() if hoisted.get(name) == _OF_EMPTY_BODY[algorithm]}
+    if hoisted.get(_SDK_ALGORITHM, "").upper() == "CRC32":
+        names.add(HEADERS["CRC32"])
+    return frozenset({_SDK_ALGORITHM, *names})
 
 
 def _expires(text: str) -> int:

@@ -12,11 +12,13 @@ import hmac
 import re
 from collections.abc import Mapping
 
+from api.http.conditions import CONDITION_HEADERS
 from api.http.messages import Request, parse_query
 from api.s3.auth.canonical_request import as_sent
 from api.s3.auth.claims import ClaimV2
 from api.s3.auth.payload import Chunked, Payload, payload_of
 from api.s3.auth.signing_key import check_skew, does_not_match, iso, missing_date, parse_time, same
+from api.s3.protocol.routing import REPEATED_HEADERS
 from cluster.errors import Refused
 
 COVERED = frozenset(
@@ -73,8 +75,6 @@ UNCOVERED = frozenset(
         "AWSAccessKeyId",
         "Expires",
         "Signature",
-        "content-md5",
-        "content-type",
         "bucket-region",
         "continuation-token",
         "delimiter",
@@ -95,8 +95,10 @@ UNCOVERED = frozenset(
         "x-id",
     }
 )
-"""Allowed parameters that are not signed: those of the mechanism itself, those that only change a listing, and two that
-some clients send besides the headers of that name. Only the headers have an effect."""
+"""Allowed parameters that are not signed: those of the mechanism itself, and those that only change a listing."""
+
+_HEADERS = REPEATED_HEADERS.union(CONDITION_HEADERS)
+"""Also allowed, in any case. They have no effect, or that of a header which is not signed either."""
 
 _QUERY = ("AWSAccessKeyId", "Expires", "Signature")
 _SIGNALS = frozenset({"awsaccesskeyid", "signature"})
@@ -199,9 +201,9 @@ def hoisted_headers(parameters: Mapping[str, str]) -> dict[str, str]:
 def _covered(parameters: Mapping[str, str]) -> list[tuple[str, str]]:
     """The signed parameters in order. Their values are signed without encoding, so a value must not contain an `&` that
     starts another signed parameter."""
-    unknown = [name for name in parameters if name not in COVERED and name not in UNCOVERED]
+    unknown = [name for name in parameters.keys() - COVERED - UNCOVERED if name.lower() not in _HEADERS]
     if unknown:
-        raise _not_covered(unknown[0])
+        raise _not_covered(min(unknown))
     covered = sorted((name, value) for name, value in parameters.items() if name in COVERED)
     for name, value in covered:
         if not COVERED.isdisjoint(item.partition("=")[0] for item in value.split("&")[1:]):

@@ -179,10 +179,12 @@ def parse_signed_headers(text: str, code: str, prefix: str) -> tuple[str, ...]:
 def session_token(signed: Mapping[str, str], others: Iterable[str] = ()) -> str:
     """The session token among headers, parameters or fields that the signature covers, '' if there is none.
 
-    Raises Refused (InvalidToken) if it is empty or given twice, or if one of the `others` has that name.
+    An empty token is none: clients send it if AWS_SESSION_TOKEN is set and empty.
+
+    Raises Refused (InvalidToken) if it is given twice, or if one of the `others` has that name.
     """
     tokens = [value for name, value in signed.items() if name.lower() == TOKEN]
-    if len(tokens) > 1 or "" in tokens or any(name.lower() == TOKEN for name in others):
+    if len(tokens) > 1 or any(name.lower() == TOKEN for name in others):
         raise Refused("InvalidToken", "The provided token is malformed or otherwise invalid.")
     return tokens[0] if tokens else ""
 

@@ -90,7 +90,7 @@ class BucketHandlers:
         access = await self.new_buckets.authorize(request, constraint, tags)
         region = self.regions.parse_constraint(constraint)
         try:
-            await self.buckets.create(request.bucket, request.call, region=region)
+            await self.buckets.create(request.bucket, request.call, region=region, settings=access.settings)
         except Refused as error:
             if error.code != "BucketAlreadyExists":
                 raise

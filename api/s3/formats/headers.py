@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 from api.access.principal import Principal
 from api.http.conditions import parse_shown_ms
-from api.operations.values import Description
+from api.operations.values import Description, Written
 from api.s3.protocol.errors import invalid_argument
 from cluster.errors import Refused
 from cluster.limits import Limits
@@ -31,10 +31,24 @@ OVERRIDES = {f"response-{name}": name for name in ("content-type", *CONTENT_HEAD
 REDIRECT_BYTES_MAX = 2048
 """S3: 'Configuring a webpage redirect' has 2 KB."""
 
+_COUNT_IF_EMPTY = frozenset({"content-md5", "x-amz-copy-source"})
+"""Without these headers a request would store an unverified or an empty body, so their handlers refuse them empty."""
+
+_GUARDS = ("if-match", "x-amz-if-match-")
+
 _CONTROL = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _NAME = re.compile(r"[!#$%&'*+.^_`|~0-9a-z-]+")
 _SIZE_DIGITS_MAX = 18
 _REDIRECTS = ("/", "http://", "https://")
+
+
+def without_empty(headers: Mapping[str, str], method: str) -> dict[str, str]:
+    """The headers without those whose value is empty. SDKs send them for options that are not set, and S3 ignores them.
+
+    User metadata may be empty. An empty If-Match of a write stays too, because the write must not become unconditional.
+    """
+    kept = (METADATA,) if method in ("GET", "HEAD") else (METADATA, *_GUARDS)
+    return {name: value for name, value in headers.items() if value or name in _COUNT_IF_EMPTY or name.startswith(kept)}
 
 
 def parse_description(headers: Mapping[str, str], limits: Limits) -> Description:
@@ -117,7 +131,7 @@ def override_headers(
     headers: list[tuple[str, str]], query: Mapping[str, str], caller: Principal
 ) -> list[tuple[str, str]]:
     """Apply the `response-*` parameters of a query. Raises Refused (InvalidRequest, InvalidArgument)."""
-    overrides = {OVERRIDES[name]: _clean(name, value) for name, value in query.items() if name in OVERRIDES}
+    overrides = {OVERRIDES[name]: _clean(name, value) for name, value in query.items() if name in OVERRIDES and value}
     if not overrides:
         return headers
     if caller.kind == "anonymous":
@@ -134,6 +148,11 @@ def refuse_version_id(query: Mapping[str, str]) -> None:
 def version_headers(version_id: str | None, name: str = "x-amz-version-id") -> list[tuple[str, str]]:
     """The header with the id of a version, none for None."""
     return [] if version_id is None else [(name, version_id)]
+
+
+def new_version_headers(written: Written) -> list[tuple[str, str]]:
+    """The header with the id of a version that was written. S3 omits it while versioning is suspended."""
+    return [] if written.version_id == "null" else version_headers(written.version_id)
 
 
 def parse_time_ms(name: str, text: str | None) -> int | None:

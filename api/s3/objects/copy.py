@@ -18,14 +18,21 @@ from api.operations.buckets import Buckets
 from api.operations.objects import Objects
 from api.operations.values import Changes, NewObject, Source
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
-from api.s3.formats.headers import REDIRECT, parse_description, redirect_location, refuse_version_id, version_headers
+from api.s3.formats.headers import (
+    REDIRECT,
+    new_version_headers,
+    parse_description,
+    redirect_location,
+    refuse_version_id,
+    version_headers,
+)
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import elements_of, parse_algorithm
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.long_responses import LongResponses
-from api.s3.protocol.lookup import no_such_key
+from api.s3.protocol.lookup import no_such_key, s3_refusal
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
 from cluster.errors import Refused
@@ -86,11 +93,12 @@ class CopyHandler:
                 require_tags=partial(self.authorizer.require_tags, *names, request.call, request.context),
             )
         except Refused as error:
-            raise no_such_key(error, request.key) from None
+            await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
+            raise no_such_key(s3_refusal(error, source.key), request.key) from None
         checksum = elements_of(written.checksums, part_count(written.etag))
         return xml_response(
             copy_result("CopyObjectResult", written.created_ms, written.etag, checksum),
-            *version_headers(written.version_id),
+            *new_version_headers(written),
             *version_headers(written.source_version_id, SOURCE_VERSION),
         )
 

@@ -96,7 +96,7 @@ class DeleteObjectsHandler:
         key = decode_key(entry.key.encode())
         version = None if entry.version_id is None else _version(entry.version_id)
         condition = Condition(
-            if_match=parse_tags("ETag", entry.etag, weak=False),
+            if_match=parse_tags(entry.etag, weak=False),
             if_made_ms=parse_time_ms("LastModifiedTime", entry.last_modified),
             if_size=parse_byte_count("Size", entry.size),
         )

@@ -20,7 +20,7 @@ from api.http.ranges import Span, begins_at, content_range, parse_range
 from api.operations.objects import Objects
 from api.operations.values import shown_version
 from api.s3.formats.headers import object_headers, override_headers, version_headers
-from api.s3.protocol.checksums import headers_of
+from api.s3.protocol.checksums import headers_of, primary_checksum
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.lookup import find_version
 from api.s3.protocol.request import S3Request
@@ -143,12 +143,15 @@ def _part_span(found: ObjectFound, part: int) -> Span:
 
 
 def _checksum_headers(found: ObjectFound, part: int | None, span: Span | None) -> list[tuple[str, str]]:
-    """The checksum of the bytes in the response. Only the whole object and single parts have one."""
+    """The checksum of the bytes in the response. Only the whole object and single parts have one. The type is
+    always that of the object's checksum."""
     version = found.version
     count = parts_count(version)
     if part is not None and count is not None:
         head = next((each.head for each in found.parts if each.head.number == part), None)
-        return [] if head is None else headers_of(head.checksums, with_type=False)
+        headers = [] if head is None else headers_of(head.checksums, with_type=False)
+        whole = primary_checksum(version.checksums)
+        return [*headers, ("x-amz-checksum-type", whole[1].type)] if headers and whole else headers
     if span is None or span == (0, version.size):
         return headers_of(version.checksums, count)
     return []

@@ -16,8 +16,10 @@ from api.s3.objects.get import part_number
 from api.s3.objects.put import body_size
 from api.s3.protocol.checksums import elements_of, expected_digests, headers_of
 from api.s3.protocol.long_responses import LongResponses
+from api.s3.protocol.lookup import s3_refusal
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import empty_response, xml_response
+from cluster.errors import Refused
 from cluster.limits import Limits
 
 
@@ -56,13 +58,17 @@ class PartHandlers:
         def span_of(size: int) -> Span:
             return parse_copy_range(request.headers.get(RANGE), size, most=self.limits.put_bytes_max)
 
-        stored = await self.parts.copy(
-            source,
-            span_of,
-            (request.bucket, request.key, upload, number),
-            source_condition=parse_conditions(request.headers, CONDITIONS),
-            call=request.call,
-        )
+        try:
+            stored = await self.parts.copy(
+                source,
+                span_of,
+                (request.bucket, request.key, upload, number),
+                source_condition=parse_conditions(request.headers, CONDITIONS),
+                call=request.call,
+            )
+        except Refused as error:
+            await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
+            raise s3_refusal(error, source.key) from None
         checksum = elements_of(stored.checksums, with_type=False)
         document = copy_result("CopyPartResult", stored.created_ms, stored.etag, checksum)
         return xml_response(document, *version_headers(stored.source_version_id, SOURCE_VERSION))

@@ -30,7 +30,7 @@ from api.s3.auth.authentication import Keys, match_key
 from api.s3.auth.post_policy import Policy, SizeRange, parse_policy
 from api.s3.auth.post_signature import PostClaim, parse_post, verify_post
 from api.s3.formats.acl import CANNED
-from api.s3.formats.headers import METADATA, parse_description
+from api.s3.formats.headers import METADATA, parse_description, without_empty
 from api.s3.formats.multipart_form import Event, FieldRead, FileBegan, FileData, FileEnded, Form, boundary_of
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.tagging import OBJECT_TAGS_MAX, parse_tagging
@@ -77,6 +77,8 @@ class FormPosts:
         principal, policy, signature = await self._sender(fields, request)
         if policy is not None:
             policy.check(fields, bucket=bucket, now=self.now())
+        fields = without_empty(fields, request.method) | ({"key": fields["key"]} if "key" in fields else {})
+        request = replace(request, headers=without_empty(request.headers, request.method))
         call = Call(principal, request.deadline, request.request_id, notes=request.notes)
         as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields
         given = replace(request, headers=_effective(request.headers, as_headers))

@@ -10,6 +10,7 @@ from api.http.messages import Response
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
 from api.s3.formats.headers import (
+    new_version_headers,
     parse_byte_count,
     parse_description,
     parse_time_ms,
@@ -96,4 +97,4 @@ def describe(headers: Mapping[str, str], limits: Limits) -> Description:
 
 def written_headers(written: Written) -> list[tuple[str, str]]:
     """ETag and id of a new version."""
-    return [("etag", f'"{written.etag}"'), *version_headers(written.version_id)]
+    return [("etag", f'"{written.etag}"'), *new_version_headers(written)]

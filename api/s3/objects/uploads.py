@@ -13,7 +13,7 @@ from api.http.messages import Response
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
 from api.operations.values import NamedPart, parse_upload_id, upload_id
-from api.s3.formats.headers import parse_byte_count, parse_time_ms, version_headers
+from api.s3.formats.headers import new_version_headers, parse_byte_count, parse_time_ms
 from api.s3.formats.listing_parameters import parse_integer, parse_parameters
 from api.s3.formats.listing_xml import part_elements
 from api.s3.formats.owners import owner_element
@@ -98,7 +98,7 @@ class UploadHandlers:
             elements_of(written.checksums, len(parts)),
         ]
         document = xml.document("CompleteMultipartUploadResult", elements)
-        return xml_response(document, *version_headers(written.version_id))
+        return xml_response(document, *new_version_headers(written))
 
     async def abort(self, request: S3Request) -> Response:
         """AbortMultipartUpload."""

@@ -1,16 +1,17 @@
 """Authorizes the creation of a bucket with an access control list and object ownership, and sets them.
 
 Source: S3 API reference, 'CreateBucket'. A new bucket exists for a moment before its ACL and ownership are set. During
-that moment only its owner has access.
+that moment only its owner has access. A private ACL needs no right of its own, because a new bucket has it anyway.
 """
 
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import cast, get_args
 
-from api.access.identities import DEFAULT_BLOCK
-from api.access.policies.acl import accepts_acl
+from api.access.identities import block_of, ownership_of
+from api.access.policies.acl import accepts_acl, canned_acl
 from api.access.policies.public_access import blocks_acl
+from api.operations.permissions.bucket_access import WITH_ACLS
 from api.s3.formats.acl import acl_in_headers
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_tags import request_tag_facts, require_tagging
@@ -24,10 +25,12 @@ _OWNERSHIP = "x-amz-object-ownership"
 
 @dataclass(frozen=True, slots=True)
 class NewAccess:
-    """The ownership and ACL that a request asks for in a new bucket. None means the default."""
+    """The ownership and ACL that a request asks for in a new bucket. None means the default. `settings` are the rules
+    that the bucket is created with."""
 
     ownership: Ownership | None
     acl: Acl | None
+    settings: dict[str, bytes]
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,24 +51,24 @@ class NewBuckets:
         if tags:
             await require_tagging(self.acls.access.authorizer, "s3:TagResource", request, tags, new=True)
         await require("s3:CreateBucket", bucket, "", call, context.with_facts(request_tag_facts(tags)))
-        ownership = request.headers.get(_OWNERSHIP)
+        ownership = _ownership(request.headers)
         if ownership is not None:
-            if ownership not in get_args(Ownership.__value__):
-                raise invalid_argument(_OWNERSHIP, ownership, f"Invalid {_OWNERSHIP} header: {ownership[:40]!r}")
             await require("s3:PutBucketOwnershipControls", bucket, "", call, context, new=True)
+        settings = self.acls.access.first_settings(ownership)
         requested = acl_in_headers(request.headers)
         if requested is None:
-            return NewAccess(cast(Ownership | None, ownership), None)
-        await require("s3:PutBucketAcl", bucket, "", call, context, new=True)
+            return NewAccess(ownership, None, settings)
         owner = call.principal.name
+        if not requested.canned or canned_acl(requested.canned, owner) != canned_acl("private", owner):
+            await require("s3:PutBucketAcl", bucket, "", call, context, new=True)
         acl = await self.acls.resolve(requested, owner, "", call)
-        if not accepts_acl(cast(Ownership, ownership or "BucketOwnerEnforced"), owner, acl):
-            message = "Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting"
+        if not accepts_acl(ownership or ownership_of(settings), owner, acl):
+            message = f"Bucket cannot have ACLs set with ObjectOwnership's BucketOwnerEnforced setting. {WITH_ACLS}"
             raise Refused("InvalidBucketAclWithObjectOwnership", message)
-        if blocks_acl(DEFAULT_BLOCK, acl):
-            message = "Bucket cannot have public ACLs set with BlockPublicAccess enabled"
+        if blocks_acl(block_of(settings), acl):
+            message = f"Bucket cannot have public ACLs set with BlockPublicAccess enabled. {WITH_ACLS}"
             raise Refused("InvalidBucketAclWithBlockPublicAccessError", message)
-        return NewAccess(cast(Ownership | None, ownership), acl)
+        return NewAccess(ownership, acl, settings)
 
     async def apply(self, request: S3Request, new: NewAccess) -> None:
         """Set the ownership and ACL of the bucket that was just created.
@@ -79,6 +82,14 @@ class NewBuckets:
         if new.ownership not in (None, "BucketOwnerEnforced"):
             await require("s3:PutBucketOwnershipControls", bucket, "", call, request.context)
             await access.set_ownership(bucket, new.ownership, call)
-        if new.acl is not None:
+        if new.acl is not None and set(new.acl) != set((await access.rules(bucket, call)).acl):
             await require("s3:PutBucketAcl", bucket, "", call, request.context)
             await access.set_acl(bucket, new.acl, call)
+
+
+def _ownership(headers: Mapping[str, str]) -> Ownership | None:
+    """The requested ownership. Raises Refused (InvalidArgument)."""
+    text = headers.get(_OWNERSHIP)
+    if text is not None and text not in get_args(Ownership.__value__):
+        raise invalid_argument(_OWNERSHIP, text, f"Invalid {_OWNERSHIP} header: {text[:40]!r}")
+    return cast(Ownership | None, text)

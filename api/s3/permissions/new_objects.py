@@ -1,6 +1,8 @@
 """Authorizes what a request gives to a new object besides its data: tags and an access control list.
 
-The permission for PutObject does not cover tags or an ACL (S3: 'Required permissions for Amazon S3 API operations').
+The permission for PutObject covers a private ACL, which the object would have anyway, but neither another ACL nor tags
+(S3: 'Required permissions for Amazon S3 API operations').
+
 While the bucket's owner owns all objects (BucketOwnerEnforced), ACLs have no effect. An ACL that grants nothing to
 others is then accepted, because many clients always send one. Any other ACL is refused.
 """
@@ -67,6 +69,7 @@ class NewObjects:
         await authorizer.check(bucket, call, accept)
         if before.ownership == "BucketOwnerEnforced":
             return None
-        await authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
+        if acl != canned_acl("private", owner):
+            await authorizer.require("s3:PutObjectAcl", bucket, key, call, context, new=True)
         call.owners[bucket] = owner
         return acl

@@ -118,9 +118,16 @@ S3_CODES: dict[str, str] = {
 """S3 code by domain code, where they differ."""
 
 MESSAGES: dict[str, str] = {
+    "NoSuchBucket": "The specified bucket does not exist",
+    "NoSuchKey": "The specified key does not exist.",
+    "NoSuchUpload": (
+        "The specified upload does not exist. The upload ID may be invalid, or the upload may have been aborted or"
+        " completed."
+    ),
+    "NoSuchVersion": "The specified version does not exist.",
     "PreconditionFailed": "At least one of the pre-conditions you specified did not hold",
 }
-"""S3's own message by code, where another element has the details (`Condition`, which s3fs evaluates)."""
+"""S3's own message by code, for the errors whose message clients compare. Other elements have the details."""
 
 _OF_KIND: dict[Kind, str] = {
     "refused": "InvalidRequest",

@@ -1,7 +1,8 @@
-"""Reads and deletes the version that a request names, and gives errors S3's messages."""
+"""Reads and deletes the version that a request names, and gives errors S3's details."""
 
 from collections.abc import Mapping
 
+from api.access.authorizer import MISSING
 from api.http.conditions import http_date
 from api.http.version_ids import parse_version
 from api.operations.object_reads import Reads
@@ -13,8 +14,6 @@ from cluster.errors import Refused
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Which
 from metaraft.protocol.queries.objects import ObjectFound
-
-_MISSING = {"NoSuchKey": "The specified key does not exist.", "NoSuchVersion": "The specified version does not exist."}
 
 
 def requested_version(query: Mapping[str, str]) -> Which | None:
@@ -66,10 +65,10 @@ async def delete_version(
 
 
 def s3_refusal(error: Refused, key: str) -> Refused:
-    """The error of a read with S3's message, if the version is missing or a delete marker."""
+    """The error of a read with S3's details, if the version is missing or a delete marker."""
     detail = dict(error.detail or {})
-    if error.code in _MISSING:
-        return Refused(error.code, _MISSING[error.code], detail={**detail, "key": key})
+    if error.code in MISSING:
+        return Refused(error.code, error.message, detail={**detail, "key": key})
     if error.code == "MethodNotAllowed" and "delete_marker" in detail:
         made_ms = detail.pop("last_modified_ms", None)
         detail |= {"allow": "DELETE"} | ({} if made_ms is None else {"last_modified": http_date(int(made_ms))})
@@ -83,4 +82,4 @@ def no_such_key(error: Refused, key: str) -> Refused:
     detail = error.detail or {}
     if "missing" not in detail or detail["condition"] != "If-Match":
         return error
-    return Refused("NoSuchKey", _MISSING["NoSuchKey"], detail={"key": key})
+    return Refused("NoSuchKey", error.message, detail={"key": key})

@@ -6,7 +6,7 @@ that it requires. If several match, the one with the most requirements wins.
 New S3 operations often differ from existing ones by a single parameter: `DELETE /bucket/key?annotation` deletes an
 annotation, not the object. So a parameter that no operation in the table has is refused wherever ignoring it could
 change or delete something else. Ignored is only what S3 ignores too: `x-id` and other `x-` parameters, those of a
-signature, and on reads anything that does not look like the name of a configuration.
+signature, repeated headers, and on reads anything that does not look like the name of a configuration.
 """
 
 import re
@@ -37,8 +37,27 @@ _UNSERVED = (_subresources(served=False) - _SERVED) | {"events", "replication-me
 
 _PARAMETERS = frozenset(name for operation in OPERATIONS for name in operation.parameters)
 
-_IGNORED = frozenset({"", "awsaccesskeyid", "expires", "signature", "content-md5", "content-type"})
-"""Parameters that select no operation: those of a V2 signature and the headers that SDKs repeat next to them."""
+REPEATED_HEADERS = frozenset(
+    {
+        "amz-sdk-invocation-id",
+        "amz-sdk-request",
+        "cache-control",
+        "content-disposition",
+        "content-encoding",
+        "content-language",
+        "content-length",
+        "content-md5",
+        "content-type",
+        "expect",
+        "expires",
+        "range",
+        "user-agent",
+    }
+)
+"""Headers that SDKs repeat in the query of a presigned URL. As in S3, only the header itself has an effect."""
+
+_IGNORED = REPEATED_HEADERS | {"", "awsaccesskeyid", "signature"}
+"""Parameters that select no operation, by their names in lower case."""
 
 _CONFIGURATION = re.compile(r"[A-Za-z][A-Za-z-]*")
 

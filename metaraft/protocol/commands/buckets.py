@@ -8,15 +8,17 @@ from metaraft.protocol.results import BucketDone
 
 
 class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
-    """Create a bucket. `region` is the region that its owner chose, or empty. Refused: BucketAlreadyExists,
-    InvalidBucketName, InvalidOwner, InvalidScheme, InvalidRegion, TooManyBuckets."""
+    """Create a bucket. `region` is the region that its owner chose, or empty. `settings` are those that the
+    bucket starts with. Refused: BucketAlreadyExists, InvalidBucketName, InvalidOwner, InvalidScheme, InvalidRegion,
+    BadSetting, TooManyBuckets."""
 
     name: str
     owner: str
     scheme: Scheme
     region: str = ""
+    settings: dict[str, bytes] = {}
 
-    added: ClassVar = {"region": 2}
+    added: ClassVar = {"region": 2, "settings": 3}
     level_min, heavy, grows = 1, False, True
 
 

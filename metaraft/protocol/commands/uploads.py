@@ -24,8 +24,9 @@ class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
     checksum: tuple[ChecksumAlgorithm, ChecksumType] | None = None
     owner: str = ""
     acl: Acl | None = None
+    initiator: str = ""
 
-    added: ClassVar = {"acl": 2}
+    added: ClassVar = {"acl": 2, "initiator": 3}
     level_min, heavy, grows = 1, False, True
 
 

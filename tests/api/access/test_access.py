@@ -329,7 +329,8 @@ async def test_the_owner_of_a_bucket_may_use_it_and_others_learn_only_whether_it
         assert await gated.ask(ANN, action, "missing", key) == "NoSuchBucket"
         assert await gated.ask(ANN, action, "Not A Bucket", key) == "NoSuchBucket"
         for bucket in ("anns", "roots", "missing"):
-            assert await gated.ask(ANONYMOUS, action, bucket, key) == "Unauthorized"
+            refusal = "NoSuchBucket" if bucket == "missing" else "Unauthorized"
+            assert await gated.ask(ANONYMOUS, action, bucket, key) == refusal
             assert await gated.ask(ROOT, action, bucket, key) == ""
     assert await gated.ask(ANN, "CreateBucket", "new") == ""
     assert await gated.ask(ANN, "ListAllMyBuckets") == ""

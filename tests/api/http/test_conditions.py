@@ -1,7 +1,5 @@
 """Conditional requests (RFC 9110 13)."""
 
-import contextlib
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -104,10 +102,17 @@ def test_the_words_of_the_log_say_which_header_did_not_hold(
     assert told.detail == {"condition": header} | ({} if present else {"missing": "true"})
 
 
-@pytest.mark.parametrize("value", ["", '"a', 'a"b', '"a" "b"', '"a", *', "*, *", '"a"x'])
-def test_a_list_of_tags_that_is_none_is_refused(value: str) -> None:
-    with pytest.raises(Refused, match="if-match"):
-        parse_tags("if-match", value, weak=False)
+@pytest.mark.parametrize(
+    ("value", "tags"),
+    [
+        *((value, ()) for value in ("", '"a', 'a"b', '"a" "b"', '"a"x')),
+        ('"a", *', ("a",)),
+        ('"a,b", "c, d', ("a,b", "d")),
+        ("*, *", ("*",)),
+    ],
+)
+def test_a_malformed_tag_matches_nothing(value: str, tags: tuple[str, ...]) -> None:
+    assert parse_tags(value, weak=False) == tags
 
 
 def test_all_three_forms_of_dates_are_read() -> None:
@@ -123,8 +128,7 @@ def test_a_date_written_is_read_back(seconds: int) -> None:
 
 @given(st.text(max_size=60))
 def test_no_value_breaks_the_parsers(text: str) -> None:
-    with contextlib.suppress(Refused):
-        parse_tags("if-match", text, weak=True)
+    parse_tags(text, weak=True)
     parse_date_ms(text)
     range_applies(text, "a", AT)
 

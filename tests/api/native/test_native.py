@@ -100,7 +100,7 @@ async def test_conditional_reads() -> None:
         refused(
             await cluster.get("/objects/a", if_unmodified_since=formatdate(0, usegmt=True)), 412, "PreconditionFailed"
         )
-        refused(await cluster.get("/objects/a", if_match='"a'), 400, "InvalidHeader")
+        refused(await cluster.get("/objects/a", if_match='"a'), 412, "PreconditionFailed")
 
 
 async def test_conditional_writes() -> None:
@@ -304,7 +304,7 @@ BAD_INPUT: list[tuple[str, str, bytes | list[bytes] | None, dict[str, str], int,
     ("PUT", "/objects/a", SMALL, {"x-amz-meta-": "x"}, 400, "InvalidHeader"),
     ("PUT", "/objects/a", SMALL, {"idempotency-key": "x" * 256}, 400, "InvalidArgument"),
     ("PUT", "/objects/a", SMALL, {"idempotency-key": ""}, 400, "InvalidArgument"),
-    ("PUT", "/objects/a", SMALL, {"if-match": ""}, 400, "InvalidHeader"),
+    ("PUT", "/objects/a", SMALL, {"if-match": ""}, 412, "PreconditionFailed"),
     ("PUT", "/objects/a", SMALL, {"content-range": "bytes 0-1/2"}, 400, "InvalidArgument"),
     ("PUT", "/objects/a?acl", SMALL, {}, 400, "InvalidArgument"),
     ("PUT", "/objects/a", bytes(2000), {}, 413, "EntityTooLarge"),

@@ -147,8 +147,8 @@ async def test_with_suspended_versioning_concurrent_writes_leave_one_null_versio
             bodies = [f"{status} {number}".encode() for number in range(CLIENTS)]
             answers = await run_concurrently([put(on.ann, "/anns/v", body) for body in bodies])
             assert {answer.status for answer in answers} == {200}
-            ids = {answer.headers["x-amz-version-id"] for answer in answers}
-            assert len(ids) == CLIENTS if status == "Enabled" else ids == {"null"}
+            ids = {answer.headers.get("x-amz-version-id") for answer in answers}
+            assert len(ids) == CLIENTS if status == "Enabled" else ids == {None}
         await run_concurrently([delete(on.ann, "/anns/v")] * 3)
         listed = xml.parse((await on.ann("GET", "/anns?prefix=v&versions=")).body, "ListVersionsResult")
         assert len(listed.all("Version")) == CLIENTS

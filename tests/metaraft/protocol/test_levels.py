@@ -119,6 +119,8 @@ FIELDS_OF_2 = {
 
 FIELDS_OF_3 = {
     "RepairProgress": ["crowded"],
+    "CreateBucket": ["settings"],
+    "CreateUpload": ["initiator"],
     "SetBucketSetting": ["replaces"],
     "CreateProfile": ["profile"],
     "SetProfileRole": ["profile", "role", "member"],
@@ -215,7 +217,7 @@ def is_of_level_3(command: Any) -> bool:
     """Whether a command uses something that bb3c8c7 does not know."""
     if isinstance(command, ReportRepair):
         return is_of_level_3(command.progress)
-    defaults = {field.name: field.default for field in msgspec.structs.fields(command)}
+    defaults = {field.name: field.default for field in msgspec.structs.fields(command)} | {"settings": {}}
     if any(getattr(command, name) != defaults[name] for name in FIELDS_OF_3.get(type(command).__name__, ())):
         return True
     return any(isinstance(value, Entity) and value.kind == "profile" for value in msgspec.structs.astuple(command))

@@ -56,8 +56,10 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(astuple(value)[:used])
         case State():
             return encode(value if value.access_revision else astuple(value)[:-1])
-        case Version() | Upload():
+        case Version():
             return encode(value if value.acl is not None else astuple(value)[:-1])
+        case Upload():  # that release had no initiator
+            return encode(astuple(value)[: 12 if value.initiator else 10 if value.acl is None else 11])
         case AccountCounts(profile=0) | RepairProgress(crowded=0):
             return encode(astuple(value)[:-1])
         case Assembly():

@@ -150,7 +150,6 @@ def test_a_form_with_a_part_of_a_version_2_signature_is_refused(name: str) -> No
         ({"x-amz-credential": "A/20151229/us-east-1/iam/aws4_request"}, "InvalidArgument"),
         ({"x-amz-date": "20151228T000000Z"}, "InvalidArgument"),
         ({"x-amz-date": "2015-12-29T00:00:00Z"}, "InvalidArgument"),
-        ({"x-amz-security-token": ""}, "InvalidToken"),
         ({"signature": "s"}, "InvalidRequest"),
         ({"awsaccesskeyid": ACCESS_KEY}, "InvalidRequest"),
     ],

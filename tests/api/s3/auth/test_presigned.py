@@ -118,7 +118,11 @@ def test_a_changed_presigned_url_is_refused(old: str, new: str, refused: str) ->
 
 def test_headers_in_the_query_of_a_presigned_url_are_found() -> None:
     query = f"{PRESIGNED_QUERY}&x-amz-meta-A=b%20c&X-Amz-Acl=private&x-amz-content-sha256=UNSIGNED-PAYLOAD&prefix=x"
-    assert hoisted_headers(message("PUT", f"/k?{query}", HOST)) == {"x-amz-meta-a": "b c", "x-amz-acl": "private"}
+    assert hoisted_headers(message("PUT", f"/k?{query}", HOST)) == {
+        "x-amz-meta-a": "b c",
+        "x-amz-acl": "private",
+        "x-amz-content-sha256": "UNSIGNED-PAYLOAD",
+    }
     assert hoisted_headers(message("PUT", "/k?x-amz-acl=private", HOST)) == {}
     assert hoisted_headers(GET_OBJECT) == {}
 
@@ -130,10 +134,15 @@ def test_headers_in_the_query_are_found_however_the_signature_is_encoded() -> No
 
 
 @pytest.mark.parametrize(
-    "names", ["x-amz-checksum-crc32={}&x-amz-sdk-checksum-algorithm={}", "X-Amz-Checksum-Sha256={}"]
+    "checksum",
+    [
+        "x-amz-checksum-crc32=AAAAAA%3D%3D",
+        "x-amz-checksum-crc32=AQIDBA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32",
+        "X-Amz-Checksum-Sha1=2jmj7l5rSw0yVb%2FvlWAYkK%2FYBwk%3D&X-Amz-Sdk-Checksum-Algorithm=SHA1",
+    ],
 )
-def test_a_checksum_in_the_query_of_a_put_is_ignored(names: str) -> None:
-    query = f"{PRESIGNED_QUERY}&{names.format('AAAAAA%3D%3D', 'CRC32')}&x-amz-meta-a=b"
+def test_a_checksum_that_the_sdk_computed_without_the_body_of_a_put_is_ignored(checksum: str) -> None:
+    query = f"{PRESIGNED_QUERY}&{checksum}&x-amz-meta-a=b"
     assert hoisted_headers(message("PUT", f"/key?{query}", HOST)) == {"x-amz-meta-a": "b"}
 
 

@@ -21,6 +21,7 @@ from api.s3.auth.claims import ClaimV2, ClaimV4
 from api.s3.auth.presigned import hoisted_headers
 from api.s3.auth.signature import parse, verify
 from api.s3.auth.signature_v2 import UNCOVERED
+from api.s3.protocol.routing import REPEATED_HEADERS
 from cluster.errors import Refused
 from tests.api.s3.messages import ACCESS_KEY, SECRET, message
 
@@ -143,7 +144,8 @@ def meaning(request: Request) -> object:
             hoisted = {} if claim.expires_at is None else hoisted_headers(request)
             covered = {**plain, **hoisted, **amz}
             items = [item.partition("=") for item in canonical_queries(request.query)[0].split("&")]
-            query = sorted((name, value) for name, _, value in items if name not in UNCOVERED and name not in hoisted)
+            unsigned = UNCOVERED | hoisted.keys() | {name for name, _, _ in items if name.lower() in REPEATED_HEADERS}
+            query = sorted((name, value) for name, _, value in items if name not in unsigned)
     path = unquote_to_bytes(request.path) if isinstance(claim, ClaimV4) else request.path
     return request.method, path, query, covered, claim
 

@@ -337,8 +337,8 @@ async def test_other_acls_are_refused() -> None:
     for acl in ("public-read", "public-read-write", "authenticated-read", "log-delivery-write"):
         refused = await s3.call("PUT", "/bucket?acl", x_amz_acl=acl)
         assert (refused.status, refused.code) == (400, "AccessControlListNotSupported")
-    for acl in ("", "nonsense"):
-        assert (await s3.call("PUT", "/bucket?acl", x_amz_acl=acl)).code == "InvalidArgument"
+    assert (await s3.call("PUT", "/bucket?acl", x_amz_acl="nonsense")).code == "InvalidArgument"
+    assert (await s3.call("PUT", "/bucket?acl", x_amz_acl="")).code == "MissingSecurityHeader"
     assert (await s3.call("PUT", "/bucket?acl", x_amz_grant_read="id=x")).code == "InvalidArgument"
     granted = await s3.call("PUT", "/bucket?acl", x_amz_grant_read="id=ROOTKEY")
     assert granted.code == "AccessControlListNotSupported"
@@ -360,7 +360,7 @@ async def test_a_request_that_expects_another_owner_is_denied() -> None:
     s3.bucket(owner=ALICE)
     right = await s3.call("GET", "/bucket?versioning", x_amz_expected_bucket_owner=ALICE.name)
     assert right.status == 200
-    for expected_owner in (BOB.name, "", "111122223333"):
+    for expected_owner in (BOB.name, "111122223333"):
         for by in (ALICE, ROOT):
             wrong = await s3.call("GET", "/bucket?versioning", by=by, x_amz_expected_bucket_owner=expected_owner)
             assert (wrong.status, wrong.code) == (403, "AccessDenied")
@@ -368,15 +368,15 @@ async def test_a_request_that_expects_another_owner_is_denied() -> None:
     assert missing.code == "NoSuchBucket"
 
 
-async def test_other_users_are_denied_and_anonymous_requests_learn_nothing() -> None:
+async def test_other_users_are_denied_and_anonymous_requests_learn_only_whether_a_bucket_exists() -> None:
     s3 = MemoryDialect()
     s3.bucket(owner=ALICE)
     for query in ("", "?versioning", "?tagging", "?acl", "?location", "?cors", "?policy", "?versions", "?uploads"):
         assert (await s3.call("GET", f"/bucket{query}", by=BOB)).code == "AccessDenied"
         existing = await s3.call("GET", f"/bucket{query}", by=ANONYMOUS)
         missing = await s3.call("GET", f"/nobuck{query}", by=ANONYMOUS)
-        assert (existing.status, existing.headers) == (403, missing.headers)
-        assert existing.body.replace(b"/bucket", b"/nobuck") == missing.body
+        assert (existing.status, existing.code) == (403, "AccessDenied")
+        assert (missing.status, missing.code) == (404, "NoSuchBucket")
 
 
 async def test_a_post_without_a_form_names_the_expected_content_type() -> None:

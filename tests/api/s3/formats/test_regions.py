@@ -89,8 +89,8 @@ async def test_anonymous_requests_learn_the_region_of_a_bucket_and_nothing_else(
         await s3.call("HEAD", target, by=ANONYMOUS) for target in ("/bucket", "/plain", "/missing")
     ]
     assert (existing.status, existing.headers[HEADER]) == (403, "eu-west-1")
-    assert plain == missing
-    assert {**existing.headers, HEADER: "us-east-1"} == missing.headers
+    assert {**existing.headers, HEADER: "us-east-1"} == plain.headers
+    assert (missing.status, HEADER in missing.headers) == (404, False)
     assert (await s3.call("HEAD", "/bucket", by=BOB)).headers[HEADER] == "eu-west-1"
     for target in ("/bucket", "/bucket?location", "/bucket/key"):
         refused = await s3.call("GET", target, by=ANONYMOUS)
@@ -98,8 +98,10 @@ async def test_anonymous_requests_learn_the_region_of_a_bucket_and_nothing_else(
         assert HEADER not in refused.headers
 
 
-async def test_the_configured_region_is_returned_for_missing_buckets_too() -> None:
-    answer = await MemoryDialect("eu-west-1").call("HEAD", "/missing", by=ANONYMOUS)
+async def test_the_configured_region_is_returned_to_anonymous_callers() -> None:
+    s3 = MemoryDialect("eu-west-1")
+    s3.bucket()
+    answer = await s3.call("HEAD", "/bucket", by=ANONYMOUS)
     assert (answer.status, answer.headers[HEADER]) == (403, "eu-west-1")
 
 

@@ -99,7 +99,7 @@ async def test_versions_have_attributes_and_delete_markers_have_none(tmp_path: P
         ("etag", {}, "InvalidArgument"),
         ("ObjectParts", {"x_amz_max_parts": "-1"}, "InvalidArgument"),
         ("ObjectParts", {"x_amz_max_parts": "x" * 8192}, "InvalidArgument"),
-        ("ObjectParts", {"x_amz_part_number_marker": ""}, "InvalidArgument"),
+        ("ObjectParts", {"x_amz_part_number_marker": "x"}, "InvalidArgument"),
     ],
 )
 async def test_invalid_attributes_are_refused(tmp_path: Path, selected: str, more: dict[str, str], code: str) -> None:

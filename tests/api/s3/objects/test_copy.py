@@ -233,10 +233,10 @@ async def test_a_source_that_changes_during_the_copy_is_copied_consistently(tmp_
     ("headers", "code"),
     [
         ({"x_amz_metadata_directive": "MERGE"}, "InvalidArgument"),
-        ({"x_amz_metadata_directive": ""}, "InvalidArgument"),
+        ({"x_amz_metadata_directive": "copy"}, "InvalidArgument"),
         ({"x_amz_tagging_directive": "x" * 8192}, "InvalidArgument"),
         ({"x_amz_checksum_algorithm": "MD4"}, "InvalidRequest"),
-        ({"x_amz_copy_source_if_match": ""}, "InvalidArgument"),
+        ({"x_amz_copy_source_if_match": '"a'}, "PreconditionFailed"),
         ({"x_amz_tagging_directive": "REPLACE", "x_amz_tagging": "a=1&a=2"}, "InvalidArgument"),
         ({"x_amz_metadata_directive": "REPLACE", "x_amz_meta_a": "x" * 3000}, "MetadataTooLarge"),
         ({"x_amz_copy_source_server_side_encryption_customer_algorithm": "AES256"}, "NotImplemented"),

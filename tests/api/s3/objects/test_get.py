@@ -245,6 +245,7 @@ async def test_parts_have_their_own_checksums_and_composite_ones_the_number_of_p
         assert found.headers["x-amz-checksum-type"] == "COMPOSITE"
         part = await s3.get("key?partNumber=2", mode)
         assert part.headers["x-amz-checksum-crc32"] == crc32(b"end")
+        assert part.headers["x-amz-checksum-type"] == "COMPOSITE"
         await s3.upload("whole", PART, b"end", headers={
             "x-amz-checksum-algorithm": "CRC32", "x-amz-checksum-type": "FULL_OBJECT",
         })  # fmt: skip

@@ -139,7 +139,6 @@ NO_RANGES = [
     ("0-2", "InvalidArgument"),
     ("bytes=0", "InvalidArgument"),
     ("bytes=0-2,3-5", "InvalidArgument"),
-    ("", "InvalidArgument"),
     ("bytes=-5", "InvalidArgument"),
     ("x" * 8192, "InvalidArgument"),
 ]

@@ -257,11 +257,10 @@ async def test_the_expected_owner_is_checked_for_forms() -> None:
         assert (await post(cluster, form, x_amz_expected_bucket_owner=ACCESS)).status == 204
 
 
-async def test_anonymous_forms_get_the_same_error_for_existing_and_missing_buckets() -> None:
+async def test_anonymous_forms_are_denied_unless_the_bucket_is_missing() -> None:
     async with running_cluster(chunkds=0) as cluster:
-        answers = [await post(cluster, body(NAME, b"hi"), bucket) for bucket in ("default", "missing")]
-        existing, missing = ({**refused(answer, 403, "AccessDenied"), "RequestId": ""} for answer in answers)
-        assert {**existing, "Resource": ""} == {**missing, "Resource": ""}
+        refused(await post(cluster, body(NAME, b"hi"), "default"), 403, "AccessDenied")
+        refused(await post(cluster, body(NAME, b"hi"), "missing"), 404, "NoSuchBucket")
 
 
 REFUSED_FIELDS: list[tuple[dict[str, str], int, str]] = [

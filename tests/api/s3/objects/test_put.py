@@ -234,12 +234,17 @@ async def test_deleting_a_delete_marker_restores_the_object(
 
 
 async def test_writes_with_suspended_versioning_replace_the_null_version(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
+    async with running_dialect(tmp_path) as s3:
         await s3.versioning()
         first = (await s3.put("key", b"1")).headers["x-amz-version-id"]
         await s3.versioning("Suspended")
-        assert (await s3.put("key", b"2")).headers["x-amz-version-id"] == "null"
-        assert (await s3.put("key", b"3")).headers["x-amz-version-id"] == "null"
+        writes = [
+            await s3.upload("key", b"2"),
+            await s3.put("key", headers={"x-amz-copy-source": f"bucket/key?versionId={first}"}),
+            await s3.put("key", b"3"),
+        ]
+        assert [(write.status, write.headers.get("x-amz-version-id")) for write in writes] == [(200, None)] * 3
+        assert (await s3.head("key")).headers["x-amz-version-id"] == "null"
         assert (await s3.get("key?versionId=null")).body == b"3"
         assert (await s3.get(f"key?versionId={first}")).body == b"1"
         assert (await s3.delete("key")).headers["x-amz-version-id"] == "null"
@@ -281,8 +286,6 @@ async def test_without_an_object_a_condition_on_size_holds_and_if_match_fails(tm
         {"x-amz-if-match-size": "9" * 30},
         {"x-amz-if-match-size": ""},
         {"x-amz-if-match-last-modified-time": "yesterday"},
-        {"if-match": ""},
-        {"if-match": '"a" "b"'},
     ],
 )
 async def test_an_invalid_condition_is_an_invalid_argument(tmp_path: Path, headers: dict[str, str]) -> None:

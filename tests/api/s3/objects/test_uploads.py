@@ -297,7 +297,6 @@ async def test_an_upload_without_a_checksum_accepts_one_of_the_whole_object(tmp_
     [
         {"x-amz-checksum-algorithm": "BLAKE3"},
         {"x-amz-checksum-algorithm": "XXHASH3", "x-amz-checksum-type": "FULL_OBJECT"},
-        {"x-amz-checksum-algorithm": ""},
         {"x-amz-checksum-type": "COMPOSITE"},
         {"x-amz-checksum-algorithm": "SHA256", "x-amz-checksum-type": "FULL_OBJECT"},
         {"x-amz-checksum-algorithm": "CRC64NVME", "x-amz-checksum-type": "COMPOSITE"},

@@ -13,9 +13,11 @@ def tree(error: TrilithError) -> xml.Node:
 
 
 def test_an_error_names_what_was_wrong_and_where() -> None:
-    error = Refused("NoSuchBucket", "no <such> bucket", detail={"bucket": "b", "ArgumentName": "prefix", "leader": "3"})
+    error = Refused(
+        "BucketNotEmpty", "no <such> bucket", detail={"bucket": "b", "ArgumentName": "prefix", "leader": "3"}
+    )
     assert error_response(error, "request-1", "host-1", "/b").body == (
-        b'<?xml version="1.0" encoding="UTF-8"?>\n<Error><Code>NoSuchBucket</Code>'
+        b'<?xml version="1.0" encoding="UTF-8"?>\n<Error><Code>BucketNotEmpty</Code>'
         b"<Message>no &lt;such&gt; bucket</Message><BucketName>b</BucketName><ArgumentName>prefix</ArgumentName>"
         b"<Resource>/b</Resource><RequestId>request-1</RequestId><HostId>host-1</HostId></Error>"
     )
