@@ -159,11 +159,7 @@ class Client:
                 self.pause(attempt, error.retry_after_s)
             except Refused as error:
                 self.close()
-                if unknown is not None and _status(error) in (
-                    "404",
-                    "409",
-                    "412",
-                ):  # possibly caused by the earlier attempt
+                if unknown is not None:  # the refusal says nothing of the earlier attempt, which may even be its cause
                     raise OutcomeUnknown(
                         error.code,
                         f"{error.message}; but an earlier attempt may have happened ({unknown.message})",

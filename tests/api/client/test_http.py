@@ -98,7 +98,10 @@ def test_a_write_that_may_have_happened_has_an_unknown_outcome() -> None:
         put(client)
 
 
-@pytest.mark.parametrize(("status", "code"), [(404, "NoSuchBucket"), (412, "PreconditionFailed"), (409, "Conflict")])
+@pytest.mark.parametrize(
+    ("status", "code"),
+    [(404, "NoSuchBucket"), (412, "PreconditionFailed"), (409, "Conflict"), (400, "BadDigest"), (403, "AccessDenied")],
+)
 def test_a_refusal_after_an_unknown_outcome_leaves_it_unknown(status: int, code: str) -> None:
     with (
         scripted(hanging_up, answering(status, error(code))) as script,
