@@ -1,10 +1,13 @@
 """What a call was authorized for. Each of its reads and commits finds out whether that is still true.
 
 A decision is made by rules that this process has cached, together with the access revision that they were read at
-(`metaraft.protocol.iam`). Each response to a read carries the one in force: if it is another one, the call is
-authorized again, by new rules, before anything is returned. A commit carries the revision of the decision, and has no
-effect if the rules have changed. So each request is decided by rules that were in force after it arrived, and usually
-needs no query for them.
+(`metaraft.protocol.iam`). The decision notes the subjects of these rules: the key, the user, the bucket and so on.
+`metaraft.protocol.iam.changes` shows why it holds until one of them changes.
+
+Each response to a read says which subjects have changed. If one of the call's is among them, the call is authorized
+again, by new rules, before anything is returned. A commit carries the revision and the subjects of the decision, and
+has no effect if one of them has changed. So each request is decided by rules that were in force after it arrived, and
+usually needs no query for them.
 
 The same holds for the owner, ACL and tags of an object that a decision depended on: a read that finds other ones
 authorizes the call again, by what it has found, and a commit has no effect.
@@ -12,9 +15,11 @@ authorizes the call again, by what it has found, and a commit has no effect.
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import reduce
 from typing import Protocol
 
 from metaraft.protocol.envelope import ObjectName, Objects, access_of
+from metaraft.protocol.iam.changes import AccessChanges, Subject
 from metaraft.protocol.model import Version
 
 _OUTDATED = -1
@@ -25,12 +30,13 @@ class Rules(Protocol):
     """The rules in force, as far as this process knows."""
 
     @property
-    def access_revision(self) -> int:
-        """The highest access revision that a read returned; 0: unknown."""
+    def access_changes(self) -> AccessChanges:
+        """The highest access revision that a read returned, and the changes that led to it."""
 
 
 type Recheck[C] = Callable[[C], Awaitable[int]]
-"""Decides once more about a call. Returns the revision of the rules, or raises Refused.
+"""Decides once more about a call. Returns an access revision since which the rules that it read are unchanged, or
+raises Refused.
 
 It gets the call and does not keep it: a commit after a long upload has a later deadline, and a cycle of references in
 each request costs pauses of 20 ms for the garbage collector (measured)."""
@@ -38,11 +44,13 @@ each request costs pauses of 20 ms for the garbage collector (measured)."""
 
 @dataclass(slots=True)
 class Authority[C]:
-    """The decisions about one call. `revision` is that of their rules; `confirmed`: a read or commit has shown that it
-    was in force after the call began."""
+    """The decisions about one call. They hold unless one of their `subjects` has changed after `revision`. Whoever
+    reads rules for a decision adds their subjects. `confirmed`: a read or commit has shown that the decisions held
+    after the call began."""
 
     revision: int = 0
     confirmed: bool = False
+    subjects: set[Subject] = field(default_factory=set)
     _rules: Rules | None = None
     _rechecks: list[Recheck[C]] = field(default_factory=list)
     _versions: dict[ObjectName, Version | None] = field(default_factory=dict)
@@ -72,24 +80,30 @@ class Authority[C]:
         self._decisive.clear()
 
     def add(self, rules: Rules, recheck: Recheck[C], revision: int) -> None:
-        """Note a decision. All are repeated if the first ones were made by other rules."""
-        if self._rechecks and revision != self.revision:
-            self.revision = _OUTDATED
-        else:
-            self.revision = revision
+        """Note a decision. All are repeated if the rules of an earlier one have changed."""
+        self.revision = _oldest(self.revision, revision) if self._rechecks else revision
         self._rules = rules
         self._rechecks.append(recheck)
 
+    def is_unchanged(self, rules: Rules, since: int) -> bool:
+        """Whether none of the subjects has changed after an access revision, as far as this process knows. Rules that
+        were read since then were all in force at one moment."""
+        return rules.access_changes.leave_valid(self.subjects, since)
+
     async def confirm(self, call: C) -> None:
         """Call this after a read: authorize the call again if the rules have changed. Raises Refused, Unavailable."""
-        if self._rules is not None and self._rules.access_revision != self.revision:
+        if self._rules is not None and not self.is_unchanged(self._rules, self.revision):
             await self.renew(call)
         self.confirmed = True
 
     async def renew(self, call: C) -> None:
         """Authorize the call again, by the rules in force. Raises Refused, Unavailable."""
-        while True:
-            revisions = {await recheck(call) for recheck in self._rechecks}
-            if len(revisions) <= 1:
-                self.revision = max(revisions, default=0)
+        while self._rules is not None:
+            self.revision = reduce(_oldest, [await recheck(call) for recheck in self._rechecks])
+            if self.is_unchanged(self._rules, self.revision):
                 return
+
+
+def _oldest(one: int, other: int) -> int:
+    """The revision for two decisions. A commit with the revision 0 of level 1 would not be checked."""
+    return one if one == other else min(one, other) or _OUTDATED

@@ -21,12 +21,13 @@ from api.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredO
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.document import Policy
 from api.access.policies.listings import READS, decide_listing
-from api.access.principal import Context, account_id, denied, tag_facts
+from api.access.principal import Context, Principal, account_id, denied, tag_facts
 from api.http.records import record
 from api.http.version_ids import which_id
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.iam.changes import bucket_subject
 from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
 from metaraft.protocol.model import Bucket, DeleteMarker, Version, Which
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
@@ -136,12 +137,10 @@ class Authorizer:
         while True:
             revision = self._meta.access_revision
             rules = (await self._bucket(bucket, call, fresh=fresh)).rules if bucket else None
-            principal = await self._keyring.in_force(
-                call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=fresh and not bucket
-            )
+            principal = await self._principal(call, fresh=fresh and not bucket)
             if _may_some(actions, principal.caller, rules):
                 return
-            if fresh and self._meta.access_revision == revision:
+            if fresh and call.authority.is_unchanged(self._meta, revision):
                 call.notes.refuse(f"not allowed on any {'object of the bucket' if bucket else 'bucket'}")
                 raise denied(call.principal, f"do {actions[0].removeprefix('s3:')}")
             fresh = True
@@ -167,15 +166,16 @@ class Authorizer:
         call's next read or commit. Raises Refused (NoSuchBucket), Unavailable."""
 
         async def accept_again(call: Call) -> int:
-            return (await self._accepted(bucket, call, accept)).revision
+            revision = self._meta.access_revision
+            return max(revision, (await self._accepted(bucket, call, accept)).revision)
 
+        revision = self._meta.access_revision
         known = await self._accepted(bucket, call, accept)
-        call.authority.add(self._meta, accept_again, known.revision)
+        call.authority.add(self._meta, accept_again, max(revision, known.revision))
         return known.rules
 
     async def _accepted(self, bucket: str, call: Call, accept: Callable[[Rules], object]) -> _Known:
-        known = self._buckets.get(bucket)
-        if known is not None and known.revision == self._meta.access_revision != 0:
+        if (known := self._cached(bucket, call)) is not None:
             try:
                 accept(known.rules)
             except TrilithError:
@@ -204,7 +204,7 @@ class Authorizer:
                 if error.code == "NoSuchBucket" and call.principal.kind == "root":
                     return revision  # there is nothing to protect, and the operation itself reports it
                 raise
-            if self._meta.access_revision != revision:
+            if not call.authority.is_unchanged(self._meta, revision):
                 continue  # the rules may be of different revisions
             if decision.allowed or fresh:
                 call.notes.decide(check.action, arn, decision, allowed=decision.allowed)
@@ -237,9 +237,7 @@ class Authorizer:
         return await self._by_rules(caller, check, call, known)
 
     async def _decide(self, check: Check, call: Call, *, fresh: bool) -> Decision:
-        principal = await self._keyring.in_force(
-            call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=fresh and not check.on_bucket
-        )
+        principal = await self._principal(call, fresh=fresh and not check.on_bucket)
         if not check.on_bucket:
             return await self._by_rules(principal.caller, check, call, None)
         known = await self._bucket(check.bucket, call, fresh=fresh)
@@ -290,12 +288,25 @@ class Authorizer:
     def _owner_of_new(self, account: str, rules: Rules) -> str:
         return owner_of_new_object(rules.ownership, rules.owner, self.writer(account, rules), ())
 
+    async def _principal(self, call: Call, *, fresh: bool) -> Principal:
+        principal = await self._keyring.in_force(
+            call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=fresh
+        )
+        call.authority.subjects.update(principal.subjects)
+        return principal
+
     async def _bucket(self, name: str, call: Call, *, fresh: bool) -> _Known:
-        revision = self._meta.access_revision
+        known = self._cached(name, call)
+        return await self._read_and_keep(name, call) if fresh or known is None else known
+
+    def _cached(self, name: str, call: Call) -> _Known | None:
+        """The cached rules of a bucket, unless they have changed. The call rests on the name, found or not."""
+        subject = bucket_subject(name)
+        call.authority.subjects.add(subject)
         known = self._buckets.get(name)
-        if known is not None and known.revision == revision != 0 and not fresh:
-            return known
-        return await self._read_and_keep(name, call)
+        if known is None or not known.revision:
+            return None
+        return known if self._meta.access_changes.leave_valid((subject,), known.revision) else None
 
     async def _read_and_keep(self, name: str, call: Call) -> _Known:
         try:

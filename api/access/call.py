@@ -1,17 +1,22 @@
 """The context of one operation: principal, deadline, idempotency key, and the buckets that it was authorised for."""
 
 from collections.abc import Mapping
-from dataclasses import field
+from dataclasses import dataclass, field
 
 import msgspec
+import trio
 from blake3 import blake3
 
 from api.access.authority import Authority
 from api.access.principal import Principal
 from api.http.messages import Notes
-from api.http.records import record
 from cluster.errors import Refused
+from metaraft.protocol.base import Query
+from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Bucket
+
+STEPS_S_MAX = 45.0
+"""How long the steps of one request may take together (chosen: S3 clients wait a minute for a response)."""
 
 _KEY_CONTEXT = "trilith 2026 idempotency key v1"
 
@@ -25,7 +30,7 @@ def invocation_id(headers: Mapping[str, str]) -> str | None:
     return value if value and len(value) <= _INVOCATION_ID_CHARS_MAX else None
 
 
-@record
+@dataclass(slots=True)
 class Call:
     """The context of one operation. `deadline` is by trio's clock; `idempotency` is the client's key, if it sent one.
 
@@ -33,6 +38,9 @@ class Call:
     authorised for, by name: if a name belongs to another bucket by then, reads and commands are refused as for a
     missing bucket. `owners` has the accounts that own what the call writes, by bucket. `authority` has the decisions
     themselves, and `notes` what the logs say of them.
+
+    The deadline bounds the wait for one read or commit, and not their number. So each answered one postpones it by the
+    time that it took, by `STEPS_S_MAX` in total.
     """
 
     principal: Principal
@@ -43,9 +51,27 @@ class Call:
     owners: dict[str, str] = field(default_factory=dict, compare=False)
     authority: "Authority[Call]" = field(default_factory=Authority, compare=False)
     notes: Notes = field(default_factory=Notes, compare=False)
+    postponed_s: float = 0.0
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)
+
+    async def read[A](self, meta: Metadata, query: Query[A]) -> A:
+        """Run a query without confirming the call's authorization. Raises the errors of the metadata client."""
+        began = trio.current_time()
+        try:
+            found = await meta.read(query, deadline=self.deadline, trace_id=self.trace_id)
+        except Refused:
+            self.note_answered(began)
+            raise
+        self.note_answered(began)
+        return found
+
+    def note_answered(self, began: float) -> None:
+        """Postpone the deadline after the metadata has answered a read or commit that was sent at `began`."""
+        seconds = min(trio.current_time() - began, STEPS_S_MAX - self.postponed_s)
+        self.deadline += seconds
+        self.postponed_s += seconds
 
     def admit(self, bucket: Bucket) -> None:
         """Note that the call is authorised for this bucket, not for another one of the same name."""

@@ -125,7 +125,7 @@ class Keyring:
         if not principal.access_key:
             return principal
         known = self._cached_key(principal.access_key)
-        if fresh or known is None or known.revision != self._meta.access_revision:
+        if fresh or known is None or not self._is_current(known):
             known = await self._query(principal.access_key, deadline, trace_id)
         if known is None or known.principal.secret != principal.secret:
             raise _gone()
@@ -154,7 +154,7 @@ class Keyring:
 
     async def _session(self, session: Session, deadline: float, trace_id: str, *, fresh: bool = False) -> KnownKey:
         known = self._sessions.get(session)
-        is_current = known is not None and known.revision == self._meta.access_revision != 0
+        is_current = known is not None and known.revision != 0 and self._is_current(known)
         if not fresh and known is not None and is_current and self._now() < known.expires_at:
             return known
         if session.role_id:
@@ -175,18 +175,19 @@ class Keyring:
             found = await self._meta.read(GetRoleIdentity(session.role_id), deadline=deadline, trace_id=trace_id)
         except Refused as error:
             raise _gone() if error.code == "NoSuchEntity" else error from None
-        known = KnownKey(role_session(found, session), session.secret, found.access_revision)
+        principal = replace(role_session(found, session), subjects=found.subjects)
         if not session.parent:
-            return known
+            return KnownKey(principal, session.secret, found.access_revision)
         parent = await self._marked(session.parent, session.mark, deadline, trace_id)
-        return replace(known, expires_at=parent.expires_at)
+        principal = replace(principal, subjects=found.subjects + parent.principal.subjects)
+        return KnownKey(principal, session.secret, found.access_revision, expires_at=parent.expires_at)
 
     async def _marked(
         self, access_key: str, mark: bytes, deadline: float, trace_id: str, *, fresh: bool = False
     ) -> KnownKey:
         """A key with the secret that has this mark. Raises Refused (InvalidCredentials)."""
         known = self._cached_key(access_key)
-        if fresh or known is None or known.revision != self._meta.access_revision:
+        if fresh or known is None or not self._is_current(known):
             known = await self._current(access_key, deadline, trace_id)
         found = next((each for each in self._variants(known) if self._sealer.has_mark(each.secret, mark)), None)
         if found is None:
@@ -215,6 +216,10 @@ class Keyring:
         self._cache.clear()
         self._sessions.clear()
         self._generation += 1  # the response of a query in progress may be older
+
+    def _is_current(self, known: KnownKey) -> bool:
+        """Whether nothing that the key was read from has changed, as far as this process knows."""
+        return self._meta.access_changes.leave_valid(known.principal.subjects, known.revision)
 
     def _variants(self, known: KnownKey | None) -> tuple[KnownKey, ...]:
         """A key with each secret that it has: root's may have several."""
@@ -260,7 +265,7 @@ class Keyring:
             if not self._meta.access_revision:
                 return old.key, principal_of(old.key, old.user), 0
         found = await self._meta.read(GetIdentity(access_key), deadline=deadline, trace_id=trace_id)
-        return found.key, identity_of(found), found.access_revision
+        return found.key, replace(identity_of(found), subjects=found.subjects), found.access_revision
 
     def _store(self, access_key: str, known: KnownKey) -> None:
         self._cache.pop(access_key, None)

@@ -13,6 +13,7 @@ from api.http.messages import Notes, Request
 from api.http.records import record
 from api.http.timestamps import iso_second
 from cluster.errors import Refused
+from metaraft.protocol.iam.changes import Subjects
 
 type Facts = Mapping[str, str | tuple[str, ...]]
 """Values of condition keys, by the key in lower case."""
@@ -32,7 +33,8 @@ class Principal:
     `name` is the canonical id of its account, recorded as the owner of what it creates (root's: its access key);
     `display_name` is for people. `root` is the operator's key. `access_key` (empty for root) and `secret` are the key
     that the request was signed with. `session`: the temporary credentials that it was signed with instead. `identity`:
-    what policies decide by, None if there are none: then it is the root of its account.
+    what policies decide by, None if there are none: then it is the root of its account. `subjects`: the access rules
+    that the principal was made from.
     """
 
     name: str
@@ -42,6 +44,7 @@ class Principal:
     secret: str = field(default="", repr=False, compare=False)
     identity: Caller | None = field(default=None, repr=False, compare=False)
     session: Session | None = field(default=None, repr=False)
+    subjects: Subjects = field(default=(), repr=False, compare=False)
 
     @property
     def caller(self) -> Caller:

@@ -10,7 +10,6 @@ from collections.abc import Iterator, Mapping
 import trio
 
 from cluster.config import ChunkdConfig, Config
-from cluster.errors import Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
@@ -54,8 +53,8 @@ class SpaceView:
             return known
         with trio.move_on_at(deadline) as waiting:
             await self._lock.acquire()
-        if waiting.cancelled_caught:
-            raise Unavailable("NoQuorum", "no leader answered before the deadline; other requests waited for it, too")
+        if waiting.cancelled_caught:  # the client knows whether there is no quorum or the leader is busy
+            return (await self._meta.read(GetSpace(), deadline=deadline, trace_id=trace_id)).space
         try:
             if (known := self._known(oldest)) is not None:
                 return known

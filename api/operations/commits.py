@@ -3,13 +3,15 @@
 from collections.abc import Callable
 from dataclasses import replace
 
+import trio
+
 from api.access.call import Call
 from api.data.writer import Stored
 from api.http.conditions import with_header
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.envelope import ObjectName, Objects
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
@@ -22,7 +24,7 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     the bucket was deleted and created again since the call was authorized (NoSuchBucket).
     """
     try:
-        found = await meta.read(query, deadline=call.deadline, trace_id=call.trace_id)
+        found = await call.read(meta, query)
     except Refused:
         await call.authority.confirm(call)  # only an authorized caller may learn that something is missing
         raise
@@ -39,27 +41,37 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
 
     Raises the errors of the metadata client.
     """
-    authority = call.authority
-    while True:
-        try:
-            done = await meta.commit(
-                command,
-                deadline=call.deadline,
-                key=key,
-                trace_id=call.trace_id,
-                buckets=call.admitted,
-                access_revision=authority.revision,
-                objects=authority.objects,
-            )
-        except Unavailable as error:
-            if error.code != "AccessChanged":
-                raise
-            await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # updates the access revision
-            authority.forget_objects()
-            await authority.renew(call)
-        else:
-            authority.confirmed = True
-            return done
+    while (done := await maybe_commit(meta, command, call, key, call.authority.objects)) is None:
+        call.authority.forget_objects()
+        await call.authority.renew(call)
+    return done
+
+
+async def maybe_commit[R](
+    meta: Metadata, command: Command[R], call: Call, key: bytes | None, objects: Objects = ()
+) -> R | None:
+    """One attempt of `commit`. Returns None if the call must be authorized again, because its rules or one of the
+    `objects` have changed; this process then knows of the change."""
+    authority, began = call.authority, trio.current_time()
+    try:
+        done = await meta.commit(
+            command,
+            deadline=call.deadline,
+            key=key,
+            trace_id=call.trace_id,
+            buckets=call.admitted,
+            access_revision=authority.revision,
+            objects=objects,
+            access_subjects=tuple(authority.subjects),
+        )
+    except Unavailable as error:
+        if error.code != "AccessChanged":
+            raise
+        await meta.read(GetSpace(), deadline=call.deadline, trace_id=call.trace_id)  # returns the changes
+        return None
+    call.note_answered(began)
+    authority.confirmed = True
+    return done
 
 
 class Commits:
@@ -86,6 +98,10 @@ class Commits:
             if error.code != "PreconditionFailed":
                 raise
             raise with_header(error) from None
+
+    async def maybe_commit[R](self, command: Command[R], call: Call, key: bytes | None) -> R | None:
+        """As `maybe_commit`, for a command that checks by itself the objects that decisions depended on."""
+        return await maybe_commit(self._meta, command, call, key)
 
     async def commit_stored[R](
         self, stored: Stored, build: Callable[[], Command[R]], call: Call, key: bytes | None

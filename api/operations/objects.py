@@ -5,24 +5,36 @@ that is certain to fail is refused before its body is read. A request with a cli
 because the log may hold the result of its first attempt.
 """
 
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+
+import msgspec
 
 from api.access.call import Call
 from api.data.reader import Reader
 from api.data.writer import Stored, Writer
-from api.http.conditions import NO_CONDITION, precondition_failed, write_must_fail
+from api.http.conditions import NO_CONDITION, precondition_failed, with_header, write_must_fail
 from api.http.digests import ExpectedDigests
 from api.http.messages import RequestBody
 from api.http.ranges import Span
-from api.http.version_ids import which_id
+from api.http.version_ids import version_id, which_id
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.object_reads import Reads
 from api.operations.values import Changes, Deleted, Description, NewObject, Source, Written, done_version, shown_version
 from cluster.errors import Refused, Unavailable
+from cluster.limits import KIB
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.objects import Condition, CopyObject, DeleteObject, PutObject, SetAcl, SetTags
+from metaraft.protocol.commands.objects import (
+    Condition,
+    CopyObject,
+    DeleteObject,
+    DeleteObjects,
+    Deletion,
+    PutObject,
+    SetAcl,
+    SetTags,
+)
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
 from metaraft.protocol.queries.objects import ObjectFound
@@ -34,6 +46,9 @@ UNREAD = 0
 A copy names it as the source's revision when the source was not found, so that the commit refuses a source that has
 appeared since.
 """
+
+DELETIONS_BYTES_MAX = 768 * KIB
+"""Size of the deletions in one command. Only long conditions, tags or ACLs reach it (chosen: below 1 MiB)."""
 
 
 class Objects(Reads):
@@ -242,6 +257,35 @@ class Objects(Reads):
         )
         shown = done_version(done) if version is None else which_id(version)
         return Deleted(shown, done.delete_marker, done.existed)
+
+    async def delete_many(
+        self, bucket: str, deletions: Sequence[Deletion | None], call: Call, request: object
+    ) -> dict[int, Deleted | Refused] | None:
+        """Commit deletions in one command. Returns their outcomes by number, or None if they must be authorized again.
+
+        `request` is what the client asked for, which is equal in each attempt. A retry gets the outcomes of the first
+        attempt. The caller deletes those without an outcome one by one: they were None in that attempt, or too large,
+        or their objects have changed since the authorization.
+
+        Raises Refused (NoSuchBucket, LevelTooLow, CommandTooLarge).
+        """
+        if len(msgspec.msgpack.encode(deletions)) > DELETIONS_BYTES_MAX:
+            deletions = ()  # the command is still needed, so that a retry leaves out the same deletions
+        command = DeleteObjects(bucket, tuple(deletions), call.principal.name)
+        done = await self._commits.maybe_commit(command, call, call.commit_key("DeleteObjects", bucket, "", request))
+        if done is None:
+            return None
+        outcomes: dict[int, Deleted | Refused] = {}
+        for number, failed in done.refused.items():
+            outcomes[number] = with_header(Refused(failed.code, failed.message))
+        for number, one in done.done.items():
+            shown = None if done.versioning == "off" else version_id(one.revision, one.null)
+            outcomes[number] = Deleted(shown, one.delete_marker, one.existed)
+        return outcomes
+
+    def renewed(self, call: Call) -> Call:
+        """The same call with time for a further step of a long request."""
+        return self._commits.renewed(call)
 
     async def set_tags(
         self, bucket: str, key: str, tags: dict[str, str], call: Call, *, version: Which | None = None

@@ -30,11 +30,12 @@ from cluster.log import get_logger
 from cluster.rpc.server import Channel, TransferPool, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 from metaraft.direct.notices import NOTICE_BYTES, Offer, confirmed_leader, decode_notice
+from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.messages import SERVICE, Method, encode
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.query.objects import get_object
 from metaraft.rows.lmdb import DATA_FILE, LMDB_MAJOR, LmdbReader
-from metaraft.rows.lookups import access_revision
+from metaraft.rows.lookups import access_news
 from metaraft.rows.schema import LEVEL, SCHEMA
 
 HEARTBEATS_MAX = 3
@@ -70,8 +71,9 @@ class DirectReader:
         self._members: list[_Member] = []
         self._connections = select.poll()
 
-    def get_object(self, query: GetObject, space: int) -> tuple[bytes, int] | None:
-        """The encoded result and the access revision, read linearizably; or None if the leader must be asked."""
+    def get_object(self, query: GetObject, space: int, known: int = 0) -> tuple[bytes, int, Subjects] | None:
+        """The encoded result, the access revision and what has changed after the revision `known`, read linearizably;
+        or None if the leader must be asked."""
         members, now = self._members, self._clock()
         if len(members) < self._majority or now < self._paused_until:
             return None
@@ -82,7 +84,7 @@ class DirectReader:
         try:
             with members[leader].database.begin() as transaction:
                 rows = LmdbReader(transaction)
-                found = encode(get_object(rows, space, query, 0)), access_revision(rows)
+                found = encode(get_object(rows, space, query, 0)), *access_news(rows, known)
         except (lmdb.Error, Corrupt, AssertionError, *UNDECODABLE):
             return None
         if (ended := self._clock()) > now + SLOW_S:

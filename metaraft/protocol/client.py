@@ -20,10 +20,21 @@ from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.envelope import Objects
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.retry import Backoff, Call, Commit, Index, Members, Read, level_too_low, majority_leader
+from metaraft.protocol.retry import (
+    Backoff,
+    Call,
+    Commit,
+    Index,
+    Members,
+    Read,
+    level_too_low,
+    majority_leader,
+    too_busy,
+)
 
 MEMBERSHIP_POLL_S = 1.0
 """How often the membership is fetched while a member is unreachable."""
@@ -52,6 +63,7 @@ class Metadata(Protocol):
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
         objects: Objects = (),
+        access_subjects: Subjects = (EVERY_SUBJECT,),
     ) -> R: ...
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A: ...
@@ -75,12 +87,17 @@ class AccessMetadata(Metadata, Protocol):
     async def require_level(self, level: int, what: str) -> None:
         """Raises Refused (LevelTooLow), which names `what`, if the cluster is at a lower feature level; Unavailable."""
 
+    @property
+    def access_changes(self) -> AccessChanges:
+        """The changes that led to that access revision."""
+
 
 class Direct(Protocol):
     """Reads that use the leader's database directly, without an RPC (`metaraft.direct.reader`)."""
 
-    def get_object(self, query: GetObject, space: int) -> tuple[bytes, int] | None:
-        """The encoded result and the access revision, read linearizably; or None if the leader must be asked."""
+    def get_object(self, query: GetObject, space: int, known: int = 0) -> tuple[bytes, int, Subjects] | None:
+        """The encoded result, the access revision and what has changed after the revision `known`, read linearizably;
+        or None if the leader must be asked."""
 
     async def follow(self, channel: Channel) -> None:
         """Use the member behind a channel for direct reads whenever that is possible, until cancelled."""
@@ -129,7 +146,12 @@ class MetaClient:
         Rules that were read at this revision may authorize a request under one condition: some read began after the
         request arrived, and that read has ended.
         """
-        return self._known.access_revision
+        return self._known.access_changes.revision
+
+    @property
+    def access_changes(self) -> AccessChanges:
+        """The changes that led to that access revision, as far as reads have returned them."""
+        return self._known.access_changes
 
     async def require_level(self, level: int, what: str) -> None:
         """Raises Refused (LevelTooLow), which names `what`, if the cluster is at a lower feature level; Unavailable.
@@ -140,6 +162,8 @@ class MetaClient:
             levels = [status.level for status in await self.status() if status.role != "unreachable"]
             self._level = max([self._level, *levels])
             if self._level < level and 2 * len(levels) <= len(self._members):
+                if self._known.has_quorum(trio.current_time()):
+                    raise too_busy()
                 raise Unavailable("NoQuorum", "no quorum: too few members report the feature level")
         if self._level < level:
             raise level_too_low(level, what)
@@ -204,13 +228,14 @@ class MetaClient:
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
         objects: Objects = (),
+        access_subjects: Subjects = (EVERY_SUBJECT,),
     ) -> R:
         """Apply a command exactly once per idempotency `key` (16 bytes; a new key by default).
 
-        `buckets`, `access_revision` and `objects` are preconditions, which `Envelope` describes.
+        `buckets`, `access_revision`, `objects` and `access_subjects` are preconditions, which `Envelope` describes.
 
-        Raises Refused or Unavailable if the state machine returns `Failed`; AccessChanged means that the access
-        revision or one of the `objects` has changed. Raises Unavailable (NoQuorum, Overloaded, LogFull, NoSpace, ...)
+        Raises Refused or Unavailable if the state machine returns `Failed`; AccessChanged means that these
+        rules or one of the `objects` have changed. Raises Unavailable (NoQuorum, Overloaded, LogFull, NoSpace, ...)
         if the command was not applied, and OutcomeUnknown if it may have been applied. The command may also have been
         applied after a cancel.
         """
@@ -224,13 +249,16 @@ class MetaClient:
             buckets=buckets,
             access_revision=access_revision,
             objects=objects,
+            access_subjects=access_subjects,
         )
         return await self._run(call, trace_id, space)
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "", space: int = DEFAULT_SPACE) -> A:
         """Linearizable: the result reflects all that was acknowledged before the call. Raises Refused, Unavailable."""
-        if self._direct is not None and type(query) is GetObject and (found := self._direct.get_object(query, space)):
-            return cast(A, self._known.result(*found))
+        if self._direct is not None and type(query) is GetObject:
+            found = self._direct.get_object(query, space, self.access_revision)
+            if found is not None:
+                return cast(A, self._known.result(*found))
         return await self._run(Read(self._known, query, deadline=deadline, space=space), trace_id, space)
 
     async def index(self, *, deadline: float) -> int:

@@ -3,7 +3,8 @@
 import msgspec
 
 from metaraft.protocol.commands import AnyCommand
-from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.commands.objects import ObjectAccess
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.model import Version, Which
 
 
@@ -14,9 +15,6 @@ class ObjectName(msgspec.Struct, frozen=True, array_like=True, gc=False):
     key: str
     which: Which | None = None
 
-
-type ObjectAccess = tuple[str, Acl | None, dict[str, str]] | None
-"""The properties of a version that authorization can depend on: owner, ACL and tags. None: there is no such version."""
 
 type Objects = tuple[tuple[ObjectName, ObjectAccess], ...]
 
@@ -32,9 +30,10 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
     `buckets` has the names and ids of the buckets that a decision outside the log was based on. The command is refused
     (NoSuchBucket) if one of these names has another bucket, or no bucket, when the command is applied.
 
-    `access_revision` is the revision of the rules that authorized the command, or 0 if no such rules did. `objects` has
-    the versions that the authorization depended on, as they were at that time. If the access revision or one of these
-    versions has changed, the command has no effect (AccessChanged).
+    `access_revision` is the revision of the rules that authorized the command, or 0 if no such rules did.
+    `access_subjects` names these rules (`metaraft.protocol.iam.changes`). `objects` has the versions that the
+    authorization depended on, as they were at that time. If one of these rules or versions has changed, the command has
+    no effect (AccessChanged). Below level 3 any change of access rules counts, so `access_subjects` needs no level.
     """
 
     version: int
@@ -45,6 +44,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
     buckets: tuple[tuple[str, int], ...] = ()
     access_revision: int = 0
     objects: Objects = ()
+    access_subjects: Subjects = (EVERY_SUBJECT,)
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True):

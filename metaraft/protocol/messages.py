@@ -10,6 +10,7 @@ from typing import Literal
 
 import msgspec
 
+from metaraft.protocol.iam.changes import Subjects
 from metaraft.raft.membership import Change, Membership
 
 SERVICE = "metaraft"
@@ -86,12 +87,14 @@ class ReadResponse(msgspec.Struct, frozen=True, array_like=True):
     `QueryResult`.
 
     `access_revision` rises with each change of access rules. Rules that were read at an earlier access revision may be
-    out of date. 0 means unknown: any rule that was read earlier may be out of date then.
+    out of date. 0 means unknown: any rule that was read earlier may be out of date then. `access_changes` says what
+    has changed after the access revision of the request, as far as the member knows (`metaraft.protocol.iam.changes`).
     """
 
     state_time_ms: int
     answer: msgspec.Raw
     access_revision: int = 0
+    access_changes: Subjects = ()
 
 
 class IndexResponse(msgspec.Struct, frozen=True, array_like=True):

@@ -99,10 +99,28 @@ class Failed(msgspec.Struct, frozen=True, tag="failed"):
     message: str
 
 
+class DeletionDone(msgspec.Struct, frozen=True, array_like=True):
+    """One deletion of `DeleteObjects`, with the fields of `ObjectDone` that a delete sets."""
+
+    revision: int
+    existed: bool
+    null: bool
+    delete_marker: bool
+
+
+class ObjectsDeleted(msgspec.Struct, frozen=True, tag="objects_deleted"):
+    """The result of each deletion, by its number. A deletion that was left out is in neither `done` nor `refused`."""
+
+    done: dict[int, DeletionDone]
+    refused: dict[int, Failed]
+    versioning: Versioning
+
+
 type Result = (
     Done
     | BucketDone
     | ObjectDone
+    | ObjectsDeleted
     | UploadDone
     | PartDone
     | Dereferenced

@@ -13,6 +13,8 @@ Rules:
 * A commit is retried only with the same key and `not_after`, so it is applied once however often it is sent.
 * A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
+* A call that runs out of time ends with NoQuorum only if no leader has answered this client during the last
+  `ATTEMPT_S`. Otherwise there is a quorum, and the call ends with Overloaded.
 * `not_after` is computed from the state time last seen, never from the wall clock.
 * A member that does not lead is excluded until all other members were tried. After a round without a leader the call
   backs off.
@@ -20,6 +22,7 @@ Rules:
   (`majority_leader`).
 """
 
+import math
 from collections import Counter
 from collections.abc import Buffer, Iterable, Mapping, Sequence
 from random import Random
@@ -31,6 +34,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Envelope, Objects
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import (
     MemberStatus,
@@ -97,8 +101,10 @@ class Members:
     def __init__(self, slots: Sequence[int], random: Random) -> None:
         self.leader: int | None = None
         """The slot believed to lead."""
-        self.access_revision = 0
-        """The highest access revision that a read returned."""
+        self.access_changes = AccessChanges()
+        """The highest access revision that a read returned, and the changes that led to it."""
+        self.quorum_at = -math.inf
+        """When a leader last answered a command or a query, which it can only do with a quorum."""
         self._connected = dict.fromkeys(slots, False)
         self._random = random
         self._picked = 0
@@ -114,9 +120,9 @@ class Members:
         """Note the state time that a member has sent."""
         self._seen_ms, self._seen_at = max(self._seen_ms, state_time_ms), now
 
-    def result(self, encoded: Buffer, access_revision: int) -> QueryResult:
+    def result(self, encoded: Buffer, access_revision: int, changed: Subjects) -> QueryResult:
         """The result of a query, which was read at this access revision. Raises Refused, Unavailable."""
-        self.access_revision = max(self.access_revision, access_revision)
+        self.access_changes = self.access_changes.extended(access_revision, changed)
         answer = _decode_answer.decode(encoded)
         if isinstance(answer, Failed):
             raise _failure(answer)
@@ -125,6 +131,10 @@ class Members:
     def state_time_ms(self, now: float) -> int:
         """State time last seen, plus the time passed since; 0 while none was seen."""
         return self._seen_ms + int((now - self._seen_at) * 1000) if self._seen_ms else 0
+
+    def has_quorum(self, now: float) -> bool:
+        """Whether a leader has just shown that there is a quorum."""
+        return now - self.quorum_at < ATTEMPT_S
 
     def pick(self, excluded: set[int]) -> int | None:
         """The slot to try: the leader, if known, else the next connected one; None if all are excluded."""
@@ -178,7 +188,7 @@ class RetryState:
             self._rounds += 1
             if now + delay < self._deadline:
                 return Backoff(delay)
-        raise self._final(None) from self._last
+        raise self._final(None, has_quorum=self._members.has_quorum(now)) from self._last
 
     def failed(self, error: TrilithError) -> None:
         """Exclude this member. Raises the final error, unless another member can be tried."""
@@ -188,10 +198,10 @@ class RetryState:
             raise self._final(error) from error
         self.exclude(error)
 
-    def answered(self) -> None:
+    def answered(self, now: float) -> None:
         """Note that the member responded. It is the leader then, unless the request was for its status."""
         if self.sent.method != Method.STATUS:
-            self._members.leader = self.sent.slot
+            self._members.leader, self._members.quorum_at = self.sent.slot, now
 
     def exclude(self, error: TrilithError) -> None:
         """Try all others before this member is tried again."""
@@ -199,12 +209,14 @@ class RetryState:
         self._excluded.add(self.sent.slot)
         self._members.does_not_lead(self.sent.slot, (error.detail or {}).get("leader"))
 
-    def _final(self, error: TrilithError | None) -> TrilithError:
+    def _final(self, error: TrilithError | None, *, has_quorum: bool = False) -> TrilithError:
         """The error for the caller. `error` is None if the deadline has passed."""
         last = error or self._last
         reason = "no member responded" if last is None else f"{last.code}: {last.message}"
         if self.may_have_happened:
             return OutcomeUnknown("OutcomeUnknown", f"the command may have been applied; last error: {reason}")
+        if has_quorum:
+            return too_busy()
         return error or Unavailable("NoQuorum", f"no leader responded before the deadline; last error: {reason}")
 
 
@@ -222,6 +234,7 @@ class Commit[R]:
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
         objects: Objects = (),
+        access_subjects: Subjects = (EVERY_SUBJECT,),
     ) -> None:
         self._members = members
         self._retries = RetryState(members, deadline)
@@ -233,6 +246,7 @@ class Commit[R]:
         self._buckets = tuple((buckets or {}).items())
         self._access_revision = access_revision
         self._objects = objects
+        self._access_subjects = access_subjects
         self._body: bytes | None = None
 
     def next(self, now: float) -> Send | Backoff:
@@ -253,6 +267,7 @@ class Commit[R]:
                     self._buckets,
                     self._access_revision,
                     self._objects,
+                    self._access_subjects,
                 )
             )
         return self._retries.next(Method.COMMIT, self._body, now)
@@ -265,7 +280,7 @@ class Commit[R]:
 
     def answered(self, body: bytes, now: float) -> R | None:
         """The result, or None. Raises Refused and Unavailable as the state machine decides; OutcomeUnknown."""
-        self._retries.answered()
+        self._retries.answered(now)
         if self._retries.sent.method == Method.STATUS:
             status = decode_status(body)
             if status.state_time_ms:
@@ -306,14 +321,15 @@ class Read[A](_Query):
     """The call of a query: `Call[A]`."""
 
     def __init__(self, members: Members, query: Query[A], *, deadline: float, space: int = DEFAULT_SPACE) -> None:
-        super().__init__(members, Method.READ, encode(QueryRequest(space, cast(AnyQuery, query))), deadline)
+        request = QueryRequest(space, cast(AnyQuery, query), members.access_changes.revision)
+        super().__init__(members, Method.READ, encode(request), deadline)
 
     def answered(self, body: bytes, now: float) -> A:
         """The result. Raises Refused, Unavailable."""
-        self._retries.answered()
+        self._retries.answered(now)
         response = decode_read_response(body)
         self._members.saw(response.state_time_ms, now)
-        return cast(A, self._members.result(response.answer, response.access_revision))
+        return cast(A, self._members.result(response.answer, response.access_revision, response.access_changes))
 
 
 class Index(_Query):
@@ -322,8 +338,8 @@ class Index(_Query):
     def __init__(self, members: Members, *, deadline: float) -> None:
         super().__init__(members, Method.INDEX, b"", deadline)
 
-    def answered(self, body: bytes, _now: float) -> int:
-        self._retries.answered()
+    def answered(self, body: bytes, now: float) -> int:
+        self._retries.answered(now)
         return decode_index_response(body).index
 
 
@@ -334,6 +350,11 @@ def level_too_low(level: int, what: str = "This") -> Refused:
         f"{what} needs feature level {level} of the metadata, and the cluster is at a lower one. When the programs on "
         "all hosts are upgraded, `trilith level --raise` raises it.",
     )
+
+
+def too_busy() -> Unavailable:
+    """The error of a call that ran out of time although there is a quorum."""
+    return Unavailable("Overloaded", "the metadata has a quorum, but was too busy to respond in time")
 
 
 def majority_leader(statuses: Iterable[MemberStatus], slots: int) -> int | None:

@@ -11,6 +11,7 @@ from cluster.errors import UNDECODABLE, Refused
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol import queries
 from metaraft.protocol.iam import queries as access
+from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, refused
@@ -20,7 +21,7 @@ from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
 from metaraft.rows.lookups import (
     BUCKET_NAME_CHARACTERS_MAX,
-    access_revision,
+    access_news,
     chunk_schemes,
     decode_bucket,
     decode_chunk,
@@ -60,10 +61,12 @@ type _Found = QueryResult | StoredObjectFound
 
 
 class Answer(NamedTuple):
-    """An encoded `QueryResult`, and the access revision of the rows that it was read from."""
+    """An encoded `QueryResult`, the access revision of the rows that it was read from, and what has changed since the
+    access revision of the request."""
 
     encoded: bytes
     access_revision: int
+    access_changes: Subjects = ()
 
 
 def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
@@ -80,7 +83,7 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
         found = _FUNCTIONS[type(query)](rows, request.space, query, rows_max)
     else:
         found = _no_such_space(request.space)
-    return Answer(encode(found), access_revision(rows))
+    return Answer(encode(found), *access_news(rows, request.access_revision))
 
 
 def _usage(rows: Reader, bucket: Bucket) -> Usage:

@@ -4,8 +4,9 @@ A user has at most 10 groups. The user and each group have at most 10 attached p
 documents.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
+from metaraft.protocol.iam.changes import Subjects, entity_subject, key_subject
 from metaraft.protocol.iam.model import ACCESS_SETTINGS, Role, User
 from metaraft.protocol.iam.queries import (
     AppliedPolicy,
@@ -40,7 +41,9 @@ def get_identity(rows: Reader, _space: int, query: GetIdentity, _rows_max: int) 
     key, user = found
     identities: list[Identity] = [user, *(group_by_id(rows, group_id) for group_id in user.groups)]
     policies = tuple(policy for identity in identities for policy in _policies_of(rows, identity))
-    return IdentityFound(key, user, policies, _boundary_of(rows, user), access_revision(rows))
+    boundary = _boundary_of(rows, user)
+    subjects = (key_subject(key.access_key), *_subjects(identities, (*policies, boundary)))
+    return IdentityFound(key, user, policies, boundary, access_revision(rows), subjects)
 
 
 def get_role_identity(rows: Reader, _space: int, query: GetRoleIdentity, _rows_max: int) -> QueryResult:
@@ -48,8 +51,9 @@ def get_role_identity(rows: Reader, _space: int, query: GetRoleIdentity, _rows_m
     role = entity_by_id(rows, "role", query.role_id)
     if not isinstance(role, Role):
         return refused("NoSuchEntity", f"there is no role with the id {query.role_id!r}")
-    policies = tuple(_policies_of(rows, role))
-    return RoleIdentityFound(role, policies, _boundary_of(rows, role), access_revision(rows))
+    policies, boundary = tuple(_policies_of(rows, role)), _boundary_of(rows, role)
+    subjects = _subjects((role,), (*policies, boundary))
+    return RoleIdentityFound(role, policies, boundary, access_revision(rows), subjects)
 
 
 def get_bucket_access(rows: Reader, bucket: Bucket, _query: GetBucketAccess, _rows_max: int) -> QueryResult:
@@ -57,6 +61,11 @@ def get_bucket_access(rows: Reader, bucket: Bucket, _query: GetBucketAccess, _ro
     stored = {name: rows.get(setting_key(bucket.space, bucket.bucket_id, name)) for name in ACCESS_SETTINGS}
     settings = {name: value for name, value in stored.items() if value is not None}
     return BucketAccessFound(bucket, settings, access_revision(rows))
+
+
+def _subjects(identities: Iterable[Identity], policies: Iterable[AppliedPolicy | None]) -> Subjects:
+    managed = (policy.managed for policy in policies if policy is not None and policy.managed is not None)
+    return tuple(map(entity_subject, dict.fromkeys((*map(entity_of, identities), *managed))))
 
 
 def _policies_of(rows: Reader, identity: Identity) -> Iterator[AppliedPolicy]:

@@ -8,9 +8,11 @@ from collections.abc import Iterable, Iterator
 
 import msgspec
 
+from metaraft.protocol.iam.changes import AccessChanges, Subjects
 from metaraft.protocol.model import Bucket, Chunk, ChunkRef, Disk, Part, PartHead, Scheme
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.schema import (
+    ACCESS_CHANGES_KEY,
     SCHEME_BYTES,
     STATE_KEY,
     Kind,
@@ -34,6 +36,7 @@ decode_name = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Name).decode)
 decode_bucket = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Bucket).decode)
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
 _decode_state = msgspec.msgpack.Decoder(State).decode
+_decode_subjects = functools.lru_cache(1)(msgspec.msgpack.Decoder(tuple[int, ...]).decode)
 _decode_disk = msgspec.msgpack.Decoder(Disk).decode
 decode_part_head = msgspec.msgpack.Decoder(PartHead).decode
 decode_part_chunks = msgspec.msgpack.Decoder(tuple[ChunkRef, ...]).decode
@@ -49,6 +52,18 @@ def feature_level(rows: Reader) -> int:
     """The feature level, for queries. Commands must use their counters: this row changes only with the transaction."""
     row = rows.get(STATE_KEY)
     return 1 if row is None else _decode_state(row).level
+
+
+def access_changes(rows: Reader) -> AccessChanges:
+    """The access revision, and what its latest steps changed."""
+    row = rows.get(ACCESS_CHANGES_KEY)
+    return AccessChanges(access_revision(rows), () if row is None else _decode_subjects(row))
+
+
+def access_news(rows: Reader, known: int) -> tuple[int, Subjects]:
+    """The access revision, and what has changed after the revision `known`; nothing if that is 0."""
+    revision = access_revision(rows)
+    return revision, access_changes(rows).after(known) if 0 < known < revision else ()
 
 
 def bucket_row(rows: Reader, name: str) -> bytes | None:

@@ -23,6 +23,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | POLICY_USE | policy's id, `0x00`, `a` or `b`, `u`, `g` or `r`, id | empty: who has it attached, or as boundary |
 | INLINE_POLICY | `u`, `g` or `r`, id, `0x00`, name | document of an inline policy |
 | POLICY_DOCUMENT | policy's id, `0x00`, number | document of a version of a managed policy |
+| ACCESS_CHANGES | | the subjects of the latest changes of access rules, from level 3 on |
 | SETTING | space, bucket id, name | a bucket's setting, as encoded by the API |
 | STEWARDSHIP | | `LeaseRow`: the steward's lease |
 | MEMBERSHIP | | `Membership`. Missing in a store older than this row, until the membership changes |
@@ -118,6 +119,7 @@ class Kind(enum.IntEnum):
     CONVERSION = 0x27
     CHUNK = 0x30
     ZERO = 0x31
+    ACCESS_CHANGES = 0x40
 
 
 class State(msgspec.Struct, array_like=True):
@@ -234,6 +236,7 @@ _NUMBER = struct.Struct(">H")
 _TWO = struct.Struct(">BQQ")
 
 STATE_KEY = bytes([Kind.STATE])
+ACCESS_CHANGES_KEY = bytes([Kind.ACCESS_CHANGES])
 LEASE_KEY = bytes([Kind.STEWARDSHIP])
 MEMBERSHIP_KEY = bytes([Kind.MEMBERSHIP])
 VERSION_HEAD_BYTES = _BUCKET.size

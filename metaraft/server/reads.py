@@ -101,7 +101,8 @@ class Reads:
                     raise
                 read.reply.error(error)
                 continue
-            read.reply.ok(encode(ReadResponse(state_time_ms, msgspec.Raw(found.encoded), found.access_revision)))
+            answer = msgspec.Raw(found.encoded)
+            read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))
             if time.perf_counter() > stop:
                 return bool(confirmed) and confirmed[0][0] <= applied
         return False

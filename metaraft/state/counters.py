@@ -6,12 +6,14 @@ consistent only after it. The cache stays valid because only the state machine w
 
 import msgspec
 
+from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, Disk, Usage
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import Zones
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.lookups import bucket_row, decode_bucket, disks_of
+from metaraft.rows.lookups import access_changes, bucket_row, decode_bucket, disks_of
 from metaraft.rows.schema import (
+    ACCESS_CHANGES_KEY,
     DISK_ID_BYTES,
     STATE_KEY,
     Kind,
@@ -36,6 +38,7 @@ _BUCKETS_CACHED_MAX = 4096
 _decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_space = msgspec.msgpack.Decoder(Space).decode
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
+_encode = msgspec.msgpack.Encoder().encode
 _NO_USAGE = Usage()
 
 
@@ -56,6 +59,7 @@ class Counters:
         self.spaces = {int.from_bytes(key[1:], "big"): _decode_space(value) for key, value in spaces}
         self.disks = {disk.disk_id: disk for disk in disks_of(rows)}
         self.zones = Zones.of(self.disks.values())
+        self.access_changes = self._stored_changes = access_changes(rows)
         self._changed_spaces: set[int] = set()
         self._usage: dict[tuple[int, int, str], list[int]] = {}
         self._buckets: dict[str, Bucket | None] = {}
@@ -72,9 +76,17 @@ class Counters:
         return self.spaces[space].revision
 
     def revise_access(self) -> None:
-        """Note a change of access rules, which makes all rules that were read earlier out of date."""
+        """Note that the present command changes access rules. The machine calls `note_subjects` afterwards."""
         if self.state.level >= 2:
             self.state.access_revision += 1
+
+    def note_subjects(self, subjects: Subjects) -> None:
+        """Note what the command that has raised the access revision changed. Each subject is one step of it."""
+        if subjects and self.state.level >= 3:
+            self.state.access_revision = self.access_changes.revision + len(subjects)
+        else:
+            subjects = ()
+        self.access_changes = self.access_changes.extended(self.state.access_revision, subjects)
 
     def horizon(self, space: int) -> int:
         """The horizon of a space: acknowledgements with a lower `seen` are void."""
@@ -152,6 +164,9 @@ class Counters:
             self._write_usage(bucket_key(space, bucket_id, Kind.BUCKET_USAGE), size, objects)
             self._write_usage(owner_key(space, owner), size, objects)
         self._usage.clear()
+        if self.access_changes is not self._stored_changes and self.state.level >= 3:
+            rows.put(ACCESS_CHANGES_KEY, _encode(self.access_changes.subjects))
+            self._stored_changes = self.access_changes
         rows.put(STATE_KEY, encode_row(self.state))
 
     def _write_usage(self, key: bytes, size: int, objects: int) -> None:

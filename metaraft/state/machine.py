@@ -53,6 +53,7 @@ from metaraft.rows.schema import (
 from metaraft.state import buckets, chunks, conversion, disks, lease, objects, parts, trash, uploads
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.iam import access_keys, entities, policies, users
+from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.lease import fenced
 
 RESULT_KEPT_MS = 60_000
@@ -119,6 +120,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.objects.PutObject: objects.put_object,
     commands.objects.CopyObject: objects.copy_object,
     commands.objects.DeleteObject: _in_bucket(objects.delete_object),
+    commands.objects.DeleteObjects: _in_bucket(objects.delete_objects),
     commands.objects.SetTags: _in_bucket(objects.set_tags),
     commands.objects.SetAcl: _in_bucket(objects.set_acl),
     commands.uploads.CreateUpload: uploads.create_upload,
@@ -281,7 +283,8 @@ class Machine:
             bucket = counters.bucket(name)
             if bucket is None or bucket.bucket_id != bucket_id:
                 return no_such_bucket(name), True
-        same_rules = envelope.access_revision in (0, counters.state.access_revision)
+        since = envelope.access_revision
+        same_rules = not since or counters.access_changes.leave_valid(envelope.access_subjects, since)
         if not same_rules or any(objects.access_to(counters, name) != access for name, access in envelope.objects):
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False
@@ -290,6 +293,8 @@ class Machine:
         if (needed := version_needed(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
         result = _FUNCTIONS[type(command)](counters, envelope.space, command)
+        if counters.state.access_revision != counters.access_changes.revision:
+            counters.note_subjects(changed_subjects(command))
         return result, not (isinstance(result, Failed) and result.kind == "unavailable")
 
     def _recall(self, key: bytes) -> bytes | None:

@@ -12,11 +12,20 @@ from collections.abc import Iterator
 
 import msgspec
 
-from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject, SetAcl, SetTags
+from metaraft.protocol.commands.objects import (
+    DELETIONS_MAX,
+    CopyObject,
+    DeleteObject,
+    DeleteObjects,
+    ObjectAccess,
+    PutObject,
+    SetAcl,
+    SetTags,
+)
 from metaraft.protocol.conditions import unmet
-from metaraft.protocol.envelope import ObjectAccess, ObjectName, access_of
+from metaraft.protocol.envelope import ObjectName, access_of
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
-from metaraft.protocol.results import Failed, ObjectDone, Result, refused
+from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
 from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
@@ -169,7 +178,7 @@ def source_changed(source: Version, revision: int) -> Failed | None:
     return Failed("unavailable", "SourceChanged", message)
 
 
-def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> Result:
+def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> ObjectDone | Failed:
     """Delete a version. Add a delete marker instead if no version is named and the bucket's versioning is not off."""
     failed = invalid_owner(command.owner)
     if failed is not None:
@@ -202,6 +211,28 @@ def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> 
         delete_marker=found.is_marker,
         versioning=bucket.versioning,
     )
+
+
+def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -> Result:
+    """Apply each deletion with `delete_object`, so that all rules of a single delete hold for it."""
+    if len(command.deletions) > DELETIONS_MAX:
+        return refused("BadCommand", f"one command has at most {DELETIONS_MAX} deletions, not {len(command.deletions)}")
+    deleted = ObjectsDeleted({}, {}, bucket.versioning)
+    left_out: set[str] = set()
+    for number, one in enumerate(command.deletions):
+        if one is None or one.key in left_out:
+            continue
+        if one.checks_access and access_to(counters, ObjectName(bucket.name, one.key, one.which)) != one.access:
+            left_out.add(one.key)
+            continue
+        result = delete_object(
+            counters, bucket, DeleteObject(bucket.name, one.key, one.condition, one.which, command.owner)
+        )
+        if isinstance(result, Failed):
+            deleted.refused[number] = result
+        else:
+            deleted.done[number] = DeletionDone(result.revision, result.existed, result.null, result.delete_marker)
+    return deleted
 
 
 def _add_marker(counters: Counters, place: Place, newest: Found | None, owner: str) -> ObjectDone:

@@ -4,7 +4,7 @@ memory."""
 import errno
 import shutil
 import threading
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
@@ -58,14 +58,7 @@ class SpaceMetadata(FakeMetadata):
         """The number of queries for the space."""
         return sum(isinstance(query, GetSpace) for query in self.queries)
 
-    def apply(
-        self,
-        command: Command,
-        key: bytes | None,
-        buckets: Mapping[str, int] | None,
-        access_revision: int,
-        objects: object,
-    ) -> Result:
+    def apply(self, command: Command, key: bytes | None, **preconditions: object) -> Result:
         """Register a disk, or add late acknowledgements."""
         match command:
             case RegisterDisk():

@@ -16,10 +16,12 @@ from cluster.sealing import Sealer
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import Objects
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
+from metaraft.protocol.levels import version_needed
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.protocol.retry import level_too_low
-from metaraft.rows.lookups import access_revision
+from metaraft.rows.lookups import access_changes, access_news, access_revision
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import Metadata
 
@@ -60,6 +62,11 @@ class FakeMetadata:
         return access_revision(self.state.rows)
 
     @property
+    def access_changes(self) -> AccessChanges:
+        """The changes of access rules, as of now."""
+        return access_changes(self.state.rows)
+
+    @property
     def state_time_ms(self) -> int:
         """State time."""
         return self.state.now_ms
@@ -79,11 +86,21 @@ class FakeMetadata:
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
         objects: Objects = (),
+        access_subjects: Subjects = (EVERY_SUBJECT,),
     ) -> Result:
         """Apply a command at once."""
         await self._arrive(command)
         self.commits.append(command)
-        return await self._return(command, self.apply(command, key, buckets, access_revision, objects))
+        await self.require_level(version_needed(command), "This")
+        result = self.apply(
+            command,
+            key,
+            buckets=buckets,
+            access_revision=access_revision,
+            objects=objects,
+            access_subjects=access_subjects,
+        )
+        return await self._return(command, result)
 
     async def read(self, query: Query, *, deadline: float, trace_id: str = "") -> QueryResult:
         """Answer a query."""
@@ -91,16 +108,9 @@ class FakeMetadata:
         self.queries.append(query)
         return await self._return(query, self.answer(query))
 
-    def apply(
-        self,
-        command: Command,
-        key: bytes | None,
-        buckets: Mapping[str, int] | None,
-        access_revision: int,
-        objects: Objects,
-    ) -> Result:
+    def apply(self, command: Command, key: bytes | None, **preconditions: object) -> Result:
         """The result of a command."""
-        return self.state.do(command, key=key, buckets=buckets, access_revision=access_revision, objects=objects)
+        return self.state.do(command, key=key, **preconditions)
 
     def answer(self, query: Query) -> QueryResult:
         """The response to a query."""
@@ -119,3 +129,24 @@ class FakeMetadata:
         if isinstance(result, Failed):
             raise (Refused if result.kind == "refused" else Unavailable)(result.code, result.message)
         return result
+
+
+class LaggingMetadata(FakeMetadata):
+    """Learns of changes of access rules only from its reads, as the real client does."""
+
+    _known = AccessChanges()
+
+    @property
+    def access_revision(self) -> int:
+        """The highest access revision that a read returned."""
+        return self._known.revision
+
+    @property
+    def access_changes(self) -> AccessChanges:
+        """The changes that reads returned."""
+        return self._known
+
+    def answer(self, query: Query) -> QueryResult:
+        """The response to a query."""
+        self._known = self._known.extended(*access_news(self.state.rows, self._known.revision))
+        return super().answer(query)

@@ -17,6 +17,7 @@ from api.operations.values import Description, NamedPart, NewObject, Written
 from cluster.limits import Limits
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
 from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.rows.schema import LEVEL
 from tests.api.chunk_daemons import ChunkDaemons, running_daemons
 from tests.api.local_metadata import FakeMetadata
 
@@ -155,10 +156,17 @@ class LocalOperations(Caller):
 
 @asynccontextmanager
 async def running_operations(
-    root: Path, *, nodes: int = 3, limits: Limits = LIMITS, up: bool = True, most_s: float = 60, zones: str = ""
+    root: Path,
+    *,
+    nodes: int = 3,
+    limits: Limits = LIMITS,
+    up: bool = True,
+    most_s: float = 60,
+    zones: str = "",
+    level: int = LEVEL,
 ) -> AsyncGenerator[LocalOperations]:
     """The operations over `nodes` daemons; `up`: whether they run."""
-    meta = FakeMetadata()
+    meta = FakeMetadata(level=level)
     running = range(nodes if up else 0)
     async with running_daemons(
         root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s, zones=zones

@@ -11,6 +11,7 @@ from metaraft.protocol.commands.chunks import Ack, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, PutObject
 from metaraft.protocol.envelope import Batch, Envelope, Objects
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Disk, Inline, Part, Parts, Replicated
 from metaraft.protocol.queries import QueryRequest, QueryResult
@@ -59,11 +60,14 @@ def envelope(
     buckets: Mapping[str, int] | None = None,
     access_revision: int = 0,
     objects: Objects = (),
+    access_subjects: Subjects = (EVERY_SUBJECT,),
 ) -> msgspec.Raw:
     """An encoded command in a batch."""
     version = version_needed(command) if version is None else version
     named = tuple((buckets or {}).items())
-    return msgspec.Raw(encode(Envelope(version, space, key, not_after_ms, command, named, access_revision, objects)))
+    return msgspec.Raw(
+        encode(Envelope(version, space, key, not_after_ms, command, named, access_revision, objects, access_subjects))
+    )
 
 
 def batch(state_time_ms: int, envelopes: Sequence[msgspec.Raw]) -> bytes:
@@ -159,11 +163,18 @@ class Metadata:
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
         objects: Objects = (),
+        access_subjects: Subjects = (EVERY_SUBJECT,),
     ) -> Result:
         """Apply a command in its own log entry."""
         limit = self.now_ms + 5_000 if not_after_ms is None else not_after_ms
         sent = envelope(
-            command, key or self.next_key(), limit, buckets=buckets, access_revision=access_revision, objects=objects
+            command,
+            key or self.next_key(),
+            limit,
+            buckets=buckets,
+            access_revision=access_revision,
+            objects=objects,
+            access_subjects=access_subjects,
         )
         return self.enter([sent])[0]
 

@@ -16,9 +16,19 @@ from api.access.policies.document import EVERYTHING, Policy
 from api.access.principal import Facts, Principal
 from api.iam.protocol.rights import exceeds
 from cluster.errors import Refused
+from metaraft.protocol.base import Query
 from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subject, entity_subject, key_subject
 from metaraft.protocol.iam.model import Entity
-from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
+from metaraft.protocol.iam.queries import (
+    AccessKeysFound,
+    EntityFound,
+    GetEntity,
+    GetIdentity,
+    GetPolicyDocument,
+    IdentityFound,
+    ListAccessKeys,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +42,7 @@ class Resource:
 
 
 type FindResource = Callable[[], Awaitable[Resource]]
-"""Reads the resource as it is now. Raises Refused if there is none."""
+"""Reads the resource as it is now, with `Gate.read`. Raises Refused if there is none."""
 
 
 class Gate:
@@ -50,7 +60,7 @@ class Gate:
                 revision = self._meta.access_revision
                 caller = (await self.caller(call)).caller
                 resource = await find()
-                if self._meta.access_revision == revision:  # else the rules may be of different revisions
+                if call.authority.is_unchanged(self._meta, revision):
                     _require(caller, action, resource, facts, call)
                     return revision
 
@@ -59,17 +69,34 @@ class Gate:
 
     async def caller(self, call: Call) -> Principal:
         """The principal of a call, with its policies as they are now. Raises Refused (InvalidCredentials)."""
-        return await self._keyring.in_force(call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True)
+        found = await self._keyring.in_force(call.principal, deadline=call.deadline, trace_id=call.trace_id, fresh=True)
+        call.authority.subjects.update(found.subjects)
+        return found
+
+    async def read[A](self, query: Query[A], call: Call) -> A:
+        """Run a query for a decision, which then rests on the result or on its absence."""
+        subjects = call.authority.subjects
+        subjects.add(_subject_of(query))
+        found = await call.read(self._meta, query)
+        match found:
+            case IdentityFound():
+                subjects.update(found.subjects)
+            case EntityFound():
+                linked = [Entity("group", one.account, one.name) for one in found.groups]
+                linked += [Entity("policy", one.account, one.name) for one in (*found.attached, found.boundary) if one]
+                subjects.update(map(entity_subject, linked))
+            case AccessKeysFound():
+                subjects.update(key_subject(key.access_key) for key in found.keys)
+        return found
 
     async def policies_of(self, entity: Entity, call: Call) -> list[Policy]:
         """All policies that allow something to a user, group or role. Its permissions boundary is not considered."""
 
         async def document(of: Entity, inline: str = "") -> Policy:
-            query = GetPolicyDocument(of, inline)
-            found = await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)
+            found = await self.read(GetPolicyDocument(of, inline), call)
             return compiled(found.document, "identity")
 
-        found = await self._meta.read(GetEntity(entity), deadline=call.deadline, trace_id=call.trace_id)
+        found = await self.read(GetEntity(entity), call)
         if found.user is not None and not found.user.account:
             return [EVERYTHING]
         policies = [await document(Entity("policy", policy.account, policy.name)) for policy in found.attached]
@@ -77,6 +104,17 @@ class Gate:
         for group in found.groups:
             policies += await self.policies_of(Entity("group", group.account, group.name), call)
         return policies
+
+
+def _subject_of(query: object) -> Subject:
+    """The subject that a query names. A decision about an access key that a user lacks must also ask for that key."""
+    match query:
+        case GetEntity(entity) | GetPolicyDocument(entity) | ListAccessKeys(entity):
+            return entity_subject(entity)
+        case GetIdentity(access_key):
+            return key_subject(access_key)
+        case _:
+            return EVERY_SUBJECT
 
 
 def _require(caller: Caller, action: str, resource: Resource, facts: Facts, call: Call) -> None:

@@ -169,7 +169,7 @@ class IamRequest:
 
     async def peek[A](self, query: Query[A]) -> A:
         """Read for a decision, so without confirming others."""
-        return await self.services.meta.read(query, deadline=self.call.deadline, trace_id=self.call.trace_id)
+        return await self.services.gate.read(query, self.call)
 
     async def commit[R](self, command: Command[R]) -> R:
         """Commit once. A retry of the SDK gets the result of the first attempt."""

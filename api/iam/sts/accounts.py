@@ -35,7 +35,7 @@ class Accounts:
         after, left = "", True
         while left:
             query = ListUsers(after, LIST_LIMIT_MAX)
-            found = await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)
+            found = await call.read(self._meta, query)
             users = [user for user, _ in found.users]
             self._known |= {account_id(user.canonical_id): user.canonical_id for user in users if not user.account}
             left = found.more

@@ -89,7 +89,7 @@ class RoleHandlers:
                     raise
                 raise refusal(sender, action, given, "there is no such role, or it does not trust the caller") from None
             assert role is not None, "a query for a role returns one"
-            if meta.access_revision == revision:
+            if request.call.authority.is_unchanged(meta, revision):
                 break
         trusted = Assumed(arn_of(role), role.account, account_id(role.account), compiled(role.trust_policy, "trust"))
         decision = decide_assume_role(sender, action, trusted, {**request.facts, **facts})

@@ -1,19 +1,29 @@
 """DeleteObjects: deletes up to 1,000 keys or versions, each with its own outcome and its own authorization.
 
-Deletes of one key run in the order of the request, those of different keys concurrently. A repeated entry is deleted
-once. Source: S3 API reference, 'DeleteObjects'.
+Rules:
+* Entries are committed `DELETIONS_MAX` at a time. An entry that such a command has left out gets a commit of its own,
+  and so does each entry below feature level 3.
+* Deletes of one key take effect in the order of the request. A repeated entry is deleted once.
+* Only a refusal is the outcome of an entry. Any other error fails the whole request, because SDKs do not retry the
+  errors in a 200. Their retry gets the first outcomes of the entries that were done.
+
+Source: S3 API reference, 'DeleteObjects'.
 """
 
-from collections.abc import Iterator
+import itertools
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 
+import msgspec
 import trio
 
 from api.access.authority import Authority
 from api.access.authorizer import Authorizer
+from api.access.call import STEPS_S_MAX, Call
+from api.access.principal import denied
 from api.http.conditions import parse_tags
 from api.http.messages import Notes, ObjectNote, Response
-from api.http.version_ids import parse_version
+from api.http.version_ids import parse_version, which_id
 from api.operations.names import decode_key
 from api.operations.objects import Objects
 from api.operations.values import Deleted
@@ -21,18 +31,20 @@ from api.s3.formats.headers import parse_byte_count, parse_time_ms
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
 from api.s3.protocol.errors import s3_code, s3_message
-from api.s3.protocol.lookup import delete_version
+from api.s3.protocol.lookup import delete_version, refused_delete
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
-from cluster.errors import Refused, TrilithError
-from metaraft.protocol.commands.objects import Condition
+from cluster.errors import Refused, TrilithError, Unavailable
+from metaraft.protocol.commands.objects import DELETIONS_MAX, Condition, Deletion
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Which
 
 KEYS_MAX = 1000
 """The most entries in one request (S3: DeleteObjects)."""
 
 CONCURRENT_DELETES = 16
-"""Concurrent deletes of one request (chosen): enough to fill a batch in the log, too few to delay other requests."""
+"""Entries of one request that wait for a read or a commit of their own at once (chosen: too few to delay other
+requests)."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +58,7 @@ class Entry:
     size: str | None = None
 
 
-type Outcome = Deleted | TrilithError
+type Outcome = Deleted | Refused
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,51 +70,164 @@ class DeleteObjectsHandler:
 
     async def post(self, request: S3Request) -> Response:
         entries, quiet = parse_delete(await read_document(request, "Delete", checked=True, most=xml.BODY_BYTES_MAX))
-        outcomes: dict[Entry, Outcome] = {}
-        by_key: dict[str, list[Entry]] = {}
-        for entry in dict.fromkeys(entries):
-            by_key.setdefault(entry.key, []).append(entry)
-        noted = request.call.notes.objects = list[ObjectNote]()
-        groups = iter(by_key.values())
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(CONCURRENT_DELETES, len(by_key))):
-                nursery.start_soon(self._work, request, groups, outcomes, noted)
-        for outcome in outcomes.values():
-            if isinstance(outcome, Refused) and outcome.code in ("NoSuchBucket", "Unauthorized"):
-                raise outcome
-        results = [result_element(entry, outcomes[entry], quiet=quiet) for entry in entries]
+        deletions = _Deletions(self.objects, self.authorizer, request)
+        try:
+            await deletions.run([*dict.fromkeys(entries)])
+        finally:
+            request.call.notes.objects = deletions.notes()
+        if all(isinstance(one, Refused) and one.code == "Unauthorized" for one in deletions.outcomes.values()):
+            raise denied(request.call.principal, "")
+        request.call.authority.confirmed = True  # each entry was refused by fresh rules, or checked by its commit
+        results = [result_element(entry, deletions.outcomes[entry], quiet=quiet) for entry in entries]
         return xml_response(xml.document("DeleteResult", results))
 
-    async def _work(
-        self, request: S3Request, groups: Iterator[list[Entry]], outcomes: dict[Entry, Outcome], noted: list[ObjectNote]
-    ) -> None:
-        for group in groups:
-            for entry in group:
-                # Each entry gets its own `Authority`. With a shared one, a change of the rules that refuses one entry
-                # would refuse all.
-                call = replace(request.call, authority=Authority(), notes=Notes())
-                code = "OutcomeUnknown"  # the audit log gets this code if the delete is cancelled
-                try:
-                    outcomes[entry], code = await self._delete(replace(request, call=call), entry), ""
-                except TrilithError as error:
-                    outcomes[entry], code = error, s3_code(error)
-                finally:
-                    noted.append(ObjectNote(entry.key, entry.version_id or "", code, str(call.notes.decision or "")))
-                request.call.authority.confirmed |= call.authority.confirmed
 
-    async def _delete(self, request: S3Request, entry: Entry) -> Deleted:
-        if not entry.key:
-            raise Refused("UserKeyMustBeSpecified", "A key must not be empty.")
-        key = decode_key(entry.key.encode())
-        version = None if entry.version_id is None else _version(entry.version_id)
-        condition = Condition(
-            if_match=parse_tags(entry.etag, weak=False),
-            if_made_ms=parse_time_ms("LastModifiedTime", entry.last_modified),
-            if_size=parse_byte_count("Size", entry.size),
+class _Deletions:
+    """The entries of one request on their way to an outcome."""
+
+    def __init__(self, objects: Objects, authorizer: Authorizer, request: S3Request) -> None:
+        self.outcomes: dict[Entry, Outcome] = {}
+        self._objects = objects
+        self._authorizer = authorizer
+        self._request = request
+        self._until = trio.current_time() + STEPS_S_MAX
+        self._begun: dict[Entry, Notes] = {}
+        self._failure: TrilithError | None = None
+
+    async def run(self, entries: Sequence[Entry]) -> None:
+        """Give each entry an outcome. Raises Refused (NoSuchBucket), and all errors but refusals."""
+        has_command = True
+        try:
+            for batch in itertools.batched(entries, DELETIONS_MAX, strict=False):
+                has_command = has_command and await self._delete_together(batch)
+                left = [entry for entry in batch if entry not in self.outcomes]
+                await self._each(_in_order(left), self._delete_alone)
+        except TrilithError as error:
+            self._failure = error
+            raise
+
+    def notes(self) -> list[ObjectNote]:
+        """What the audit log says of each entry that was begun. One without an outcome may have been deleted."""
+        noted = []
+        for entry, notes in self._begun.items():
+            outcome = self.outcomes.get(entry, self._failure if isinstance(self._failure, Refused) else None)
+            code = "" if isinstance(outcome, Deleted) else "OutcomeUnknown" if outcome is None else s3_code(outcome)
+            noted.append(ObjectNote(entry.key, entry.version_id or "", code, str(notes.decision or "")))
+        return noted
+
+    async def _delete_together(self, batch: Sequence[Entry]) -> bool:
+        """Commit the authorized entries in one command. Returns False if the cluster cannot take that command."""
+        bucket, outcomes = self._request.bucket, None
+        while outcomes is None:
+            authority = Authority[Call]()
+            allowed = await self._authorize_all(batch, authority)
+            if not allowed:
+                return True
+            checked = dict(authority.objects)
+            for entry, deletion in allowed.items():
+                if (name := ObjectName(bucket, deletion.key, deletion.which)) in checked:
+                    allowed[entry] = msgspec.structs.replace(deletion, checks_access=True, access=checked[name])
+            try:
+                deletions = [allowed.get(entry) for entry in batch]
+                outcomes = await self._objects.delete_many(bucket, deletions, self._step(authority), batch)
+            except Refused as error:
+                if error.code not in ("LevelTooLow", "CommandTooLarge"):
+                    raise
+                return False
+        for number, outcome in outcomes.items():
+            entry = batch[number]
+            self.outcomes[entry] = _as_reported(outcome, _deletion(entry))
+        return True
+
+    async def _authorize_all(self, batch: Sequence[Entry], authority: Authority[Call]) -> dict[Entry, Deletion]:
+        """The deletions that the caller may do. The other entries get their refusals."""
+        allowed: dict[Entry, Deletion] = {}
+
+        async def authorize(entry: Entry) -> None:
+            allowed[entry], _ = await self._authorize(entry, authority)
+
+        await self._each([[entry] for entry in batch if entry not in self.outcomes], authorize)
+        return allowed
+
+    async def _delete_alone(self, entry: Entry) -> None:
+        # The entry has its own `Authority`. With a shared one, a change of the rules that refuses one entry would
+        # refuse all.
+        deletion, call = await self._authorize(entry, Authority())
+        request = replace(self._request, call=call)
+        self.outcomes[entry] = await delete_version(
+            self._objects, request, deletion.key, deletion.condition, deletion.which
         )
-        action = "s3:DeleteObject" if version is None else "s3:DeleteObjectVersion"
-        await self.authorizer.require(action, request.bucket, key, request.call, request.context, version)
-        return await delete_version(self.objects, request, key, condition, version)
+
+    async def _authorize(self, entry: Entry, authority: Authority[Call]) -> tuple[Deletion, Call]:
+        request, call = self._request, self._step(authority)
+        self._begun[entry] = call.notes
+        deletion = _deletion(entry)
+        action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
+        await self._authorizer.require(action, request.bucket, deletion.key, call, request.context, deletion.which)
+        return deletion, call
+
+    def _step(self, authority: Authority[Call]) -> Call:
+        """The call for one entry or command, with a deadline of its own. Raises Unavailable after `STEPS_S_MAX`."""
+        if trio.current_time() >= self._until:
+            message = f"only {len(self.outcomes)} entries were done in {STEPS_S_MAX:g} s; send the request again"
+            raise Unavailable("Overloaded", message)
+        return self._objects.renewed(replace(self._request.call, authority=authority, notes=Notes()))
+
+    async def _each(self, groups: Sequence[Sequence[Entry]], work: Callable[[Entry], Awaitable[None]]) -> None:
+        """Work on the entries of each group in order, and on several groups at once. A refusal is the entry's outcome.
+        An error of the whole request is raised when the work in progress has ended."""
+        waiting, errors = iter(groups), list[TrilithError]()
+
+        async def worker() -> None:
+            for entry in itertools.chain.from_iterable(waiting):
+                if errors:
+                    return
+                try:
+                    await work(entry)
+                except TrilithError as error:
+                    if isinstance(error, Refused):
+                        self.outcomes[entry] = error
+                    if not isinstance(error, Refused) or error.code == "NoSuchBucket":
+                        errors.append(error)
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(CONCURRENT_DELETES, len(groups))):
+                nursery.start_soon(worker)
+        if errors:
+            raise errors[0]
+
+
+def _in_order(entries: Iterable[Entry]) -> list[list[Entry]]:
+    """Groups of entries whose order matters: those of one key, unless each names another version."""
+    by_key: dict[str, list[Entry]] = {}
+    for entry in entries:
+        by_key.setdefault(entry.key, []).append(entry)
+    groups = []
+    for group in by_key.values():
+        independent = len({entry.version_id for entry in group} - {None}) == len(group)
+        groups += [[entry] for entry in group] if independent else [group]
+    return groups
+
+
+def _deletion(entry: Entry) -> Deletion:
+    """What an entry asks for. Raises Refused."""
+    if not entry.key:
+        raise Refused("UserKeyMustBeSpecified", "A key must not be empty.")
+    key = decode_key(entry.key.encode())
+    version = None if entry.version_id is None else _version(entry.version_id)
+    condition = Condition(
+        if_match=parse_tags(entry.etag, weak=False),
+        if_made_ms=parse_time_ms("LastModifiedTime", entry.last_modified),
+        if_size=parse_byte_count("Size", entry.size),
+    )
+    return Deletion(key, condition, version)
+
+
+def _as_reported(outcome: Outcome, deletion: Deletion) -> Outcome:
+    """The outcome of a deletion in a command, as a single delete reports it."""
+    if isinstance(outcome, Refused):
+        return refused_delete(outcome, deletion.key, deletion.which)
+    return outcome if deletion.which is None else replace(outcome, version_id=which_id(deletion.which))
 
 
 def parse_delete(document: xml.Node) -> tuple[list[Entry], bool]:
@@ -134,7 +259,7 @@ def _version(text: str) -> Which:
 def result_element(entry: Entry, outcome: Outcome, *, quiet: bool) -> str:
     """The XML element for the outcome of one entry."""
     named = xml.element("Key", entry.key) + xml.optional("VersionId", entry.version_id)
-    if isinstance(outcome, TrilithError):
+    if isinstance(outcome, Refused):
         code, message = xml.element("Code", s3_code(outcome)), xml.element("Message", s3_message(outcome))
         return xml.group("Error", named, code, message)
     if quiet:

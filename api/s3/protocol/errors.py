@@ -97,6 +97,7 @@ STATUS: dict[str, int] = {
 """HTTP status by S3 code."""
 
 S3_CODES: dict[str, str] = {
+    "AccessChanged": "SlowDown",
     "BadBody": "InvalidRequest",
     "BadPartNumber": "InvalidArgument",
     "BadSetting": "InvalidRequest",
@@ -111,8 +112,10 @@ S3_CODES: dict[str, str] = {
     "Overloaded": "SlowDown",
     "RequestHeadTooLarge": "MetadataTooLarge",
     "RequestTargetTooLong": "RequestHeaderSectionTooLarge",
+    "SourceChanged": "SlowDown",
     "TooManyHeaders": "MetadataTooLarge",
     "Unauthorized": "AccessDenied",
+    "UploadChanged": "SlowDown",
     "VersionIsDeleteMarker": "InvalidRequest",
 }
 """S3 code by domain code, where they differ."""

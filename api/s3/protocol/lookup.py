@@ -51,17 +51,25 @@ async def find_version(
 async def delete_version(
     objects: Objects, request: S3Request, key: str, condition: Condition, version: Which | None
 ) -> Deleted:
-    """Delete a version of a key, or the current one (None).
-
-    If there is no object, S3 takes a condition on its time or size as fulfilled, but not If-Match (DeleteObject).
-    """
+    """Delete a version of a key, or the current one (None)."""
     try:
         return await objects.delete(request.bucket, key, condition, request.call, version=version)
     except Refused as error:
-        detail = error.detail or {}
-        if "missing" in detail and detail["condition"] != "If-Match":
-            return Deleted(None, delete_marker=False, existed=False)
-        raise no_such_key(error, key) if version is None else error from None
+        outcome = refused_delete(error, key, version)
+    if isinstance(outcome, Refused):
+        raise outcome
+    return outcome
+
+
+def refused_delete(error: Refused, key: str, version: Which | None) -> Deleted | Refused:
+    """What S3 reports for a delete that was refused.
+
+    If there is no object, S3 takes a condition on its time or size as fulfilled, but not If-Match (DeleteObject).
+    """
+    detail = error.detail or {}
+    if "missing" in detail and detail["condition"] != "If-Match":
+        return Deleted(None, delete_marker=False, existed=False)
+    return no_such_key(error, key) if version is None else error
 
 
 def s3_refusal(error: Refused, key: str) -> Refused:

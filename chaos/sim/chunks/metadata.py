@@ -17,6 +17,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Batch, Envelope, Objects
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries import AnyQuery, QueryRequest, QueryResult
@@ -95,6 +96,7 @@ class MetadataClient:
         buckets: Mapping[str, int] | None = None,
         access_revision: int = 0,
         objects: Objects = (),
+        access_subjects: Subjects = (EVERY_SUBJECT,),
     ) -> R:
         """Apply a command once per key."""
         world, state = self._world, self._state
@@ -110,6 +112,7 @@ class MetadataClient:
                 buckets=tuple((buckets or {}).items()),
                 access_revision=access_revision,
                 objects=objects,
+                access_subjects=access_subjects,
             )
         )
         arrives = self._arrival()

@@ -16,7 +16,7 @@ from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
-from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject
+from metaraft.protocol.commands.objects import Condition, DeleteObject, DeleteObjects, Deletion, PutObject
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.model import ChunkRef, Disk, Inline, Part, Parts
@@ -29,6 +29,7 @@ from metaraft.protocol.results import BucketDone, UploadDone
 
 BUCKETS = ("bucket-a", "bucket-b")
 KEYS = tuple(f"{folder}{name}" for folder in ("", "d/", "e/") for name in ("a", "b", "c", "d", "e"))
+_DELETED_WITH_OTHERS = KEYS[-3:]
 COUNTERS = ("counter-1", "counter-2")
 DISKS = tuple(bytes([number]) * 16 for number in range(1, 5))
 CHUNKS = tuple(sha256(bytes([number])).digest() for number in range(10))
@@ -143,6 +144,8 @@ class Workload:
         bucket, key = self._place()
         etag = self._etags.get((bucket, key))
         condition = Condition(if_match=(etag,)) if etag and self._random.random() < 0.3 else Condition()
+        if key in _DELETED_WITH_OTHERS:
+            return DeleteObjects(bucket, (Deletion(key, condition), None, Deletion(KEYS[0]), Deletion(key)))
         return DeleteObject(bucket, key, condition)
 
     def _upload(self) -> AnyCommand | AnyQuery:

@@ -14,18 +14,20 @@ from metaraft.protocol.base import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
-from metaraft.protocol.commands.objects import Condition, DeleteObject, PutObject
+from metaraft.protocol.commands.objects import Condition, DeleteObject, DeleteObjects, PutObject
 from metaraft.protocol.commands.steward import Touch
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.model import Assembled, Bucket, Chunk, Disk, PartHead, Parts, Replicated, Upload, Version
 from metaraft.protocol.results import (
     BucketDone,
+    DeletionDone,
     Dereferenced,
     Failed,
     GarbageChunk,
     GarbageMarked,
     ObjectDone,
+    ObjectsDeleted,
     PartDone,
     Result,
     UploadDone,
@@ -81,6 +83,9 @@ def same(one: object, other: object) -> bool:
     """Whether two results or answers are equal, refusals by kind and code."""
     if isinstance(one, Failed) and isinstance(other, Failed):
         return (one.kind, one.code) == (other.kind, other.code)
+    if isinstance(one, ObjectsDeleted) and isinstance(other, ObjectsDeleted):
+        codes = [{number: failed.code for number, failed in each.refused.items()} for each in (one, other)]
+        return (one.done, one.versioning, codes[0]) == (other.done, other.versioning, codes[1])
     return one == other
 
 
@@ -262,6 +267,19 @@ class Model:
         self.trash += self._references_of(before)
         return ObjectDone(self._revise(), self.time_ms, "", existed=True)
 
+    def delete_objects(self, command: DeleteObjects) -> Result:
+        """Single deletes in order."""
+        if command.bucket not in self.buckets:
+            return refused("NoSuchBucket")
+        deleted = ObjectsDeleted({}, {}, "off")
+        for number, one in enumerate(command.deletions):
+            match one and self.delete_object(DeleteObject(command.bucket, one.key, one.condition)):
+                case ObjectDone(revision=revision, existed=existed):
+                    deleted.done[number] = DeletionDone(revision, existed, null=True, delete_marker=False)
+                case Failed() as failed:
+                    deleted.refused[number] = failed
+        return deleted
+
     def create_upload(self, command: CreateUpload) -> Result:
         if command.bucket not in self.buckets:
             return refused("NoSuchBucket")
@@ -384,6 +402,7 @@ _COMMANDS: dict[type[Any], Callable[[Model, Any], Result]] = {
     DeleteBucket: Model.delete_bucket,
     PutObject: Model.put_object,
     DeleteObject: Model.delete_object,
+    DeleteObjects: Model.delete_objects,
     CreateUpload: Model.create_upload,
     PutPart: Model.put_part,
     CompleteUpload: Model.complete_upload,

@@ -8,7 +8,13 @@ from metaraft.protocol.base import Command
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, Which
-from metaraft.protocol.results import ObjectDone
+from metaraft.protocol.results import ObjectDone, ObjectsDeleted
+
+DELETIONS_MAX = 250
+"""Deletions in one command, which bounds the time to apply it (chosen)."""
+
+type ObjectAccess = tuple[str, Acl | None, dict[str, str]] | None
+"""The properties of a version that authorization can depend on: owner, ACL and tags. None: there is no such version."""
 
 
 class Condition(msgspec.Struct, frozen=True, array_like=True):
@@ -116,6 +122,36 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
         return (self.key,)
 
 
+class Deletion(msgspec.Struct, frozen=True, array_like=True):
+    """One deletion of `DeleteObjects`. With `checks_access`, its authorization depended on the version to delete, and
+    `access` is what that version had."""
+
+    key: str
+    condition: Condition = Condition()
+    which: Which | None = None
+    checks_access: bool = False
+    access: ObjectAccess = None
+
+
+class DeleteObjects(Command[ObjectsDeleted], frozen=True, tag="delete_objects"):
+    """Apply up to `DELETIONS_MAX` deletions in order, each like a `DeleteObject` with a result of its own.
+
+    None stands for a deletion that the client leaves out, so that the numbers of the others are equal in each attempt.
+    A deletion whose `access` has changed is left out too, and so are the later deletions of its key. Refused:
+    NoSuchBucket, BadCommand.
+    """
+
+    bucket: str
+    deletions: tuple[Deletion | None, ...]
+    owner: str = ""
+
+    level_min, heavy, grows = 3, True, False
+
+    @property
+    def changed_keys(self) -> tuple[str, ...]:
+        return tuple(deletion.key for deletion in self.deletions if deletion is not None)
+
+
 class SetTags(Command[ObjectDone], frozen=True, tag="set_tags"):
     """Replace the tags of the current version, or of the version `which`. The result describes that version, which
     keeps its revision. Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, VersionIsDeleteMarker."""
@@ -144,4 +180,4 @@ class SetAcl(Command[ObjectDone], frozen=True, tag="set_acl"):
         return bool(self.acl)
 
 
-type ObjectCommand = PutObject | CopyObject | DeleteObject | SetTags | SetAcl
+type ObjectCommand = PutObject | CopyObject | DeleteObject | DeleteObjects | SetTags | SetAcl

@@ -4,12 +4,13 @@
 in one read all rules of the requester or of the bucket.
 
 `access_revision` in a result is the access revision at which the rules were read. 0 means unknown: the rules must not
-be cached then.
+be cached then. `subjects` names all that the rules were read from (`metaraft.protocol.iam.changes`).
 """
 
 import msgspec
 
 from metaraft.protocol.base import Query
+from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.iam.model import AccessKey, Entity, EntityKind, Group, InstanceProfile, ManagedPolicy, Role, User
 
 # ---- results
@@ -35,6 +36,7 @@ class IdentityFound(msgspec.Struct, frozen=True, tag="identity_found"):
     policies: tuple[AppliedPolicy, ...]
     boundary: AppliedPolicy | None
     access_revision: int
+    subjects: Subjects = (EVERY_SUBJECT,)
 
 
 class RoleIdentityFound(msgspec.Struct, frozen=True, tag="role_identity_found"):
@@ -44,6 +46,7 @@ class RoleIdentityFound(msgspec.Struct, frozen=True, tag="role_identity_found"):
     policies: tuple[AppliedPolicy, ...]
     boundary: AppliedPolicy | None
     access_revision: int
+    subjects: Subjects = (EVERY_SUBJECT,)
 
 
 class EntityFound(msgspec.Struct, frozen=True, tag="entity_found"):

@@ -19,7 +19,8 @@ type QueryResult = BucketResult | ObjectResult | UploadResult | ChunkResult | Us
 
 
 class QueryRequest(msgspec.Struct, frozen=True, array_like=True):
-    """A query as it is sent to a member."""
+    """A query as it is sent to a member. `access_revision` is the highest one that the client knows, or 0."""
 
     space: int
     query: AnyQuery
+    access_revision: int = 0

@@ -110,13 +110,13 @@ async def test_requests_have_the_keys_of_earlier_releases(
             )
         keys, upload, apply = [], "", meta.apply
 
-        def recording(command, key, *more):
+        def recording(command, key, **more):
             nonlocal upload
             if key is not None:
                 keys.append(key.hex())
             if not isinstance(command, CreateUpload):
-                return apply(command, key, *more)
-            done = apply(msgspec.structs.replace(command, nonce=bytes(8)), key, *more)  # keys cover the upload's id
+                return apply(command, key, **more)
+            done = apply(msgspec.structs.replace(command, nonce=bytes(8)), key, **more)  # keys cover the upload's id
             upload = done.upload.upload_id.hex()
             return done
 

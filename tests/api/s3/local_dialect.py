@@ -26,6 +26,7 @@ from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol.long_responses import LongResponses
 from cluster.limits import Limits
 from metaraft.protocol.client import AccessMetadata
+from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import access_over
 from tests.api.local_operations import LIMITS, LocalOperations, running_operations
 from tests.api.s3.dialect_client import ROOT, FixedPrincipal, NoPosts
@@ -173,9 +174,11 @@ class Pieces:
 
 
 @asynccontextmanager
-async def running_dialect(root: Path, *, limits: Limits = LIMITS, disks: bool = True) -> AsyncGenerator[LocalDialect]:
+async def running_dialect(
+    root: Path, *, limits: Limits = LIMITS, disks: bool = True, level: int = LEVEL
+) -> AsyncGenerator[LocalDialect]:
     """The dialect over three daemons in a folder. Without `disks` none runs, so only small objects can be stored."""
-    async with running_operations(root, limits=limits, up=disks) as do, trio.open_nursery() as nursery:
+    async with running_operations(root, limits=limits, up=disks, level=level) as do, trio.open_nursery() as nursery:
         answers = LongResponses("host-1")
         await nursery.start(answers.run)
         yield LocalDialect(do, limits, answers)

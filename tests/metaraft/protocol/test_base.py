@@ -17,6 +17,7 @@ SetBucketSetting      1  light  sometimes  all
 PutObject             1  light  always     one
 CopyObject            1  heavy  always     all
 DeleteObject          1  light  never      one
+DeleteObjects         3  heavy  never      listed
 SetTags               1  light  always     all
 SetAcl                2  light  sometimes  all
 CreateUpload          1  light  always     all
@@ -75,6 +76,13 @@ GROWS_IF = {
     "SetMembership": lambda command: command.member,
 }
 
+CHANGED_KEYS = {
+    "none": lambda _: (),
+    "one": lambda command: (command.key,),
+    "listed": lambda command: tuple(deletion.key for deletion in command.deletions if deletion),
+    "all": lambda _: None,
+}
+
 ROWS = {name: rest for name, *rest in map(str.split, DECLARED.strip().splitlines())}
 COMMANDS = {kind.__name__: kind for kind in structs_in(AnyCommand) if issubclass(kind, Command)}
 
@@ -91,7 +99,7 @@ def test_a_command_declares_what_the_table_says(name: str) -> None:
     for command in commands:
         assert (command.level_min, command.heavy) == (int(level), weight == "heavy")
         assert command.grows is (GROWS_IF[name](command) if grows == "sometimes" else grows == "always")
-        assert command.changed_keys == ((command.key,) if keys == "one" else {"none": (), "all": None}[keys])
+        assert command.changed_keys == CHANGED_KEYS[keys](command)
     assert len({command.grows for command in commands}) == (2 if grows == "sometimes" else 1)
 
 

@@ -378,5 +378,34 @@ def test_the_highest_access_revision_of_all_reads_is_kept() -> None:
         read = Read(members, ListBuckets(), deadline=9.0)
         assert isinstance(read.next(1.0), Send)
         assert read.answered(body, 1.0) == BucketsFound((), False)
-        kept.append(members.access_revision)
+        kept.append(members.access_changes.revision)
     assert kept == [0, 7, 7, 8]
+
+
+def test_reads_tell_the_client_which_rules_have_changed() -> None:
+    members = Members((1,), Random(1))
+    members.changed(1, True)
+    for known, revision, changed in ((0, 5, ()), (5, 7, (60, 70)), (7, 6, (60,)), (7, 8, (60, 70, 80))):
+        read = Read(members, ListBuckets(), deadline=9.0)
+        assert msgspec.msgpack.decode(read.next(1.0).body)[2] == known
+        answer = msgspec.Raw(encode(BucketsFound((), False)))
+        read.answered(encode(ReadResponse(NOW_MS, answer, revision, changed)), 1.0)
+    changes = members.access_changes
+    assert changes.subjects == (60, 70, 80)
+    assert [changes.leave_valid((70,), since) for since in (5, 6, 7, 8)] == [False, False, True, True]
+    assert [changes.leave_valid((1,), since) for since in (4, 5)] == [False, True]
+    assert not changes.extended(10, (100,)).leave_valid((1,), 8)  # a step is unknown
+
+
+@pytest.mark.parametrize(("answered_at", "code"), [(1.0, "NoQuorum"), (8.5, "Overloaded")])
+def test_a_call_out_of_time_reports_no_quorum_only_if_no_leader_answers_others(answered_at: float, code: str) -> None:
+    members = Members((1,), Random(1))
+    members.changed(1, True)
+    late, other = (Read(members, ListBuckets(), deadline=9.0) for _ in range(2))
+    late.next(1.0)
+    other.next(answered_at)
+    other.answered(encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))))), answered_at)
+    late.failed(Unavailable("DeadlineExceeded", "no response"))
+    with pytest.raises(Unavailable) as raised:
+        late.next(9.0)
+    assert raised.value.code == code

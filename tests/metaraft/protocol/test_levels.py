@@ -118,6 +118,8 @@ FIELDS_OF_2 = {
 }
 
 FIELDS_OF_3 = {
+    "DeleteObjects": ["bucket", "deletions", "owner"],
+    "Deletion": ["key", "condition", "which", "checks_access", "access"],
     "RepairProgress": ["crowded"],
     "CreateBucket": ["settings"],
     "CreateUpload": ["initiator"],

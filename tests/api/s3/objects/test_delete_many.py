@@ -1,5 +1,6 @@
 """DeleteObjects: many keys and versions, each with its own outcome."""
 
+import json
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -7,13 +8,18 @@ import pytest
 import trio
 import trio.testing
 
-from api.access.principal import Principal
+from api.access.call import STEPS_S_MAX
+from api.access.principal import ANONYMOUS, Principal
 from api.s3.protocol import xml
+from cluster.errors import OutcomeUnknown, Unavailable
 from metaraft.protocol.base import Command, Query
-from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.buckets import SetBucketSetting
+from metaraft.protocol.commands.objects import DeleteObject, DeleteObjects, SetTags
+from metaraft.protocol.iam.model import BUCKET_POLICY
 from tests.api.s3.dialect_client import ALICE, BOB, ROOT
 from tests.api.s3.local_dialect import LocalDialect, crc32, md5, running_dialect
 from tests.http_response import HttpResponse
+from tests.metaraft.metadata import put
 
 
 def entry(key: str, **more: str) -> str:
@@ -26,8 +32,11 @@ def document(entries: Iterable[str], *, quiet: str = "") -> str:
     return f'<Delete xmlns="{xml.NAMESPACE}">{mode}{"".join(entries)}</Delete>'
 
 
-async def delete(s3: LocalDialect, body: str, bucket: str = "bucket", by: Principal = ROOT) -> HttpResponse:
-    return await s3.call("POST", f"/{bucket}?delete", body, {"content-md5": md5(body.encode())}, by=by)
+async def delete(
+    s3: LocalDialect, body: str, bucket: str = "bucket", by: Principal = ROOT, *, invocation: str = ""
+) -> HttpResponse:
+    headers = {"content-md5": md5(body.encode()), "amz-sdk-invocation-id": invocation}
+    return await s3.call("POST", f"/{bucket}?delete", body, headers, by=by)
 
 
 async def test_all_keys_are_reported_as_deleted_even_missing_ones(tmp_path: Path) -> None:
@@ -88,8 +97,8 @@ async def test_a_duplicate_entry_is_deleted_once(tmp_path: Path) -> None:
         assert (markers[0], len(set(markers))) == (markers[2], 2)
 
 
-async def test_entries_of_one_key_are_deleted_in_order(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
+async def test_single_commits_delete_the_entries_of_one_key_in_order(tmp_path: Path) -> None:
+    async with running_dialect(tmp_path, disks=False, level=2) as s3:
         await s3.versioning()
         first = (await s3.put("key", "1")).headers["x-amz-version-id"]
         second = (await s3.put("key", "2")).headers["x-amz-version-id"]
@@ -105,8 +114,9 @@ async def test_entries_of_one_key_are_deleted_in_order(tmp_path: Path) -> None:
         assert revisions == [int(second, 16), None, int(first, 16)]
 
 
-async def test_each_entry_can_have_conditions(tmp_path: Path) -> None:
-    async with running_dialect(tmp_path, disks=False) as s3:
+@pytest.mark.parametrize("level", [2, 3])
+async def test_each_entry_can_have_conditions(tmp_path: Path, level: int) -> None:
+    async with running_dialect(tmp_path, disks=False, level=level) as s3:
         etag = (await s3.put("a", "a")).headers["etag"]
         for key in ("b", "c", "d"):
             await s3.put(key, key)
@@ -144,9 +154,9 @@ async def test_a_condition_can_have_a_time_in_iso_8601_or_an_http_date(tmp_path:
         assert found.texts("Deleted") == ["a", "b"]
 
 
-async def test_a_request_deletes_1000_keys_with_limited_concurrency(tmp_path: Path) -> None:
+async def test_single_commits_delete_1000_keys_with_limited_concurrency(tmp_path: Path) -> None:
     keys = [f"key-{number}&<" for number in range(1000)]
-    async with running_dialect(tmp_path, disks=False) as s3:
+    async with running_dialect(tmp_path, disks=False, level=2) as s3:
         await s3.put("key-7%26%3C", "x")
         running = most = 0
 
@@ -231,3 +241,123 @@ async def test_a_caller_without_permission_deletes_nothing(tmp_path: Path) -> No
         assert (await delete(s3, document([entry("key")]), "alice", ALICE)).texts("Deleted") == ["key"]
         missing = await delete(s3, document([entry("key")]), "missing")
         assert (missing.status, missing.code) == (404, "NoSuchBucket")
+
+
+# ---- commits
+
+
+def deletes(s3: LocalDialect) -> list[type]:
+    return [type(command) for command in s3.do.meta.commits if isinstance(command, DeleteObject | DeleteObjects)]
+
+
+async def versions_left(s3: LocalDialect) -> tuple[list[str], list[str]]:
+    """The keys of all versions, and of all delete markers."""
+    listed = await s3.call("GET", "/bucket?versions")
+    return listed.texts("Version"), listed.texts("DeleteMarker")
+
+
+def allow_anybody(resource: str, **more: object) -> SetBucketSetting:
+    statement = {"Effect": "Allow", "Principal": "*", "Action": "s3:Delete*", "Resource": f"arn:aws:s3:::{resource}"}
+    text = json.dumps({"Version": "2012-10-17", "Statement": [statement | more]})
+    return SetBucketSetting("bucket", BUCKET_POLICY, text.encode())
+
+
+@pytest.mark.parametrize("keys", [1, 1000])
+async def test_1000_versions_take_four_commits(tmp_path: Path, keys: int) -> None:
+    async with running_dialect(tmp_path, disks=False) as s3:
+        await s3.versioning()
+        names = [f"key-{number % keys}" for number in range(1000)]
+        ids = [f"{s3.do.meta.state.do(put(name, bucket='bucket')).revision:016x}" for name in names]
+        found = await delete(s3, document(entry(name, VersionId=one) for name, one in zip(names, ids, strict=True)))
+        assert found.texts("Deleted", "VersionId") == ids
+        assert deletes(s3) == [DeleteObjects] * 4
+        assert await versions_left(s3) == ([], [])
+
+
+async def test_a_command_deletes_the_entries_of_one_key_in_order(tmp_path: Path) -> None:
+    async with running_dialect(tmp_path, disks=False) as s3:
+        await s3.versioning()
+        first, second = (await s3.put("key", "1")).headers, (await s3.put("key", "2")).headers
+        entries = [entry("key", VersionId=second["x-amz-version-id"]), entry("key", ETag=first["etag"])]
+        assert (await delete(s3, document(entries))).texts("Deleted") == ["key", "key"]
+        assert await versions_left(s3) == (["key"], ["key"])
+
+
+@pytest.mark.parametrize("level", [2, 3])
+@pytest.mark.parametrize("error", [Unavailable("Overloaded", "busy"), OutcomeUnknown("OutcomeUnknown", "lost")])
+async def test_a_transient_error_fails_the_request_and_its_retry_deletes_each_entry_once(
+    tmp_path: Path, level: int, error: Exception
+) -> None:
+    keys = [f"key-{number:03}" for number in range(300)]
+    async with running_dialect(tmp_path, disks=False, level=level) as s3:
+        await s3.versioning()
+
+        async def fail_at_the_end(command: Command | Query) -> None:
+            if isinstance(command, DeleteObject | DeleteObjects) and "key-290" in command.changed_keys:
+                raise error
+
+        setattr(s3.do.meta, "after" if isinstance(error, OutcomeUnknown) else "before", fail_at_the_end)
+        failed = await delete(s3, document(map(entry, keys)), invocation="once")
+        assert (failed.status, failed.code) == (503, "SlowDown" if isinstance(error, Unavailable) else "OutcomeUnknown")
+        s3.do.meta.before = s3.do.meta.after = None
+        assert (await delete(s3, document(map(entry, keys)), invocation="once")).texts("Deleted") == keys
+        assert await versions_left(s3) == ([], keys)
+
+
+async def test_a_retry_under_other_rules_deletes_no_entry_twice(tmp_path: Path) -> None:
+    body = document([entry("a"), entry("b")])
+    async with running_dialect(tmp_path, disks=False) as s3:
+        await s3.versioning()
+        s3.do.meta.state.do(allow_anybody("bucket/b"))
+        first = await delete(s3, body, by=ANONYMOUS, invocation="once")
+        assert (first.texts("Error", "Code"), first.texts("Deleted")) == (["AccessDenied"], ["b"])
+        s3.do.meta.state.do(allow_anybody("bucket/*"))
+        assert (await delete(s3, body, by=ANONYMOUS, invocation="once")).texts("Deleted") == ["a", "b"]
+        assert await versions_left(s3) == ([], ["a", "b"])
+
+
+@pytest.mark.parametrize("revoked", ["by the policy", "by a tag"])
+async def test_a_right_that_is_revoked_before_the_commit_refuses_only_its_entry(tmp_path: Path, revoked: str) -> None:
+    old = {"StringEquals": {"s3:ExistingObjectTag/age": "old"}}
+    async with running_dialect(tmp_path, disks=False) as s3:
+        for key in ("a", "b"):
+            await s3.put(key, key, {"x-amz-tagging": "age=old"})
+        meta = s3.do.meta
+        meta.state.do(allow_anybody("bucket/*", Condition=old))
+
+        async def revoke(command: Command | Query) -> None:
+            if isinstance(command, DeleteObjects):
+                meta.state.do(SetTags("bucket", "a", {}) if revoked == "by a tag" else allow_anybody("bucket/b"))
+
+        meta.before = revoke
+        found = await delete(s3, document([entry("a"), entry("b")]), by=ANONYMOUS)
+        assert (found.texts("Error"), found.texts("Error", "Code")) == (["a"], ["AccessDenied"])
+        assert await versions_left(s3) == (["a"], [])
+        assert DeleteObject not in deletes(s3)
+
+
+async def test_entries_that_are_too_large_for_one_command_are_deleted_one_by_one(tmp_path: Path) -> None:
+    async with running_dialect(tmp_path, disks=False) as s3:
+        etag = (await s3.put("key-0", "a")).headers["etag"]
+        tags = ", ".join([etag] * 100)
+        found = await delete(s3, document(entry(f"key-{number}", ETag=tags) for number in range(250)))
+        assert (found.texts("Deleted"), set(found.texts("Error", "Code"))) == (["key-0"], {"NoSuchKey"})
+        assert deletes(s3) == [DeleteObjects, *[DeleteObject] * 250]
+
+
+@pytest.mark.parametrize(("commit_s", "code"), [(STEPS_S_MAX / 20, ""), (STEPS_S_MAX / 5, "SlowDown")])
+async def test_slow_single_commits_outlast_the_deadline_up_to_a_limit(
+    tmp_path: Path, mock_clock: trio.testing.MockClock, commit_s: float, code: str
+) -> None:
+    mock_clock.rate = 1
+    async with running_dialect(tmp_path, disks=False, level=2) as s3:
+        meta, commit = s3.do.meta, s3.do.meta.commit
+
+        async def slow(command: Command, *, deadline: float, **options: object) -> object:
+            assert deadline > trio.current_time()
+            mock_clock.jump(commit_s)
+            return await commit(command, deadline=deadline, **options)
+
+        meta.commit = slow
+        found = await delete(s3, document(entry("key", Size=str(size)) for size in range(15)))
+        assert (found.code or "") == code

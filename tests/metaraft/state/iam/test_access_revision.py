@@ -7,6 +7,7 @@ from metaraft.protocol.base import Command
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetVersioning
 from metaraft.protocol.commands.objects import SetAcl, SetTags
 from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.protocol.iam.changes import bucket_subject, user_subject
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AddUser,
@@ -35,7 +36,8 @@ from metaraft.protocol.queries.buckets import BucketAccessFound, GetBucketAccess
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.results import Failed
 from metaraft.query.dispatch import run_query
-from metaraft.rows.schema import STATE_KEY
+from metaraft.rows.lookups import access_changes
+from metaraft.rows.schema import ACCESS_CHANGES_KEY, STATE_KEY
 from tests.metaraft.metadata import COPIES, Metadata, put, with_bucket
 from tests.metaraft.state.iam.entities import ACCOUNT, entity, policy, with_account
 
@@ -85,15 +87,17 @@ def prepared() -> Metadata:
     ],
     ids=lambda command: type(command).__name__,
 )
-def test_a_change_of_access_raises_it_once_and_a_refused_command_does_not(command: Command) -> None:
+def test_a_change_of_access_raises_it_once_for_each_subject_and_a_refused_command_does_not(command: Command) -> None:
     metadata = prepared()
     metadata.do(CreateBucket("empty", "owner", COPIES))
     before = revision(metadata)
     assert not isinstance(metadata.do(command), Failed)
-    assert revision(metadata) == before + 1
+    after = before + (2 if isinstance(command, AddUser) else 1)  # a user and a key
+    assert revision(metadata) == after
+    assert len(access_changes(metadata.rows).after(before)) == after - before
     metadata.do(RemoveUser("nobody"))
     metadata.restart()
-    assert revision(metadata) == before + 1
+    assert revision(metadata) == after
 
 
 @pytest.mark.parametrize(
@@ -131,6 +135,24 @@ def test_it_is_unknown_at_level_1_whose_rows_keep_their_format() -> None:
     assert revision(metadata) == 1
     metadata.do(RaiseLevel(2))
     assert revision(metadata) == 1
+
+
+def test_level_2_stores_no_subjects() -> None:
+    metadata = with_bucket(Metadata(level=2))
+    before = revision(metadata)
+    metadata.do(ANN)
+    assert (revision(metadata), metadata.rows.get(ACCESS_CHANGES_KEY)) == (before + 1, None)
+
+
+def test_a_read_returns_the_changes_that_its_client_does_not_know() -> None:
+    metadata = prepared()
+    known = revision(metadata)
+    metadata.do(CreateBucket("new", "owner", COPIES))
+    metadata.do(RemoveUser("ben"))
+    changes = (bucket_subject("new"), user_subject("ben"))
+    for since, expected in ((0, ()), (known, changes), (known + 1, changes[1:]), (known + 2, ())):
+        request = msgspec.msgpack.encode(QueryRequest(1, GetSpace(), since))
+        assert run_query(metadata.rows, request, 10).access_changes == expected
 
 
 def test_one_read_has_all_that_a_bucket_says_about_access() -> None:

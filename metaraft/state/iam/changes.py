@@ -1,0 +1,62 @@
+"""The subjects whose access rules a command changes. Pure. `metaraft.protocol.iam.changes` says what each covers.
+
+A command that links two entities also changes counts and lists of the other one, such as the members of a group. No
+decision reads those, so they belong to no subject. A decision that finds an access key also rests on the key's user, so
+the removal or renaming of a user need not name its keys.
+"""
+
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
+from metaraft.protocol.iam import commands as access
+from metaraft.protocol.iam.changes import Subjects, bucket_subject, entity_subject, key_subject, user_subject
+from metaraft.protocol.iam.model import AccessKey, Entity
+from metaraft.rows.access import entity_of
+
+
+def changed_subjects(command: AnyCommand) -> Subjects:
+    """The subjects of a command that has raised the access revision. Without any, it voids all decisions."""
+    match command:
+        case CreateBucket(name=name) | DeleteBucket(name=name) | SetBucketSetting(bucket=name):
+            return (bucket_subject(name),)
+        case access.AddUser(user=user, key=key):
+            return user_subject(user.name), key_subject(key.access_key)
+        case access.RemoveUser(name=name) | access.SetMembership(user=name):
+            return (user_subject(name),)
+        case (
+            access.AddAccessKey(key=AccessKey(access_key=name))
+            | access.RemoveAccessKey(access_key=name)
+            | access.ChangeAccessKey(access_key=name)
+        ):
+            return (key_subject(name),)
+        case _:
+            return tuple(map(entity_subject, _changed_entities(command)))
+
+
+def _changed_entities(command: AnyCommand) -> tuple[Entity, ...]:
+    match command:
+        case (
+            access.CreateUser(user=new)
+            | access.CreateGroup(group=new)
+            | access.CreateRole(role=new)
+            | access.CreatePolicy(policy=new)
+            | access.CreateProfile(profile=new)
+        ):
+            return (entity_of(new),)
+        case access.RenameEntity(entity=entity, name=str(name)):
+            return entity, Entity(entity.kind, entity.account, name)
+        case (
+            access.RenameEntity(entity=entity)
+            | access.DeleteEntity(entity=entity)
+            | access.TagEntity(entity=entity)
+            | access.SetInlinePolicy(entity=entity)
+            | access.AttachPolicy(entity=entity)
+            | access.SetBoundary(entity=entity)
+            | access.SetProfileRole(profile=entity)
+            | access.CreatePolicyVersion(policy=entity)
+            | access.ChangePolicyVersion(policy=entity)
+        ):
+            return (entity,)
+        case access.ChangeRole(account=account, name=name):
+            return (Entity("role", account, name),)
+        case _:
+            return ()
