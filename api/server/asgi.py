@@ -161,6 +161,7 @@ class ObjectPort:
         request_id = next(self._ids)
         exchange = _Exchange(scope, send, request_id, self._counters)
         request: Request | None = None
+        span = None if self._spans is None else self._spans.begin(request_id, scope["method"], scope["headers"])
         self.in_flight += 1
         try:
             if self.in_flight - self._stalled() > (most := self.requests_max()):
@@ -197,16 +198,9 @@ class ObjectPort:
                     client=request.client if request is not None else peer[0] if peer else "",
                     user="" if request is None else request.notes.user,
                 )
-            if self._spans is not None:
+            if self._spans is not None and span is not None:
                 operation = "" if request is None else request.notes.operation
-                self._spans.root(
-                    operation or scope["method"],
-                    request_id,
-                    seconds,
-                    scope["method"],
-                    exchange.status,
-                    exchange.code,
-                )
+                self._spans.end(span, request_id, operation, exchange.status, exchange.code)
             if request is not None:
                 self._audit(request, exchange.status, exchange.code)
 

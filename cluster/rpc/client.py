@@ -31,6 +31,7 @@ from cluster.rpc.frames import (
 from cluster.rpc.handshake import connect, connection_lost
 from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.streams import Connection
+from cluster.rpc.trace_context import with_context
 
 _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32
@@ -167,6 +168,7 @@ class _Session:
     def __init__(self, connection: Connection, peer: str, limits: Limits, timings: Timings) -> None:
         self.peer = peer
         self.limits = limits
+        self.trace_contexts = connection.trace_contexts
         self.queue = SendQueue(connection, limits.rpc_send_queue_bytes_max, timings.transfer_idle_s)
         connection.limit_record_time(timings.transfer_idle_s)
         self.calls: dict[int, _Call] = {}
@@ -261,7 +263,7 @@ class _Call:
         self._request_id = request_id = session.next_id()
         self.task = trio.lowlevel.current_task()
         frame = encode(Kind.REQUEST, method, request_id, body, remaining_ms=ms, trace=trace, space=space)
-        self._ticket = session.queue.put(frame)
+        self._ticket = session.queue.put(with_context(frame, trace) if session.trace_contexts else frame)
         session.calls[request_id] = self
         session.watch(self.deadline)
         if others:

@@ -32,7 +32,7 @@ type Mode = Literal["mux", "transfer"]
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
     """Body of a HELLO frame, in both directions. `expects` is the name that the peer should have; `role` is empty in
-    earlier versions."""
+    earlier versions. `trace_contexts`: the node accepts the messages of `cluster.rpc.trace_context`."""
 
     cluster_id: str
     service: str
@@ -42,6 +42,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     protocol_min: int = PROTOCOL_VERSION
     protocol_max: int = PROTOCOL_VERSION
     role: str = ""
+    trace_contexts: bool = False
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -101,6 +102,7 @@ async def client_handshake(connection: Connection, service: str, mode: Mode, pee
         raise Unavailable("NotConnected", f"{peer} did not complete the handshake: {error}") from error
     if theirs.name != peer or theirs.cluster_id != me.cluster_id:
         raise Refused("WrongName", f"dialled {peer} of {me.cluster_id}, reached {theirs.name} of {theirs.cluster_id}")
+    connection.trace_contexts = theirs.trace_contexts
 
 
 async def server_handshake(connection: Connection, service: str, me: NodeIdentity) -> Hello | None:
@@ -120,7 +122,7 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
     if refused is not None:
         await send_refusal(connection, refused)
         return None
-    mine = Hello(me.cluster_id, service, hello.mode, me.name, hello.name, role=me.role)
+    mine = Hello(me.cluster_id, service, hello.mode, me.name, hello.name, role=me.role, trace_contexts=True)
     await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
     if connection.certificate is None:
         return hello

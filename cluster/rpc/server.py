@@ -18,6 +18,7 @@ from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, U
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
 from cluster.log import get_logger
+from cluster.rpc import trace_context
 from cluster.rpc.client import Channel
 from cluster.rpc.frames import (
     HEADER_BYTES,
@@ -57,11 +58,12 @@ class Peer:
 
 
 class Request:
-    """What a handler gets. `deadline` is on trio's clock."""
+    """What a handler gets. `deadline` is on trio's clock. `context` is the id of its trace if it is sampled."""
 
-    __slots__ = ("_trace", "body", "deadline", "method", "peer", "space")
+    __slots__ = ("_trace", "body", "context", "deadline", "method", "peer", "space")
 
-    def __init__(self, frame: Frame, deadline: float, peer: Peer) -> None:
+    def __init__(self, frame: Frame, deadline: float, peer: Peer, context: bytes = b"") -> None:
+        self.context = context
         self.method = frame.method
         self.body = frame.body
         self.deadline = deadline
@@ -95,8 +97,8 @@ class Reply:
         self._session = session
         self._request_id = request_id
         self._given = False
-        self.on_given: Callable[[str], None] | None = None
-        """Called with the code of the error, or an empty text."""
+        self.on_given: Callable[[TrilithError | None], None] | None = None
+        """Called with the error, or None."""
 
     @property
     def wanted(self) -> bool:
@@ -105,17 +107,17 @@ class Reply:
 
     def ok(self, body: bytes) -> None:
         """Respond."""
-        self._give(Kind.RESPONSE, body, "")
+        self._give(Kind.RESPONSE, body, None)
 
     def error(self, error: TrilithError) -> None:
         """Respond with an error."""
-        self._give(Kind.ERROR, encode_error(error), error.code)
+        self._give(Kind.ERROR, encode_error(error), error)
 
-    def _give(self, kind: Kind, body: bytes, code: str) -> None:
+    def _give(self, kind: Kind, body: bytes, error: TrilithError | None) -> None:
         assert not self._given, "a request gets one response"
         self._given = True
         if self.on_given is not None:
-            self.on_given(code)
+            self.on_given(error)
         session, request_id = self._session, self._request_id
         if session.replies.get(request_id) is self:
             del session.replies[request_id]
@@ -212,7 +214,7 @@ class _Server:
                 frame = await stream.receive_request()
                 if frame is None:
                     return
-                request = Request(frame, deadline_at(frame.remaining_ms, trio.current_time()), peer)
+                request = Request(frame, deadline_at(frame.remaining_ms, trio.current_time()), peer, stream.context)
                 stream.deadline = request.deadline
                 await self._transfer(request, stream)
         except TrilithError as error:
@@ -252,6 +254,7 @@ class _Session:
         self._in_flight_max = server.limits.rpc_requests_in_flight_max
         self._connection = connection
         self._peer = peer
+        self._context = b""
         self._queue = SendQueue(connection, server.limits.rpc_send_queue_bytes_max, server.timings.transfer_idle_s)
         connection.limit_record_time(server.timings.transfer_idle_s)
         self._reading = False
@@ -321,7 +324,8 @@ class _Session:
         if kind == Kind.REQUEST:
             if request_id in self.replies or request_id in self._tasks:
                 raise FrameError(f"request id {request_id} is in flight already")
-            request = Request(frame, deadline_at(frame.remaining_ms, now), self._peer)
+            request = Request(frame, deadline_at(frame.remaining_ms, now), self._peer, self._context)
+            self._context = b""
             refused = self._refusal(frame)
             if refused is not None:
                 self.respond(Kind.ERROR, request_id, encode_error(refused))
@@ -331,6 +335,8 @@ class _Session:
                 scope = trio.CancelScope(deadline=request.deadline)
                 self._tasks[request_id] = scope
                 nursery.start_soon(self._run_handler, request, request_id, scope)
+        elif kind == Kind.ONE_WAY and method == trace_context.METHOD:
+            self._context = frame.body
         elif kind == Kind.ONE_WAY:
             if (one_way := self._service.one_way.get(method)) is None:
                 raise FrameError(f"{self._service.name} has no message {method}")

@@ -34,6 +34,9 @@ class Connection:
     certificate: bytes | None = None
     """The peer's verified certificate (DER), if the connection uses TLS."""
 
+    trace_contexts = False
+    """Whether the server accepts the messages of `cluster.rpc.trace_context`."""
+
     def __init__(self, sock: socket.socket) -> None:
         sock.setblocking(False)
         self.socket = sock

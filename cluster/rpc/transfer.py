@@ -19,6 +19,7 @@ from cluster.config import Address
 from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import KIB, Limits, Timings
+from cluster.rpc import trace_context
 from cluster.rpc.frames import (
     HEADER_BYTES,
     Frame,
@@ -53,6 +54,8 @@ class TransferStream:
         """Of the current exchange, on trio's clock; also bounds each read and write."""
         self.failure: TrilithError | None = None
         """The peer's ERROR frame in this exchange."""
+        self.context = b""
+        """Server: the trace id that came before the request of this exchange."""
         self._connection = connection
         connection.allow_closed_window()  # a disk may stall for seconds; `transfer_idle_s` is the bound
         self._limits = limits
@@ -84,6 +87,8 @@ class TransferStream:
             raise self._stall_error()
         ms, trace = remaining_ms(remaining_s), trace_bytes(trace_id)
         frame = encode(Kind.REQUEST, method, self._exchange, body, remaining_ms=ms, trace=trace, space=space)
+        if self._connection.trace_contexts:
+            frame = trace_context.with_context(frame, trace)
         await self._send(frame, *self._piece(raw))
 
     async def send_raw(self, data: Buffer) -> None:
@@ -165,12 +170,16 @@ class TransferStream:
         Data that the client still sends for an exchange that ended with an error is read and dropped.
         """
         self._begin(inf)
+        self.context = b""
         while True:
             header = await self._first_header()
             if header is None:
                 return None
             if header.kind == Kind.DATA:
                 await self._drop(header.body_bytes)
+                continue
+            if header.kind == Kind.ONE_WAY and header.method == trace_context.METHOD:
+                self.context = await self._body(header)
                 continue
             if header.kind != Kind.REQUEST:
                 raise self._connection_error(FrameError(f"a frame of kind {header.kind} where a request belongs"))

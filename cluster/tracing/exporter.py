@@ -1,26 +1,27 @@
 """Exports spans by OpenTelemetry's SDK; imported only if there is a collector (`cluster.tracing.spans`).
 
-A span is created only after its work has ended, so no context is passed through the program. The trace id is the
-request id repeated twice, and the root span's id is the request id. So every process can compute both ids.
+The id of a request's own span is the request id, which every process knows. A request with a `traceparent` header joins
+that trace (W3C Trace Context). For any other request, the trace id is the request id repeated twice.
 """
 
 import atexit
 import random
 import threading
 import time
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import requests
 from opentelemetry.context import Context
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
-from opentelemetry.sdk.resources import Resource
+from opentelemetry.sdk.resources import OTELResourceDetector, Resource
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.id_generator import IdGenerator
-from opentelemetry.sdk.trace.sampling import TraceIdRatioBased
+from opentelemetry.sdk.trace.sampling import ParentBasedTraceIdRatio
 from opentelemetry.trace import (
     NonRecordingSpan,
+    Span,
     SpanContext,
     SpanKind,
     Status,
@@ -28,11 +29,16 @@ from opentelemetry.trace import (
     TraceFlags,
     set_span_in_context,
 )
+from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 
 from cluster.outside_tls import outside_context
+from cluster.rpc.trace_context import SAMPLED
 
 FLUSH_S = 1.0
 """How long the end of a process may wait for the collector (chosen)."""
+
+_PROPAGATOR = TraceContextTextMapPropagator()
+_HEADERS = (b"traceparent", b"tracestate")
 
 
 class _Ids(IdGenerator):
@@ -74,12 +80,14 @@ def trace_of(request: int) -> int:
 class SpanExporter:
     """Sends spans in a background thread. Spans are dropped while the thread's queue is full."""
 
-    def __init__(self, names: Mapping[str, str], ratio: float) -> None:
-        """`names` describe this process; `ratio` is the share of requests that are traced."""
+    def __init__(self, names: Mapping[str, str], ratio: float | None, *, joins: bool) -> None:
+        """`names` describe this process, unless the environment sets them. `ratio` is the share of the requests without
+        a parent that are traced; None leaves the choice to OTEL_TRACES_SAMPLER. `joins`: `traceparent` counts."""
         self._ids = _Ids()
+        self._joins = joins
         provider = TracerProvider(
-            sampler=TraceIdRatioBased(ratio),
-            resource=Resource.create(dict(names)),
+            sampler=None if ratio is None else ParentBasedTraceIdRatio(ratio),
+            resource=Resource.create(dict(names)).merge(OTELResourceDetector().detect()),
             id_generator=self._ids,
             shutdown_on_exit=False,  # the shutdown would wait for a collector that does not respond
         )
@@ -94,26 +102,39 @@ class SpanExporter:
         sending.start()
         sending.join(FLUSH_S)
 
-    def root(self, name: str, trace_id: str, seconds: float, method: str, status: int, error: str) -> None:
-        """Export a whole HTTP request that ends now. `error` is its code, or empty."""
-        facts: dict[str, str | int] = {"http.request.method": method, "http.response.status_code": status}
-        self._ids.request = int(trace_id, 16)
+    def begin(self, request_id: str, method: str, headers: Iterable[tuple[bytes, bytes]]) -> Span:
+        """Start the span of an HTTP request, and decide whether the request is sampled. `end` must follow."""
+        carried = {name.decode(): value.decode("latin-1") for name, value in headers if name in _HEADERS}
+        parent = _PROPAGATOR.extract(carried if self._joins else {}, Context())
+        self._ids.request = int(request_id, 16)
         try:
-            self._export(name, Context(), seconds, facts, error)
+            span = self._tracer.start_span(method, parent, SpanKind.SERVER, {"http.request.method": method})
         finally:
             self._ids.request = 0
+        if span.is_recording():
+            SAMPLED[bytes.fromhex(request_id)] = span.get_span_context().trace_id.to_bytes(16)
+        return span
 
-    def part(self, name: str, trace_id: str, seconds: float, error: str) -> None:
-        """Export what this process did for a request until now. `error` is its code, or empty."""
-        request = int(trace_id, 16)
-        root = SpanContext(trace_of(request), request, is_remote=True, trace_flags=TraceFlags(TraceFlags.SAMPLED))
-        self._export(name, set_span_in_context(NonRecordingSpan(root)), seconds, {}, error)
+    def end(self, span: Span, request_id: str, operation: str, status: int, code: str) -> None:
+        """Export the span of an HTTP request. `code` is that of its error, or empty."""
+        SAMPLED.pop(bytes.fromhex(request_id), None)
+        if operation:
+            span.update_name(operation)
+        span.set_attributes({"http.response.status_code": status, "trilith.request_id": request_id})
+        _end(span, code, failed=status >= 500)  # OpenTelemetry's conventions for HTTP servers: a 4xx is no error
 
-    def _export(self, name: str, parent: Context, seconds: float, facts: dict[str, str | int], error: str) -> None:
-        ended = time.time_ns()
-        began = ended - int(seconds * 1e9)
-        span = self._tracer.start_span(name, parent, SpanKind.SERVER, facts, start_time=began)
-        if error:
-            span.set_attribute("error.type", error)
-            span.set_status(Status(StatusCode.ERROR))
-        span.end(ended)
+    def part(self, name: str, trace: bytes, request_id: str, seconds: float, code: str, *, failed: bool) -> None:
+        """Export what this process did for a request until now. `trace` is the id of the request's trace."""
+        root = SpanContext(int.from_bytes(trace), int(request_id or "0", 16), True, TraceFlags(TraceFlags.SAMPLED))
+        parent = set_span_in_context(NonRecordingSpan(root), Context())
+        span = self._tracer.start_span(name, parent, SpanKind.SERVER, start_time=time.time_ns() - int(seconds * 1e9))
+        _end(span, code, failed=failed)
+
+
+def _end(span: Span, code: str, *, failed: bool) -> None:
+    if code:
+        span.set_attribute("trilith.error_code", code)
+    if failed:
+        span.set_attribute("error.type", code or "_OTHER")
+        span.set_status(Status(StatusCode.ERROR))
+    span.end()

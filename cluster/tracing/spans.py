@@ -1,19 +1,20 @@
 """OpenTelemetry traces, if the environment names a collector (OTEL_EXPORTER_OTLP_ENDPOINT).
 
-Each process exports its own part of a request. An RPC frame carries the request's id, from which the ids of the trace
-are derived, so every process samples the same requests. Without a collector, no tracing code runs for a request.
+The API process decides whether a request is sampled, and each process exports its own part of a sampled request.
+Without a collector, no tracing code runs for a request. OpenTelemetry's SDK reads the other variables itself.
 """
 
 import os
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from enum import IntEnum
+from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
 
-from cluster.errors import TrilithError
+from cluster.errors import Refused, TrilithError
 from cluster.log import get_logger
 from cluster.rpc.server import Reply, Request, Service
 from cluster.rpc.transfer import TransferStream
@@ -24,31 +25,53 @@ if TYPE_CHECKING:
 VARIABLES = ("OTEL_EXPORTER_OTLP_ENDPOINT", "OTEL_EXPORTER_OTLP_TRACES_ENDPOINT")
 RATIO_VARIABLE = "OTEL_TRACES_SAMPLER_ARG"
 
+_PROTOCOL = "http/protobuf"
+
 _log = get_logger("tracing")
 
 
 def open_exporter(role: str, node: str) -> "SpanExporter | None":
-    """Return the exporter of this process, or None if no collector is set.
+    """Return the exporter of this process, or None if no collector is set or traces are switched off.
 
     If tracing cannot work, this logs a warning and returns None. It is not an error, because the variables may be meant
     for other programs.
     """
-    if not any(os.environ.get(name) for name in VARIABLES):
+    switched_off = _words("OTEL_SDK_DISABLED") == ["true"] or _words("OTEL_TRACES_EXPORTER") == ["none"]
+    if switched_off or not any(os.environ.get(name) for name in VARIABLES):
         return None
-    text = os.environ.get(RATIO_VARIABLE) or "1"
+    names = {"service.name": "trilith", "service.instance.id": node, "trilith.node": node, "trilith.role": role}
     try:
-        ratio = float(text)
-    except ValueError:
-        ratio = -1
-    if not 0 <= ratio <= 1:
-        _log.warning("not_traced", reason=f"{RATIO_VARIABLE}={text} is not a number from 0 to 1")
-        return None
-    try:
+        _require_otlp_over_http()
+        ratio = None if _words("OTEL_TRACES_SAMPLER") else _ratio()
         from cluster.tracing.exporter import SpanExporter  # imported late: the SDK takes some MiB of memory
+
+        return SpanExporter(names, ratio, joins="tracecontext" in _words("OTEL_PROPAGATORS", "tracecontext"))
     except ImportError as error:
         _log.warning("not_traced", reason=f"{error}: install trilith[tracing], or unset {VARIABLES[0]}")
-        return None
-    return SpanExporter({"service.name": "trilith", "service.instance.id": node, "trilith.role": role}, ratio)
+    except ValueError as error:  # also from the SDK, for a variable with an invalid value
+        _log.warning("not_traced", reason=str(error))
+    return None
+
+
+def _words(variable: str, default: str = "") -> list[str]:
+    """The values in a variable, in lower case. An empty variable counts as unset, as in all of OpenTelemetry."""
+    return (os.environ.get(variable) or default).lower().replace(",", " ").split()
+
+
+def _require_otlp_over_http() -> None:
+    if "otlp" not in _words("OTEL_TRACES_EXPORTER", "otlp"):
+        raise ValueError("OTEL_TRACES_EXPORTER does not name otlp, which is the only exporter")
+    protocol = _words("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL") or _words("OTEL_EXPORTER_OTLP_PROTOCOL", _PROTOCOL)
+    if protocol != [_PROTOCOL]:
+        raise ValueError(f"the OTLP protocol is {','.join(protocol)}; only {_PROTOCOL} is supported")
+
+
+def _ratio() -> float:
+    text = os.environ.get(RATIO_VARIABLE) or "1"
+    with suppress(ValueError):
+        if 0 <= float(text) <= 1:
+            return float(text)
+    raise ValueError(f"{RATIO_VARIABLE}={text} is not a number from 0 to 1")
 
 
 def traced(service: Service, spans: "SpanExporter | None") -> Service:
@@ -56,17 +79,22 @@ def traced(service: Service, spans: "SpanExporter | None") -> Service:
     if spans is None:
         return service
 
+    def export(name: str, request: Request, began: float, error: BaseException | None) -> None:
+        code = "" if error is None else error.code if isinstance(error, TrilithError) else type(error).__name__
+        failed = error is not None and not isinstance(error, Refused)  # a refusal is a correct response, like a 4xx
+        spans.part(name, request.context, request.trace_id, trio.current_time() - began, code, failed=failed)
+
     @contextmanager
     def span(name: str, request: Request) -> Iterator[None]:
-        began, error = trio.current_time(), ""
+        began, error = trio.current_time(), None
         try:
             yield
         except BaseException as failure:
-            error = failure.code if isinstance(failure, TrilithError) else type(failure).__name__
+            error = failure
             raise
         finally:
-            if request.trace_id:
-                spans.part(name, request.trace_id, trio.current_time() - began, error)
+            if request.context:
+                export(name, request, began, error)
 
     def handler(name: str, handle: Callable[[Request], Awaitable[bytes]]) -> Callable[[Request], Awaitable[bytes]]:
         async def run(request: Request) -> bytes:
@@ -86,9 +114,8 @@ def traced(service: Service, spans: "SpanExporter | None") -> Service:
 
     def inline(name: str, handle: Callable[[Request, Reply], None]) -> Callable[[Request, Reply], None]:
         def run(request: Request, reply: Reply) -> None:
-            if request.trace_id:
-                began, trace_id = trio.current_time(), request.trace_id
-                reply.on_given = lambda code: spans.part(name, trace_id, trio.current_time() - began, code)
+            if request.context:
+                reply.on_given = partial(export, name, request, trio.current_time())
             handle(request, reply)
 
         return run

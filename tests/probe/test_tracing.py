@@ -1,70 +1,27 @@
 """Traces of requests, from all processes that took part, at a collector."""
 
-import gzip
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
-from opentelemetry.proto.trace.v1.trace_pb2 import Span
 
 from chaos.harness.local_cluster import LocalCluster
 from cluster.tracing.spans import VARIABLES
+from tests.cluster.tracing.collector import attributes, collecting
 from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 
-
-class Collector(ThreadingHTTPServer):
-    """Keeps the spans that it gets, with the name of their process."""
-
-    def __init__(self) -> None:
-        self.spans: list[tuple[str, Span]] = []
-        super().__init__(("127.0.0.1", 0), Receiver)
-
-
-class Receiver(BaseHTTPRequestHandler):
-    server: Collector
-
-    def do_POST(self) -> None:
-        assert self.path == "/v1/traces"
-        body = self.rfile.read(int(self.headers["Content-Length"]))
-        if self.headers["Content-Encoding"] == "gzip":
-            body = gzip.decompress(body)
-        for resource in ExportTraceServiceRequest.FromString(body).resource_spans:
-            names = {one.key: one.value.string_value for one in resource.resource.attributes}
-            for scope in resource.scope_spans:
-                self.server.spans += [(names["service.instance.id"], span) for span in scope.spans]
-        self.send_response(200)
-        self.send_header("Content-Length", "0")
-        self.end_headers()
-
-    def log_message(self, *_arguments: object) -> None:
-        pass
-
-
-@contextmanager
-def collecting() -> Iterator[Collector]:
-    with Collector() as collector:
-        thread = threading.Thread(target=collector.serve_forever)
-        thread.start()
-        try:
-            yield collector
-        finally:
-            collector.shutdown()
-            thread.join()
+TRACE, PARENT = "5c" * 16, "7e" * 8
 
 
 def test_a_trace_has_the_parts_of_all_processes(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with collecting() as collector:
-        monkeypatch.setenv(VARIABLES[0], f"http://127.0.0.1:{collector.server_port}")
+        monkeypatch.setenv(VARIABLES[0], collector.url)
         with LocalCluster(folder) as cluster:
             http = Http(cluster.access())
             stored = http("PUT", "/objects/traced", b"x" * 100_000)
             missing = http("GET", "/objects/missing")
+            http("PUT", "/objects/joined", b"x" * 500_000, traceparent=f"00-{TRACE}-{PARENT}-01")
         # a process sends the rest of its spans when it ends
     request = stored.headers["x-request-id"]
     found = {
@@ -79,4 +36,8 @@ def test_a_trace_has_the_parts_of_all_processes(folder: Path, monkeypatch: pytes
         assert node == "api" or span.parent_span_id == root.span_id
         assert root.start_time_unix_nano <= span.start_time_unix_nano <= span.end_time_unix_nano
     [failed] = [span for _, span in collector.spans if span.span_id.hex() == missing.headers["x-request-id"]]
-    assert {one.key: one.value.string_value for one in failed.attributes}["error.type"] == "NoSuchKey"
+    assert attributes(failed)["trilith.error_code"] == "NoSuchKey"
+    assert not any(span.status.code for _, span in collector.spans if span.trace_id == failed.trace_id)
+    joined = {span.name: span.parent_span_id.hex() for _, span in collector.spans if span.trace_id.hex() == TRACE}
+    assert joined["rest:PUT object"] == PARENT
+    assert {"chunkd PUT", "metaraft COMMIT"} < joined.keys()
