@@ -134,8 +134,8 @@ def _headers(rule: CorsRule, request: CorsRequest, pattern: str) -> tuple[tuple[
     ]
     if request.headers:
         found.append(("access-control-allow-headers", ", ".join(request.headers)))
-    if rule.exposed:
-        found.append(("access-control-expose-headers", ", ".join(rule.exposed)))
+    if exposed := ", ".join(filter(None, rule.exposed)):
+        found.append(("access-control-expose-headers", exposed))
     if rule.max_age_s is not None:
         found.append(("access-control-max-age", str(rule.max_age_s)))
     # Any page can have the origin `null`, in a sandboxed frame.

@@ -70,7 +70,7 @@ def _check_text(element: str, text: str) -> None:
         raise _invalid(f'{element} "{text[:80]}" can not have more than one wildcard.')
     if element == "AllowedOrigin" and not text:
         raise _invalid("AllowedOrigin can not be empty.")
-    if element != "AllowedOrigin" and HEADER_NAME.fullmatch(text) is None:
+    if element != "AllowedOrigin" and text and HEADER_NAME.fullmatch(text) is None:  # tools send [""] for none
         raise _invalid(f'{element} "{text[:80]}" contains invalid character.')
 
 

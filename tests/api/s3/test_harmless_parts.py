@@ -1,7 +1,7 @@
 """Headers in the query of a presigned URL, and headers without a value."""
 
 from api.s3.protocol.operations import BY_NAME
-from tests.api.s3.local_dialect import sha256
+from tests.api.s3.local_dialect import md5, sha256
 from tests.api.s3.permissions.users import allow, root_of, user
 from tests.api.s3.signed_client import code
 from tests.api.whole_cluster import running_cluster
@@ -71,3 +71,15 @@ async def test_an_empty_or_malformed_guard_does_not_let_a_write_replace_an_objec
                 assert code(await root(method, "/default/key", headers={"if-match": value})) == "PreconditionFailed"
         assert code(await root("PUT", "/default/key", headers={"x-amz-copy-source": ""})) == "InvalidArgument"
         assert (await root("GET", "/default/key", headers={"if-none-match": '"a'})).body == b"data"
+
+
+async def test_empty_lists_of_headers_in_a_cors_rule_allow_and_expose_none() -> None:
+    rule = "<AllowedMethod>GET</AllowedMethod><AllowedOrigin>*</AllowedOrigin><AllowedHeader/><ExposeHeader/>"
+    document = f"<CORSConfiguration><CORSRule>{rule}</CORSRule></CORSConfiguration>".encode()
+    preflight = {"origin": "https://a.example", "access-control-request-method": "GET"}
+    async with running_cluster(chunkds=0) as cluster:
+        assert code(await root_of(cluster)("PUT", "/default?cors", document, {"content-md5": md5(document)})) == ""
+        allowed = await cluster.call("OPTIONS", "/default/key", headers=preflight, key=None)
+        assert (allowed.status, allowed.headers.get("access-control-expose-headers")) == (200, None)
+        preflight["access-control-request-headers"] = "range"
+        assert (await cluster.call("OPTIONS", "/default/key", headers=preflight, key=None)).status == 403

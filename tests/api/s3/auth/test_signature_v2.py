@@ -277,6 +277,12 @@ def test_headers_in_the_query_are_covered_and_found() -> None:
     assert code(replace(request, headers={**request.headers, "x-amz-meta-a": "b"})) == "SignatureDoesNotMatch"
 
 
+def test_other_headers_may_be_repeated_in_the_query_in_any_case() -> None:
+    request = presigned("k", int(NOW), "&Cache-Control=no-cache&Content-Type=a&CONTENT-LANGUAGE=de&If-None-Match=%2A")
+    check(request)
+    assert hoisted_headers(request) == {"if-none-match": "*"}
+
+
 def test_a_header_in_the_query_cannot_contain_another() -> None:
     lines = "x-amz-acl:private\nx-amz-tagging:a=b\n"
     check(presigned("k", int(NOW), "&x-amz-acl=private&x-amz-tagging=a%3Db", lines=lines))
