@@ -51,6 +51,7 @@ class Access:
     certificate: bytes | None = None
     directory: Path | None = None
     confirmed: bool = True
+    session_token: str = ""
 
     def __repr__(self) -> str:
         return f"Access(endpoint={self.endpoint!r}, access_key={self.access_key!r})"

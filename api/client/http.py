@@ -10,6 +10,7 @@ with status 404, 409 or 412, because the earlier attempt may have caused it.
 import contextlib
 import hashlib
 import http.client
+import itertools
 import re
 import secrets
 import select
@@ -19,8 +20,9 @@ import ssl
 import time
 from base64 import b64encode
 from collections.abc import Callable, Iterator
+from email.utils import parsedate_to_datetime
 from html import unescape
-from typing import Any, Protocol, Self
+from typing import Any, NamedTuple, Protocol, Self
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
@@ -33,8 +35,9 @@ from cluster.outside_tls import outside_context
 PIECE_BYTES = 1024 * 1024
 ATTEMPTS = 4
 _TIMEOUT_S = 90.0  # the longest silence on a connection; the server's own timeouts are shorter
-_BACKOFF_S_MAX = 10.0  # also limits a longer Retry-After
+_BACKOFF_S_MAX = 10.0
 _ERROR_BYTES_MAX = 64 * 1024
+_DEFAULT_PORTS = {"http": 80, "https": 443}
 
 http.client._MAXHEADERS = 2000  # type: ignore[attr-defined]  # the default of 100 is too low for object metadata
 
@@ -47,6 +50,14 @@ class Source(Protocol):
         ...
 
 
+class Proxy(NamedTuple):
+    """An HTTP proxy, and the headers that authenticate to it."""
+
+    host: str
+    port: int
+    headers: dict[str, str]
+
+
 class Response:
     """Status, headers and the open body of a response."""
 
@@ -54,6 +65,17 @@ class Response:
         self.status = response.status
         self.headers = response.headers
         self._response = response
+
+    @property
+    def retry_after_s(self) -> float | None:
+        """The wait that the header Retry-After asks for, as a number of seconds or as a date (RFC 9110, 10.2.3)."""
+        after = self.headers.get("Retry-After", "")
+        if after.isascii() and after.isdigit():
+            return float(after)
+        try:
+            return max(0.0, parsedate_to_datetime(after).timestamp() - time.time())
+        except (ValueError, OverflowError):
+            return None
 
     def pieces(self) -> Iterator[bytes]:
         """The body in pieces. Raises Unavailable (BrokenBody) if it ends early."""
@@ -84,6 +106,8 @@ class Response:
 class Client:
     """Calls one endpoint. Not thread-safe, except `interrupt`."""
 
+    retry_after_s_max = _BACKOFF_S_MAX
+
     def __init__(
         self,
         access: Access,
@@ -99,6 +123,7 @@ class Client:
         self._pause = pause
         self._connection: http.client.HTTPConnection | None = None
         self._confirmed = access.confirmed
+        self._proxy: Proxy | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -147,14 +172,14 @@ class Client:
             sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
-        for attempt in range(1, self._attempts + 1):
+        for attempt in itertools.count(1):
             try:
                 return self._once(method, target, sent, body, size)
             except (Unavailable, OutcomeUnknown) as error:
                 self.close()
                 if isinstance(error, OutcomeUnknown):
                     unknown = error
-                if attempt == self._attempts or not repeatable or _status(error) == "507":
+                if attempt >= self.attempts_for(error) or not repeatable or status_of(error) == "507":
                     raise unknown or error from None
                 self.pause(attempt, error.retry_after_s)
             except Refused as error:
@@ -171,17 +196,31 @@ class Client:
                 raise
         raise AssertionError("the last attempt returns or raises")
 
+    def attempts_for(self, _error: TrilithError) -> int:
+        """How often a request is tried if it ends with this error."""
+        return self._attempts
+
     def pause(self, attempt: int, retry_after_s: float | None = None) -> None:
         """Back off before the next attempt."""
-        self._pause(min(_BACKOFF_S_MAX, 0.25 * 2**attempt if retry_after_s is None else retry_after_s))
+        backoff_s = min(_BACKOFF_S_MAX, 0.25 * 2**attempt)
+        self._pause(backoff_s if retry_after_s is None else min(self.retry_after_s_max, retry_after_s))
+
+    @property
+    def host(self) -> str:
+        """The value of the Host header."""
+        host = f"[{self._url.hostname}]" if ":" in (self._url.hostname or "") else self._url.hostname or ""
+        return host if self._url.port in (None, _DEFAULT_PORTS[self._url.scheme]) else f"{host}:{self._url.port}"
 
     def _once(
         self, method: str, target: str, headers: dict[str, str], body: Callable[[], Source] | None, size: int | None
     ) -> Response:
         try:
             connection = self._connected()
-            connection.putrequest(method, target, skip_accept_encoding=True)
-            for name, value in self.sign(method, target, headers).items():
+            line, sent = target, self.sign(method, target, headers)
+            if self._proxy is not None and self._url.scheme == "http":  # HTTPS goes through a tunnel instead
+                line, sent = f"http://{self.host}{target}", sent | self._proxy.headers
+            connection.putrequest(method, line, skip_accept_encoding=True)
+            for name, value in sent.items():
                 connection.putheader(name, value)
             if body is not None and size is None:
                 connection.putheader("Transfer-Encoding", "chunked")
@@ -192,7 +231,9 @@ class Client:
             way_out = (
                 f"; `trilith up {shlex.quote(str(folder))}` starts it" if (folder := self._access.directory) else ""
             )
-            raise Unavailable("CannotConnect", f"{self._url.geturl()} cannot be reached: {error}{way_out}") from error
+            through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
+            message = f"{self._url.geturl()} cannot be reached{through}: {error}{way_out}"
+            raise Unavailable("CannotConnect", message) from error
         lost: OSError | None = None
         whole = True
         if body is not None:
@@ -224,11 +265,12 @@ class Client:
     def _connected(self) -> http.client.HTTPConnection:
         if self._connection is not None and self._connection.sock is not None:
             return self._connection
-        host, port = self._url.hostname or "", self._url.port
+        host, port = self._url.hostname or "", self._url.port or _DEFAULT_PORTS[self._url.scheme]
+        peer = (host, port) if self._proxy is None else (self._proxy.host, self._proxy.port)
         if self._url.scheme == "https":
-            secure = http.client.HTTPSConnection(
-                host, port or 443, timeout=self._timeout_s, context=_context(self._access)
-            )
+            secure = http.client.HTTPSConnection(*peer, timeout=self._timeout_s, context=_context(self._access))
+            if self._proxy is not None:
+                secure.set_tunnel(host, port, self._proxy.headers)
             secure.connect()
             received = secure.sock.getpeercert(True) if isinstance(secure.sock, ssl.SSLSocket) else None
             if self._access.certificate is not None and received != self._access.certificate:
@@ -236,7 +278,7 @@ class Client:
                 raise Refused("WrongCertificate", f"{self._url.geturl()} has another certificate than the cluster")
             self._connection = secure
         else:
-            self._connection = http.client.HTTPConnection(host, port or 80, timeout=self._timeout_s)
+            self._connection = http.client.HTTPConnection(*peer, timeout=self._timeout_s)
             self._connection.connect()
         self._connection.auto_open = 0  # reconnecting would bypass the check above
         if not self._confirmed:
@@ -339,7 +381,8 @@ def _refuse_bad_headers(headers: dict[str, str]) -> None:
             raise Refused("InvalidHeader", f"{name} {value!r} has characters that are not allowed in a header")
 
 
-def _status(error: TrilithError) -> str:
+def status_of(error: TrilithError) -> str:
+    """The HTTP status of the response that caused an error, empty if there was no response."""
     return (error.detail or {}).get("status", "")
 
 
@@ -358,8 +401,6 @@ def _error(method: str, target: str, response: Response) -> TrilithError:
     status = response.status
     path = target.partition("?")[0]
     detail = {"status": str(status)}
-    after = response.headers.get("Retry-After", "")
-    retry_after_s = float(after) if after.isascii() and after.isdigit() else None
     if body is None:
         text = raw[:200].decode("utf-8", "replace").strip()
         message = f"{method} {path} was answered with {status}{': ' + text if text else ''}"
@@ -374,7 +415,7 @@ def _error(method: str, target: str, response: Response) -> TrilithError:
     elif status >= 500:
         kind = _by_status(method, status) if body.code == "InternalError" else Corrupt
     message = body.message or f"{method} {path} was answered with {status}"
-    return kind(body.code, message, detail=detail, retry_after_s=retry_after_s)
+    return kind(body.code, message, detail=detail, retry_after_s=response.retry_after_s)
 
 
 _XML_MESSAGE = re.compile(rb"<Message>([^<]*)</Message>")

@@ -6,9 +6,10 @@ The signature covers all `x-amz-` headers. It covers the body through the body's
 import contextlib
 import hashlib
 import io
+import re
 import time
 from collections.abc import Mapping
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, unquote
 
 from api.client.endpoint import Access
 from api.client.http import Client, Response
@@ -17,7 +18,7 @@ from api.s3.protocol import xml
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 
 _ERROR_BYTES_MAX = 64 * 1024
-_DEFAULT_PORTS = {"http": 80, "https": 443}
+_REGION = re.compile(r"[\w.-]{1,64}", re.ASCII)
 _TRANSIENT = frozenset({"RequestTimeout", "SlowDown", "SlowDownRead", "SlowDownWrite", "TooManyRequests"})
 """Codes of errors with a status of 4xx or 503 that are worth another attempt."""
 _QUOTED = "quoted:"
@@ -30,12 +31,13 @@ class S3Client(Client):
 
     def __init__(self, access: Access, *, region: str = DEFAULT_REGION, service: str = "s3") -> None:
         super().__init__(access)
-        url = urlsplit(access.endpoint)
-        is_default = url.port in (None, _DEFAULT_PORTS[url.scheme])
-        host = f"[{url.hostname}]" if ":" in (url.hostname or "") else url.hostname or ""
-        self._host = host if is_default else f"{host}:{url.port}"  # as http.client writes the header
         self._region = region
         self._service = service
+
+    @property
+    def access_key(self) -> str:
+        """The key that signs the requests."""
+        return self._access.access_key
 
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
         """The headers of a request, signed. The idempotency key has the name that AWS's SDKs use."""
@@ -46,13 +48,15 @@ class S3Client(Client):
         if (key := sent.pop("idempotency-key", None)) is not None:
             sent["amz-sdk-invocation-id"] = key
         sent.setdefault("x-amz-content-sha256", "UNSIGNED-PAYLOAD")
+        if self._access.session_token:
+            sent["x-amz-security-token"] = self._access.session_token
         covered = {name: value for name, value in sent.items() if name.startswith(("host", "x-amz-", "content-md5"))}
-        covered.setdefault("host", self._host)
+        covered.setdefault("host", self.host)
         sent |= sign_headers(self._access, method, target, covered, time.time(), self._service, self._region)
         return {name: value.encode().decode("latin-1") for name, value in sent.items()}  # http.client writes Latin-1
 
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
-        """The error that an error response means."""
+        """The error that an error response means. Its detail has the region and endpoint that the response names."""
         raw = response.beginning(_ERROR_BYTES_MAX)
         try:
             node = xml.parse(raw, root_of(raw))
@@ -62,7 +66,14 @@ class S3Client(Client):
         code = node.value("Code") or f"Http{response.status}"
         path = target.partition("?")[0]
         message = f"{method} {path}: {node.value('Message') or f'status {response.status}'}"
-        return _kind(method, response.status, code)(code, message, detail={"status": str(response.status)})
+        detail = {"status": str(response.status)}
+        if _REGION.fullmatch(region := response.headers.get("x-amz-bucket-region") or node.value("Region") or ""):
+            detail["region"] = region
+        location = response.headers.get("Location", "").partition("//")[2].partition("/")[0]
+        if endpoint := node.value("Endpoint") or location:
+            detail["endpoint"] = endpoint
+            message += f" (it names the endpoint {endpoint})"
+        return _kind(method, response.status, code)(code, message, detail=detail, retry_after_s=response.retry_after_s)
 
     def document(self, path: str, query: dict[str, str]) -> xml.Node:
         """The XML document that a GET returns. Raises Corrupt (BadAnswer) if it is none."""

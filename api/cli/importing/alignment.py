@@ -20,7 +20,13 @@ source may have changed after the copy in a way that a listing does not show. Th
 def mark_of_source(version: Version) -> str:
     """A string that identifies a version at the source. It changes with every change to the version, except for
     tags."""
-    return f"{version.version_id} {version.etag} {version.modified}"
+    etag = version.etag if version.listed_etag is None else version.listed_etag
+    return f"{version.version_id} {etag} {version.modified}"
+
+
+def version_id_in(mark: str) -> str:
+    """The version id in a mark."""
+    return mark.partition(" ")[0]
 
 
 def mark_of_copy(version_id: str, etag: str) -> str:
@@ -57,7 +63,7 @@ def compare(source: Versions, target: Versions, copied: Mapping[str, str], *, ve
         known = copied.get(mark)
         wanted = source[matched] if matched < len(source) else None
         is_last_foreign = False
-        if wanted is not None and known == mark_of_source(wanted):
+        if wanted is not None and known == mark_of_source(wanted) and wanted.size == version.size:
             matched += 1
         elif wanted is not None and known is None and _is_copy(wanted, version, versioned=versioned):
             found.append((mark, mark_of_source(wanted)))

@@ -1,14 +1,13 @@
-"""Lists the versions in a bucket, key by key, with one page in memory at a time.
+"""Lists the versions or the objects in a bucket, with one page in memory at a time."""
 
-Uses S3's ListObjectVersions, or ListObjectsV2 if a store does not support versions.
-"""
-
+import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, takewhile
 from urllib.parse import unquote_plus
 from xml.etree import ElementTree
 
+from api.client.http import status_of
 from api.client.s3 import S3Client, path_of
 from api.http.timestamps import parse_iso_ms
 from cluster.errors import Corrupt, Refused
@@ -16,12 +15,15 @@ from cluster.errors import Corrupt, Refused
 NULL = "null"
 """The version id of objects that were stored without versioning."""
 
-_NO_VERSIONS = frozenset({"MethodNotAllowed", "NotImplemented"})
+PAGE_KEYS = 1000
 
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """A version of an object, or a delete marker, which has neither size nor ETag."""
+    """A version of an object, or a delete marker, which has neither size nor ETag.
+
+    `listed_etag` is the ETag of the listing, and is set when HEAD has replaced `etag`.
+    """
 
     key: str
     version_id: str
@@ -29,54 +31,77 @@ class Version:
     etag: str = ""
     size: int = 0
     marker: bool = False
+    listed_etag: str | None = None
 
     @property
     def modified_s(self) -> float:
-        """The time of its last change in Unix seconds, 0 if it cannot be read."""
-        return (parse_iso_ms(self.modified) or 0) / 1000
+        """The time of its last change in Unix seconds, infinite if it cannot be read."""
+        return (parse_iso_ms(self.modified) or math.inf) / 1000
 
 
 type Versions = tuple[Version, ...]
 """The versions of one key, the oldest first."""
 
 
+def list_versions(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
+    """ListObjectVersions, in the store's order. Raises Corrupt (BadListing) and the errors of the store."""
+    return _pages(client, bucket, {"versions": ""}, prefix)
+
+
+def list_objects(client: S3Client, bucket: str, prefix: str = "") -> Iterator[Version]:
+    """ListObjectsV2, in the store's order. Raises Corrupt (BadListing) and the errors of the store."""
+    return _pages(client, bucket, {"list-type": "2"}, prefix)
+
+
 def keys(client: S3Client, bucket: str, prefix: str = "") -> Iterator[tuple[str, Versions]]:
     """Yield each key with its versions, sorted by UTF-8 bytes. Raises Corrupt (BadListing) if the store lists keys in
     another order, because keys would then seem to be missing."""
     last: str | None = None
-    for key, found in groupby(_versions(client, bucket, prefix), lambda version: version.key):
+    for key, found in groupby(list_versions(client, bucket, prefix), lambda version: version.key):
         if last is not None and key <= last:
             raise Corrupt("BadListing", f"{bucket} lists the key {key!r} after {last!r}")
         last = key
         yield key, tuple(found)[::-1]
 
 
-def versions_of(client: S3Client, bucket: str, key: str) -> Versions:
-    """The versions of one key, () if there is none."""
-    first = next(keys(client, bucket, key), None)  # a key comes before all others that begin with it
-    return first[1] if first is not None and first[0] == key else ()
+def versions_of(
+    client: S3Client, bucket: str, key: str, listing: Callable[[S3Client, str, str], Iterator[Version]] = list_versions
+) -> Versions:
+    """The versions of one key, () if none is listed. A key comes before all others that begin with it."""
+    return tuple(takewhile(lambda version: version.key == key, listing(client, bucket, key)))[::-1]
 
 
-def _versions(client: S3Client, bucket: str, prefix: str) -> Iterator[Version]:
+def head(client: S3Client, bucket: str, key: str, version_id: str | None = None) -> Version | None:
+    """A version as HEAD shows it, by default the current one. None if the store says that there is none."""
+    query = {} if version_id is None else {"versionId": version_id}
     try:
-        yield from _pages(client, bucket, {"versions": ""}, prefix)
+        response = client.call("HEAD", path_of(bucket, key), query=query)
     except Refused as error:
-        if error.code not in _NO_VERSIONS:
-            raise
-        yield from _pages(client, bucket, {"list-type": "2"}, prefix)
+        if status_of(error) == "404":
+            return None
+        if status_of(error) == "405" and version_id is not None:
+            return Version(key, version_id, "", marker=True)
+        raise
+    response.body()
+    header = response.headers.get
+    if not (size := header("Content-Length", "")).isdecimal():
+        raise Corrupt("BadAnswer", f"HEAD of {bucket}/{key} has the length {size!r}")
+    modified, etag = header("Last-Modified", ""), header("ETag", "").strip('"')
+    return Version(key, version_id or header("x-amz-version-id") or NULL, modified, etag, int(size))
 
 
 def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> Iterator[Version]:
-    query = {"encoding-type": "url", **kind} | ({"prefix": prefix} if prefix else {})
+    query = {"encoding-type": "url", "max-keys": str(PAGE_KEYS), **kind} | ({"prefix": prefix} if prefix else {})
     markers: dict[str, str] = {}
     while True:
         page = _parse(client.call("GET", path_of(bucket), query=query | markers).body())
         namespace = page.tag[: page.tag.rfind("}") + 1]
         decode = unquote_plus if page.findtext(f"{namespace}EncodingType") == "url" else str
         kinds = {f"{namespace}{name}" for name in ("Version", "DeleteMarker", "Contents")}
-        for node in page:
-            if node.tag in kinds:
-                yield _version(node, namespace, decode)
+        if not page.tag.endswith("Result"):  # an error with the status 200 must not count as an empty bucket
+            raise Corrupt("BadListing", f"the listing of {bucket} is a document of the type {page.tag!r}")
+        entries = [_version(node, namespace, decode) for node in page if node.tag in kinds]
+        yield from entries
         if page.findtext(f"{namespace}IsTruncated") != "true":
             return
         found = {
@@ -85,6 +110,8 @@ def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> 
             "continuation-token": page.findtext(f"{namespace}NextContinuationToken"),
         }
         following = {name: value for name, value in found.items() if value}
+        if not following and entries and "list-type" in kind:  # an old store answers as to ListObjects
+            following = {"marker": entries[-1].key}
         if following == markers or not following:
             raise Corrupt("BadListing", f"the listing of {bucket} does not continue after {markers}")
         markers = following

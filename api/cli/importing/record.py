@@ -112,10 +112,11 @@ class Record:
         with self._using() as database:
             database.executemany("INSERT OR REPLACE INTO copied VALUES (?, ?, ?, ?)", rows)
 
-    def remove(self, bucket: str, key: str, copy: str) -> None:
-        """Forget a copy that was replaced or deleted."""
+    def remove(self, bucket: str, key: str, copy: str, source: str) -> None:
+        """Forget a copy that was replaced or deleted. A new copy with the same mark has another source, and stays."""
         with self._using() as database:
-            database.execute("DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ?", (bucket, key, copy))
+            statement = "DELETE FROM copied WHERE bucket = ? AND key = ? AND copy = ? AND source = ?"
+            database.execute(statement, (bucket, key, copy, source))
 
     def forget(self, bucket: str) -> None:
         """Forget the copies and settings of a bucket that no longer exists."""

@@ -12,10 +12,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
 
-from api.cli.importing.listing import keys
+from api.cli.importing.listing import list_objects, list_versions
 from api.cli.output import human_bytes, human_seconds, say
 from api.client.s3 import S3Client
-from cluster.errors import TrilithError
+from cluster.errors import Refused, TrilithError
 
 NAMES_MAX = 1000
 """The most object names that a report lists. The count includes the rest."""
@@ -41,6 +41,24 @@ class Names:
                 self.first[name] = reason
 
 
+@dataclass(slots=True)
+class Count:
+    """The final count: the objects at the source, those of them that have a copy here, and the other objects here."""
+
+    source: int = 0
+    present: int = 0
+    surplus: int = 0
+
+    def add(self, other: "Count") -> None:
+        """Add the count of a bucket."""
+        self.source += other.source
+        self.present += other.present
+        self.surplus += other.surplus
+
+
+_OF_A_PASS = ("equal", "equal_bytes", "outdated", "failed", "conflicts", "settings", "count", "hides_versions")
+
+
 class Report:
     """The counters of an import. Versions and delete markers are counted as objects. Thread-safe."""
 
@@ -63,15 +81,17 @@ class Report:
         self.failed = Names()
         self.conflicts = Names()
         self.settings: list[str] = []
+        self.count = Count()
+        self.hides_versions = False
 
     @contextlib.contextmanager
     def restoring(self) -> Iterator[None]:
         """If the pass in this block does not finish, restore the complete findings of the previous pass."""
-        before = self.equal, self.equal_bytes, self.outdated, self.failed, self.conflicts, self.settings
+        before = {name: getattr(self, name) for name in _OF_A_PASS}
         try:
             yield
         except BaseException:
-            self.equal, self.equal_bytes, self.outdated, self.failed, self.conflicts, self.settings = before
+            vars(self).update(before)
             raise
 
     def transferred(self, size: int) -> None:
@@ -97,8 +117,13 @@ class Report:
         with self._lock:
             self.deleted += 1
 
+    def add_outdated(self) -> None:
+        """An earlier copy stays, although the source has deleted its original."""
+        with self._lock:
+            self.outdated += 1
+
     def add_failed(self, name: str, reason: str) -> None:
-        """An object could not be copied."""
+        """An object or a bucket could not be copied."""
         with self._lock:
             self.failed.add(name, reason)
 
@@ -110,7 +135,21 @@ class Report:
     @property
     def is_complete(self) -> bool:
         """Whether all objects were copied."""
-        return not self.failed.count and not self.conflicts.count
+        return not self.failed.count and not self.conflicts.count and self.count.present == self.count.source
+
+    def verdict(self, *, kept_buckets: int) -> str:
+        """How this cluster compares with the source after a pass. It says "equal" only if all objects are.
+        `kept_buckets` counts the buckets that the source has deleted."""
+        if not self.is_complete:
+            missing = max(self.failed.count + self.conflicts.count, self.count.source - self.count.present)
+            return f"{missing:,} objects or buckets not copied"
+        if self.hides_versions:
+            return "all current objects copied, but no older versions,"
+        if self.count.surplus:
+            return f"all objects copied, and {self.count.surplus:,} more are in this cluster,"
+        if kept_buckets:
+            return f"all objects copied, and {kept_buckets:,} more buckets are in this cluster,"
+        return "equal to the source"
 
 
 class Total:
@@ -126,9 +165,12 @@ class Total:
         it."""
         with contextlib.suppress(TrilithError, OSError), client:
             for bucket in buckets:
-                for _, versions in keys(client, bucket):
-                    self.objects += len(versions)
-                    self.bytes += sum(version.size for version in versions)
+                for listing in (list_versions, list_objects):
+                    with contextlib.suppress(Refused):  # not every store and key can list versions
+                        for version in listing(client, bucket):
+                            self.objects += 1
+                            self.bytes += version.size
+                        break
             self.is_known = True
 
 

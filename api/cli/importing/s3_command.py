@@ -10,20 +10,22 @@ from typing import Any
 
 import click
 
-from api.cli.importing.alignment import compare
-from api.cli.importing.buckets import Import, side_by_side
+from api.cli.importing.buckets import Import, compared, ends_import
+from api.cli.importing.inventory import Inventory
 from api.cli.importing.listing import keys
 from api.cli.importing.record import Record
 from api.cli.importing.report import Names, Report, progress
 from api.cli.importing.settings import Settings, versioning
+from api.cli.importing.source import Place, SourceClient
 from api.cli.importing.workers import Workers
 from api.cli.options import BUCKET, reaches_cluster
 from api.cli.output import command, human_bytes, print_json, say
 from api.client.endpoint import Access, find, require_endpoint
+from api.client.http import status_of
 from api.client.progress import shown
 from api.client.s3 import S3Client
 from api.s3.auth.signer import DEFAULT_REGION
-from cluster.errors import Refused, Unavailable
+from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 
 JOBS_DEFAULT = 8
@@ -33,7 +35,7 @@ _FOLLOW_S = 1.0
 _LINE_S = 5.0
 _AWAY_S = 10.0
 """Pause before the next pass of `--follow` if a store is unavailable."""
-_KEYS_BYTES_MAX = 4096
+_KEYS_BYTES_MAX = 32 * 1024
 
 
 @click.command("s3")
@@ -55,8 +57,8 @@ _KEYS_BYTES_MAX = 4096
 )
 @click.option(
     "--keys-file",
-    help="File with the source's access key in the first line, and the secret key in the second; instead of "
-    "SOURCE_ACCESS_KEY_ID and SOURCE_SECRET_ACCESS_KEY.",
+    help="File with the source's access key in the first line, the secret key in the second, and a session token, if "
+    "any, in the third; instead of SOURCE_ACCESS_KEY_ID, SOURCE_SECRET_ACCESS_KEY and SOURCE_SESSION_TOKEN.",
 )
 @reaches_cluster
 @command
@@ -82,14 +84,20 @@ def s3(
     if origin.endpoint == access.endpoint:
         raise Refused("SameStore", f"{url} is this cluster itself")
     region = os.environ.get("SOURCE_REGION") or DEFAULT_REGION
+    places: dict[str, Place] = {}
 
     def source() -> S3Client:
-        return S3Client(origin, region=region)
+        return SourceClient(origin, region, places)
 
     with source() as reader, S3Client(access) as writer, Record(origin.endpoint, access.endpoint) as record:
         names = buckets or tuple(_buckets(reader))
+        if len(buckets) == 1:
+            _require_bucket(reader, buckets[0])
         if plan:
-            _print_plan([_planned(reader, writer, record, name) for name in names], as_json=as_json)
+            planned = [_planned(reader, writer, record, name) for name in names]
+            _print_plan(planned, as_json=as_json)
+            if any("error" in each for each in planned):
+                raise SystemExit(CommandExit.INCOMPLETE)
             return
         workers, report = Workers(jobs, source, lambda: S3Client(access)), Report()
         with progress(report, source, names):
@@ -112,18 +120,36 @@ def source_access(url: str, keys_file: str | None) -> Access:
     if keys_file is None:
         names = ("SOURCE_ACCESS_KEY_ID", "SOURCE_SECRET_ACCESS_KEY")
         values = [os.environ.get(name, "") for name in names]
+        values += os.environ.get("SOURCE_SESSION_TOKEN", "").split()
         where = " and ".join(names)
     else:
         with Path(keys_file).open("rb") as file:
             values = file.read(_KEYS_BYTES_MAX).decode("ascii", "replace").split()
         where = f"the first two lines of {keys_file}"
-    if len(values) != 2 or not all(value.isascii() and value.isprintable() and value for value in values):
+    if len(values) not in (2, 3) or not all(value.isascii() and value.isprintable() and value for value in values):
         raise Refused("NoKeys", f"the access key and the secret key of {endpoint} must be in {where}")
-    return Access(endpoint, values[0], values[1], os.environ.get("SOURCE_CA_BUNDLE") or None)
+    ca_file = os.environ.get("SOURCE_CA_BUNDLE") or None
+    return Access(endpoint, values[0], values[1], ca_file, session_token="".join(values[2:]))
+
+
+def _require_bucket(client: S3Client, name: str) -> None:
+    """Raises Refused (NoSuchBucket). The import itself reports all other errors."""
+    try:
+        state = versioning(client, name)
+    except TrilithError:
+        return
+    if state is None:
+        raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
 
 
 def _buckets(client: S3Client) -> Iterator[str]:
-    found = client.document("/", {}).find("Buckets")
+    try:
+        found = client.document("/", {}).find("Buckets")
+    except Refused as error:
+        if status_of(error) == "403" and error.code == "AccessDenied":
+            message = "the key of the source may not list the buckets; name them after the URL"
+            raise Refused(error.code, message, detail=error.detail) from error
+        raise
     for bucket in () if found is None else found.children:
         yield bucket.value("Name") or ""
 
@@ -137,39 +163,25 @@ def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report
         copied, deleted = report.copied, report.deleted
         try:
             with report.restoring() if seen else contextlib.nullcontext():
-                names = _run_pass(passes, buckets)
+                names = buckets()
+                passes.run(names)
         except Unavailable as error:
             say(f"trying again in {_AWAY_S:.0f} s: {shown(error.message)}")
             time.sleep(_AWAY_S)
             continue
         seen.update(names)
-        report.settings += [
-            f"{name}: it was deleted at the source, and stays in this cluster"
-            for name in sorted(seen.difference(names))
-        ]
+        gone = sorted(seen.difference(names))
+        report.settings += [f"{name}: it was deleted at the source, and stays in this cluster" for name in gone]
         ended_s, changes = time.monotonic(), (report.copied - copied, report.deleted - deleted)
         if any(changes) or ended_s - printed_s >= _LINE_S:
-            missing = report.failed.count + report.conflicts.count
-            state = f"{missing:,} objects not copied as of" if missing else "equal to the source as of"
+            state = report.verdict(kept_buckets=len(gone))
             copied_now, deleted_now = changes
             facts = f"{copied_now:,} copied, {deleted_now:,} deleted, {ended_s - started_s:.1f} s"
-            say(f"{state} {began:%H:%M:%S} ({facts})")
+            if notes := len(report.settings) + len(report.lost):
+                facts += f"; the report after Ctrl-C names {notes:,} settings or features that are not copied"
+            say(f"{state} as of {began:%H:%M:%S} ({facts})")
             printed_s = ended_s
         time.sleep(_FOLLOW_S)
-
-
-def _run_pass(passes: Import, buckets: Callable[[], Sequence[str]]) -> Sequence[str]:
-    """Run one pass through the current buckets, and return their names. The pass restarts if a bucket is deleted
-    meanwhile."""
-    while True:
-        names = buckets()
-        try:
-            passes.run(names)
-        except Refused as error:
-            if error.code != "NoSuchBucket" or buckets() == names:
-                raise
-        else:
-            return names
 
 
 # ---- the plan
@@ -177,27 +189,21 @@ def _run_pass(passes: Import, buckets: Callable[[], Sequence[str]]) -> Sequence[
 
 def _planned(source: S3Client, target: S3Client, record: Record, name: str) -> dict[str, Any]:
     """What an import of a bucket would copy."""
-    state, present = versioning(source, name), versioning(target, name)
-    if state is None:
-        raise Refused("NoSuchBucket", f"the source has no bucket {name!r}")
-    objects = size = equal = conflicts = 0
-    there = iter(()) if present is None else keys(target, name)
-    copies = record.scan(name)
-    for key, ours, theirs in side_by_side(keys(source, name), there):
-        difference = compare(ours, theirs, copies(key) if theirs else {}, versioned=bool(state))
-        conflicts += difference.conflict
-        objects += len(difference.missing)
-        size += sum(version.size for version in difference.missing)
-        equal += len(ours) - len(difference.missing)
-    unsupported = list(Settings(source, target, record).unsupported(name))
-    return {
-        "name": name,
-        "objects": objects,
-        "bytes": size,
-        "equal": equal,
-        "conflicts": conflicts,
-        "not_supported": unsupported,
-    }
+    planned: dict[str, Any] = {"name": name, "objects": 0, "bytes": 0, "equal": 0, "conflicts": 0, "not_supported": []}
+    try:
+        with Inventory(source, name) as inventory:
+            here = iter(()) if versioning(target, name) is None else keys(target, name)
+            for _, there, _, difference in compared(inventory, here, record):
+                planned["conflicts"] += difference.conflict
+                planned["objects"] += len(difference.missing)
+                planned["bytes"] += sum(version.size for version in difference.missing)
+                planned["equal"] += len(there) - len(difference.missing)
+        planned["not_supported"] = [*inventory.notes, *Settings(source, target, record).unsupported(name)]
+    except TrilithError as error:
+        if ends_import(error):
+            raise
+        planned["error"] = f"{error.code}: {error.message}"
+    return planned
 
 
 def _print_plan(planned: list[dict[str, Any]], *, as_json: bool) -> None:
@@ -205,6 +211,9 @@ def _print_plan(planned: list[dict[str, Any]], *, as_json: bool) -> None:
         print_json({"buckets": planned})
         return
     for each in planned:
+        if "error" in each:
+            click.echo(f"{shown(each['name'])}: cannot be copied: {shown(each['error'])}")
+            continue
         there = f"; {each['equal']:,} are equal already" if each["equal"] else ""
         there += f"; {each['conflicts']:,} keys have another object here" if each["conflicts"] else ""
         click.echo(f"{shown(each['name'])}: {each['objects']:,} objects to copy, {human_bytes(each['bytes'])}{there}")
@@ -222,6 +231,9 @@ def _print_report(report: Report, *, as_json: bool) -> None:
             "bytes": report.copied_bytes,
             "read_twice": report.read_twice,
             "equal": report.equal,
+            "at_source": report.count.source,
+            "present": report.count.present,
+            "only_here": report.count.surplus,
             "retagged": report.retagged,
             "deleted": report.deleted,
             "deleted_at_source": report.outdated,
@@ -236,6 +248,9 @@ def _print_report(report: Report, *, as_json: bool) -> None:
     retagged = f", {report.retagged:,} of them got other tags" if report.retagged else ""
     copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
     click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
+    count = report.count
+    others = f", and {count.surplus:,} others" if count.surplus else ""
+    click.echo(f"this cluster has {count.present:,} of the {count.source:,} objects that the source lists{others}")
     if report.read_twice:
         click.echo(
             f"{report.read_twice:,} copies were only compared with a second reading, because their ETags cannot be "

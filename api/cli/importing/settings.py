@@ -17,6 +17,19 @@ from urllib.parse import quote
 from api.access.policies.document import parse as parse_policy
 from api.access.policies.public_access import is_public
 from api.cli.importing.record import CopiedSetting, Record
+from api.cli.importing.source_settings import (
+    BLOCK,
+    GROUPS,
+    OWNERSHIP,
+    SETTINGS,
+    Acl,
+    Grant,
+    SourceSettings,
+    read_acl,
+    read_settings,
+)
+from api.cli.output import human_bytes
+from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.protocol import xml
 from api.s3.protocol.operations import OPERATIONS
@@ -24,38 +37,6 @@ from cluster.errors import Refused
 
 type Versioning = Literal["", "Enabled", "Suspended"]
 """The state of versioning, in S3's words. It is empty until versioning is first enabled."""
-
-_SETTINGS = {
-    "ownershipControls": "object ownership",
-    "publicAccessBlock": "the public access block",
-    "tagging": "tags",
-    "cors": "CORS rules",
-    "requestPayment": "the payer of requests",
-    "lifecycle": "lifecycle rules",
-    "encryption": "default encryption",
-    "object-lock": "object lock",
-    "notification": "notifications",
-    "replication": "replication",
-    "website": "the website",
-    "logging": "access logs",
-    "policy": "the policy",
-}
-"""The titles of the settings, by query parameter. The policy comes last, because it may forbid setting the others."""
-
-_GROUPS = "http://acs.amazonaws.com/groups/"
-_BLOCK = "publicAccessBlock"
-_OWNERSHIP = "ownershipControls"
-
-_DEFAULTS = {
-    _OWNERSHIP: "Rule(ObjectOwnership(BucketOwnerEnforced))",
-    _BLOCK: "BlockPublicAcls IgnorePublicAcls",
-    "requestPayment": "Payer(BucketOwner)",
-}
-"""The settings of a new bucket in this cluster. All other settings are unset."""
-
-_WITHDRAWN = ("tagging", "cors", "policy")
-"""The copies of these settings are deleted when the source no longer has them. The public access block and the object
-ownership are never deleted, because that would open the bucket."""
 
 _KEPT = "it was set or removed in this cluster, and stays so; the source has another value"
 
@@ -90,23 +71,11 @@ class Settings:
         self._record = record
         self._refused: dict[tuple[str, str], tuple[bytes, str]] = {}
 
-    def configured(self, bucket: str) -> Iterator[tuple[str, bytes]]:
-        """The query parameter and the document of each setting that the bucket has at the source."""
-        for name in _SETTINGS:
-            try:
-                document = self._source.call("GET", path_of(bucket), query={name: ""}).body()
-            except Refused as error:
-                if (error.detail or {}).get("status") == "403":
-                    yield name, b""
-                continue  # not set, or not known there
-            if name == "policy" or _has_content(document):
-                yield name, document
-
     def unsupported(self, bucket: str) -> Iterator[str]:
-        """Settings of the bucket that this release does not have."""
-        for name, _ in self.configured(bucket):
-            if name in _UNSUPPORTED:
-                yield f"{bucket}: {_SETTINGS[name]}"
+        """What the bucket has at the source, and an import cannot copy."""
+        found = read_settings(self._source, bucket)
+        yield from (f"{bucket}: {SETTINGS[name].title}" for name in found.documents if name in _UNSUPPORTED)
+        yield from _left_out(bucket, found)
 
     def versioning_to_keep(self, bucket: str, source: Versioning, present: Versioning) -> Versioning:
         """The versioning state that the bucket must have after a pass. That is the source's state, unless somebody has
@@ -128,25 +97,29 @@ class Settings:
         `foreign_key` returns the key of an object in this cluster that came from elsewhere, if there is one.
         """
         foreign_key = cache(foreign_key)
-        configured = dict(self.configured(bucket))
-        for name, title in _SETTINGS.items():
+        found = read_settings(self._source, bucket)
+        for name, setting in SETTINGS.items():
             try:
-                if name in configured:
-                    why = self._set(bucket, name, configured[name], foreign_key)
+                if name in found.documents:
+                    why = self._set(bucket, name, found.documents[name], foreign_key)
                 else:
-                    why = self._withdraw(bucket, name) if name in _WITHDRAWN else ""
+                    is_withdrawn = setting.withdrawn and setting.title not in found.unreadable
+                    why = self._withdraw(bucket, name) if is_withdrawn else ""
             except Refused as error:
                 why = _reason(error)
             if why:
-                yield f"{bucket}: {title}: {why}"
-        yield from self._copy_acl(bucket, _value(_BLOCK, configured.get(_BLOCK, b"")), foreign_key)
+                yield f"{bucket}: {setting.title}: {why}"
+        if found.acl is not None:
+            block = _value(BLOCK, found.documents.get(BLOCK, b""))
+            yield from self._copy_acl(bucket, found.acl, block, foreign_key)
+        yield from _left_out(bucket, found)
 
     def _document(self, bucket: str, name: str) -> bytes:
         """A setting in this cluster, empty if there is none. Raises Refused if it may not be read."""
         try:
             return self._target.call("GET", path_of(bucket), query={name: ""}).body()
         except Refused as error:
-            if (error.detail or {}).get("status") == "403":
+            if status_of(error) == "403":
                 raise
             return b""
 
@@ -155,7 +128,8 @@ class Settings:
 
     def _is_replaceable(self, bucket: str, name: str, present: str) -> bool:
         copied = self._record.setting(bucket, name)
-        return present == (_DEFAULTS.get(name, "") if copied is None else copied.copy)
+        default = SETTINGS[name].default if name in SETTINGS else ""
+        return present == (default if copied is None else copied.copy)
 
     def _is_current(self, bucket: str, name: str, wanted: str, present: str) -> bool:
         """Whether the setting needs no change. A value that no import has set is not recorded as the import's own, even
@@ -167,8 +141,8 @@ class Settings:
 
     def _set(self, bucket: str, name: str, document: bytes, foreign_key: Callable[[], str | None]) -> str:
         """Store the setting in this cluster. Returns why it was not stored, or an empty string."""
-        if not document:
-            return "the keys of the source may not read it"
+        if name in _UNSUPPORTED:
+            return "not supported by this cluster"
         if (refused := self._refused.get((bucket, name))) is not None and refused[0] == document:
             return refused[1]
         wanted, present = _value(name, document), self._present(bucket, name)
@@ -205,17 +179,11 @@ class Settings:
 
     # ---- the access control list
 
-    def _copy_acl(self, bucket: str, source_block: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
-        """Copy the grants to groups, such as everybody or all users. Grants to single users are only reported, because
-        their ids belong to the other store."""
-        try:
-            grants = _grants(self._source.document(path_of(bucket), {"acl": ""}))
-        except Refused:
-            return
-        to_groups = [grant for grant in grants if grant[0].startswith(_GROUPS)]
-        others = sum(grant not in to_groups and grant[1] != "FULL_CONTROL" for grant in grants)  # not the owner
-        if others:
-            yield f"{bucket}: grants to {others} single users in its access control list"
+    def _copy_acl(
+        self, bucket: str, acl: Acl, source_block: str, foreign_key: Callable[[], str | None]
+    ) -> Iterator[str]:
+        """Copy the grants to groups, such as everybody or all users."""
+        to_groups = [grant for grant in acl.grants if grant[0].startswith(GROUPS)]
         try:
             why = self._set_acl(bucket, to_groups, source_block, foreign_key)
         except Refused as error:
@@ -224,14 +192,11 @@ class Settings:
             yield f"{bucket}: its access control list: {why}"
 
     def _set_acl(
-        self, bucket: str, grants: list[tuple[str, str]], source_block: str, foreign_key: Callable[[], str | None]
+        self, bucket: str, grants: list[Grant], source_block: str, foreign_key: Callable[[], str | None]
     ) -> str:
         """Store the setting in this cluster. Returns why it was not stored, or an empty string."""
-        acl = self._target.document(path_of(bucket), {"acl": ""})
-        owner = acl.find("Owner")
-        owner_id = "" if owner is None else owner.value("ID") or ""
-        wanted = _acl_value(grants)
-        present = _acl_value([grant for grant in _grants(acl) if grant != (owner_id, "FULL_CONTROL")])
+        acl = read_acl(self._target, path_of(bucket), {})
+        wanted, present = _acl_value(grants), _acl_value(acl.grants)
         copied = self._record.setting(bucket, "acl")
         if not grants:
             # A public access block hides public grants, and these hidden grants must be removed too.
@@ -239,7 +204,7 @@ class Settings:
                 self._target.call("PUT", path_of(bucket), query={"acl": ""}, headers={"x-amz-acl": "private"}).body()
                 self._record.set_setting(bucket, "acl", None)
                 return ""
-            return "it is private at the source, and stays public in this cluster" if _GROUPS in present else ""
+            return "it is private at the source, and stays public in this cluster" if GROUPS in present else ""
         if self._is_current(bucket, "acl", wanted, present):
             return ""
         if not self._is_replaceable(bucket, "acl", present):
@@ -248,7 +213,7 @@ class Settings:
             return _would_expose(key)
         if why := self._allow_acls(bucket, source_block):
             return why
-        headers = {"x-amz-grant-full-control": f'id="{owner_id}"'}
+        headers = {"x-amz-grant-full-control": f'id="{acl.owner}"'}
         for uri, permission in grants:
             name = f"x-amz-grant-{permission.lower().replace('_', '-')}"
             headers[name] = ", ".join(filter(None, (headers.get(name), f'uri="{uri}"')))
@@ -259,21 +224,33 @@ class Settings:
     def _allow_acls(self, bucket: str, source_block: str) -> str:
         """Allow a public ACL, which a new bucket's public access block and object ownership both prevent. Returns why
         these settings could not be changed, or an empty string."""
-        block, ownership = self._present(bucket, _BLOCK), self._present(bucket, _OWNERSHIP)
-        is_blocked, is_enforced = block not in ("", source_block), ownership == _DEFAULTS[_OWNERSHIP]
-        if is_blocked and (source_block or not self._is_replaceable(bucket, _BLOCK, block)):
+        block, ownership = self._present(bucket, BLOCK), self._present(bucket, OWNERSHIP)
+        is_blocked, is_enforced = block not in ("", source_block), ownership == SETTINGS[OWNERSHIP].default
+        if is_blocked and (source_block or not self._is_replaceable(bucket, BLOCK, block)):
             return "this cluster blocks public access to the bucket"
-        if is_enforced and not self._is_replaceable(bucket, _OWNERSHIP, ownership):
+        if is_enforced and not self._is_replaceable(bucket, OWNERSHIP, ownership):
             return "the object ownership in this cluster allows none"
         if is_blocked:
-            self._target.call("DELETE", path_of(bucket), query={_BLOCK: ""}).body()
-            self._record.set_setting(bucket, _BLOCK, CopiedSetting("", ""))
+            self._target.call("DELETE", path_of(bucket), query={BLOCK: ""}).body()
+            self._record.set_setting(bucket, BLOCK, CopiedSetting("", ""))
         if is_enforced:
             rule = xml.group("Rule", xml.element("ObjectOwnership", "BucketOwnerPreferred"))
             document = xml.document("OwnershipControls", [rule])
-            self._target.send("PUT", path_of(bucket), document, {_OWNERSHIP: ""}).body()
-            self._record.set_setting(bucket, _OWNERSHIP, CopiedSetting("", _value(_OWNERSHIP, document)))
+            self._target.send("PUT", path_of(bucket), document, {OWNERSHIP: ""}).body()
+            self._record.set_setting(bucket, OWNERSHIP, CopiedSetting("", _value(OWNERSHIP, document)))
         return ""
+
+
+def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:
+    """What is never copied. The ids of single users belong to the other store."""
+    if found.quota_bytes:
+        yield f"{bucket}: the quota: {human_bytes(found.quota_bytes)}"
+    grants = () if found.acl is None else found.acl.grants
+    if to_users := [f"{permission} for {who}" for who, permission in grants if not who.startswith(GROUPS)]:
+        yield f"{bucket}: grants to single users in its access control list: {', '.join(to_users)}"
+    for code in sorted(set(found.unreadable.values())):
+        titles = ", ".join(title for title, each in found.unreadable.items() if each == code)
+        yield f"{bucket}: settings that cannot be read at the source ({code}): {titles}"
 
 
 def _reason(error: Refused) -> str:
@@ -287,10 +264,10 @@ def _would_expose(key: str) -> str:
 def _opens(bucket: str, name: str, document: bytes, present: str) -> bool:
     """Whether a setting can make objects public. The public access block and the object ownership can do so, because
     they decide whether the ACLs of objects take effect."""
-    if name == _BLOCK:
+    if name == BLOCK:
         return not set(present.split()) <= set(_value(name, document).split())
-    if name == _OWNERSHIP:
-        return present == _DEFAULTS[_OWNERSHIP]
+    if name == OWNERSHIP:
+        return present == SETTINGS[OWNERSHIP].default
     return name == "policy" and _is_public(bucket, document)
 
 
@@ -301,17 +278,7 @@ def _is_public(bucket: str, policy: bytes) -> bool:
         return False
 
 
-def _grants(acl: xml.Node) -> list[tuple[str, str]]:
-    """The group's URI or the user's id, and the permission, of each grant."""
-    found = acl.find("AccessControlList")
-    return [
-        (grantee.value("URI") or grantee.value("ID") or "", grant.value("Permission") or "")
-        for grant in (() if found is None else found.children)
-        for grantee in grant.all("Grantee")
-    ]
-
-
-def _acl_value(grants: list[tuple[str, str]]) -> str:
+def _acl_value(grants: list[Grant]) -> str:
     return " ".join(sorted({f"{grantee}={permission}" for grantee, permission in grants}))
 
 
@@ -324,7 +291,7 @@ def _value(name: str, document: bytes) -> str:
         root = xml.parse(document, root_of(document))
     except (Refused, ValueError, RecursionError):
         return document.decode(errors="replace")
-    if name == _BLOCK:
+    if name == BLOCK:
         return " ".join(sorted(flag.name for flag in root.children if flag.text.strip().lower() == "true"))
     return " ".join(map(_element_value, root.children))  # not sorted: the order of CORS rules matters
 
@@ -332,11 +299,3 @@ def _value(name: str, document: bytes) -> str:
 def _element_value(node: xml.Node) -> str:
     inner = " ".join(sorted(map(_element_value, node.children))) if node.children else quote(node.text)
     return f"{node.name}({inner})"
-
-
-def _has_content(document: bytes) -> bool:
-    try:
-        root = xml.parse(document, root_of(document))
-    except Refused:
-        return False
-    return bool(root.children)

@@ -2,27 +2,28 @@
 
 An object that was stored in one request is sent with the source's ETag as Content-MD5, so this cluster stores exactly
 these bytes or nothing. The ETag of a multipart object is the MD5 of the parts' MD5s, and is compared before the upload
-is completed.
+is completed. Parts under 5 MiB, which S3 does not allow, are joined. The copy then has another ETag, and a second read
+compares it with the source's ETag.
 
 Some ETags cannot be computed: those of encrypted objects, and of objects whose parts cannot be read one by one. Such an
 object is read a second time, and both reads must give the same bytes. That detects damage in transit, but not damage on
 the source's disks.
 """
 
+import contextlib
 import hashlib
 import re
 from base64 import b64encode
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import partial
-from urllib.parse import quote, urlencode
 
 from api.cli.importing.alignment import mark_of_copy, mark_of_source
-from api.cli.importing.listing import NULL, Version
+from api.cli.importing.listing import NULL, Version, head
+from api.cli.importing.metadata import ENCRYPTION, describe
 from api.cli.importing.record import Record
 from api.client.http import Response
-from api.client.s3 import S3Client, forwarded_header, path_of
-from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
+from api.client.s3 import S3Client, path_of
 from api.s3.protocol import xml
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.limits import GIB, MIB
@@ -32,8 +33,11 @@ _IN_PARTS = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
 _PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB)
 """Part sizes that clients commonly use. They are tried when the source does not report an object's parts."""
 
-_NO_SUCH_PART = frozenset({"InvalidPartNumber", "InvalidRange"})
-"""MinIO's errors for a part that is empty, and for parts whose numbers have gaps."""
+_PART_BYTES_MIN = 5 * MIB
+"""S3's least size for all parts but the last."""
+
+_NO_SUCH_PART = frozenset({"InvalidArgument", "InvalidPart", "InvalidPartNumber", "InvalidRange", "NotImplemented"})
+"""Errors for a part that is empty, for parts whose numbers have gaps, and of stores that serve no parts."""
 
 _SINGLE_BYTES_MAX = 5 * GIB
 """S3's size limit for one request. A larger object is stored in parts of `_LARGE_PART_BYTES`."""
@@ -53,11 +57,11 @@ class Stores:
 class Copied:
     """The result of a transfer.
 
-    `mark` identifies the copy, and is None if the copy's version id is unknown. `lost` lists the object's features that
-    could not be copied. `read_twice` means that the copy was verified only by reading the source again.
+    `mark` identifies the copy. `lost` lists the object's features that could not be copied. `read_twice` means that
+    the copy was verified only by reading the source again.
     """
 
-    mark: str | None
+    mark: str
     lost: list[str] = field(default_factory=list)
     read_twice: bool = False
 
@@ -70,12 +74,17 @@ class _Part:
     headers: dict[str, str]
 
 
+class _SmallPart(Exception):
+    """A part other than the last is smaller than this cluster allows."""
+
+
 class Transfer:
     """Copies one version.
 
     `versioned` means that the source's bucket has or had versioning. `condition` has the conditional headers for the
     write that makes the copy visible. `on_bytes` is called with the size of each piece. `opaque_etags` means that the
-    source's ETags may not be MD5s, even if they look like MD5s.
+    source's ETags may not be MD5s, even if they look like MD5s. With `has_acls`, the object's ACL is read, so that
+    the report can name it.
     """
 
     def __init__(
@@ -89,7 +98,9 @@ class Transfer:
         condition: Mapping[str, str],
         on_bytes: Callable[[int], None],
         opaque_etags: bool = False,
+        has_acls: bool = False,
     ) -> None:
+        self._has_acls = has_acls
         self._opaque_etags = opaque_etags
         self._stores = stores
         self._record = record
@@ -102,25 +113,37 @@ class Transfer:
 
     def run(self) -> Copied:
         """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
-        `NoSuchKey` means that the version has changed since it was listed."""
+        `NoSuchKey` means that the version differs from its listing."""
+        try:
+            return self._run()
+        except BaseException:
+            self._stores.source.close()  # a response may be unread
+            raise
+
+    def _run(self) -> Copied:
         if self._version.marker:
             response = self._stores.target.call("DELETE", self._path)
             response.body()
-            return Copied(self._mark(response, ""))
+            return Copied(_mark(response, ""))
         if _IN_PARTS.fullmatch(self._version.etag) or self._version.size > _SINGLE_BYTES_MAX:
             return self._in_parts()
         return self._whole()
 
     def _get(self, part: _Part | None = None) -> Response:
         query, headers = ({}, {}) if part is None else (part.query, part.headers)
-        condition = {"If-Match": f'"{self._version.etag}"'}
-        return self._stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
+        etag = self._version.etag
+        condition = {"If-Match": f'"{etag}"'} if etag else {}
+        response = self._stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
+        is_other_size = part is None and _length(response) not in (-1, self._version.size)
+        if is_other_size or (not query and _etag(response) not in ("", etag)):
+            raise Refused("PreconditionFailed", f"GET {self._path} has another ETag or size than was listed")
+        return response
 
     # ---- stored by one request
 
     def _whole(self) -> Copied:
         first = self._get()
-        is_md5 = _MD5.fullmatch(self._version.etag) and "kms" not in first.headers.get(_ENCRYPTION, "")
+        is_md5 = _MD5.fullmatch(self._version.etag) and "kms" not in first.headers.get(ENCRYPTION, "")
         if is_md5 and not self._opaque_etags:
             expected = self._version.etag
         else:
@@ -128,7 +151,7 @@ class Transfer:
             first = self._get()
         headers, lost = self._description(first)
         response = self._send(self._path, {}, {**headers, **self._condition}, first, self._get, expected)
-        return Copied(self._mark(response, _etag(response)), lost, read_twice=expected != self._version.etag)
+        return Copied(_mark(response, _etag(response)), lost, read_twice=expected != self._version.etag)
 
     def _send(
         self,
@@ -145,12 +168,12 @@ class Transfer:
         def body() -> _Reading:
             if readings:
                 self._stores.source.close()  # the previous response may be unread
-            readings.append(_Reading(first if not readings else again(), self._on_bytes))
+            readings.append(_Reading((again() if readings else first).pieces(), self._on_bytes))
             return readings[-1]
 
         if expected is not None:
             headers = headers | {"Content-MD5": b64encode(bytes.fromhex(expected)).decode()}
-        size = int(first.headers.get("Content-Length", -1))
+        size = _length(first)
         if size < 0:
             raise self._mismatch("the source does not state its length")
         try:
@@ -166,11 +189,8 @@ class Transfer:
             raise self._mismatch(f"this cluster has stored {_etag(response)} for the MD5 {readings[-1].md5}")
         return response
 
-    def _mark(self, response: Response, etag: str) -> str | None:
-        version_id = response.headers.get("x-amz-version-id")
-        if version_id is None and self._which:  # the header is missing after a slow CompleteMultipartUpload
-            return None
-        return mark_of_copy(version_id or NULL, etag)
+    def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
+        return describe(response, self._stores.extra, self._path, self._which, has_acls=self._has_acls)
 
     def _mismatch(self, why: str) -> Corrupt:
         return Corrupt("ChecksumMismatch", f"{self._bucket}/{self._version.key} was not copied: {why}")
@@ -178,25 +198,29 @@ class Transfer:
     # ---- stored in parts
 
     def _in_parts(self) -> Copied:
+        """Copy the parts as they are. If that fails, copy ranges and verify them by the parts, or else by ranges."""
         source = mark_of_source(self._version)
+        if self._version.listed_etag is not None:
+            source += f" {self._version.etag}"  # parts of an earlier object with the same listing are not reused
+        in_ranges = source + " in ranges"  # so that a later run never resumes this upload with numbered parts
+        ranges = self._ranges()
         try:
             first = self._get(_by_number(1))
             if count := int(first.headers.get("x-amz-mp-parts-count") or 0):
-                return self._upload([_by_number(number) for number in range(1, count + 1)], first, source)
+                numbered = [_by_number(number) for number in range(1, count + 1)]
+                with contextlib.suppress(_SmallPart):
+                    return self._upload(numbered, first, source, numbered)
+                self._abort(source)
+                return self._upload(ranges, self._get(ranges[0]), in_ranges, numbered)
         except Refused as error:
             if error.code not in _NO_SUCH_PART:
                 raise
-            if (upload := self._record.upload(self._bucket, self._version.key, source)) is not None:
-                self._abort(upload, source)
-            # a different mark, so that a later run never resumes this upload with numbered parts
-            source += " in ranges"
-        self._stores.source.close()
-        parts = self._ranges()
-        return self._upload(parts, self._get(parts[0]), source)
+        self._abort(source)
+        return self._upload(ranges, self._get(ranges[0]), in_ranges, ranges)
 
-    def _upload(self, parts: list[_Part], first: Response, source: str) -> Copied:
+    def _upload(self, parts: list[_Part], first: Response, source: str, originals: list[_Part]) -> Copied:
         """Store the parts. `first` is the open response for the first part. The upload is recorded under the mark
-        `source`."""
+        `source`. `originals` are the parts at the source, as far as they are known."""
         headers, lost = self._description(first)
         upload, stored = self._open_upload(headers, source)
         if 1 in stored:
@@ -207,23 +231,32 @@ class Transfer:
                 etags.append(stored[number])
                 continue
             opened = first if number == 1 else self._get(part)
+            if part.query and number < len(parts) and 0 <= _length(opened) < _PART_BYTES_MIN:
+                raise _SmallPart
             query = {"partNumber": str(number), "uploadId": upload}
             etags.append(_etag(self._send(self._path, query, {}, opened, partial(self._get, part), None)))
-        etag = f"{hashlib.md5(bytes.fromhex(''.join(etags)), usedforsecurity=False).hexdigest()}-{len(etags)}"
+        etag, is_md5 = _etag_of_parts(etags), self._has_md5_of(originals, first)
         if etag != self._version.etag:
-            if self._has_md5_of(parts, first):
-                self._abort(upload, source)
-                raise self._mismatch(f"its parts have the ETag {etag} instead of {self._version.etag}")
-            self._read_again(parts, etags, upload, source)
+            try:
+                self._verify(parts, etags, originals, upload, is_md5=is_md5)
+            except Corrupt:
+                self._abort(source)
+                raise
+            if parts != originals:
+                lost.append("ETags of objects with parts under 5 MiB")
         response = self._complete(upload, etags, etag)
         self._record.set_upload(self._bucket, self._version.key, source, None)
-        return Copied(self._mark(response, etag), lost, read_twice=etag != self._version.etag)
+        mark = _mark(response, etag)
+        if "x-amz-version-id" not in response.headers:  # the header is missing after a slow completion
+            copy = head(self._stores.target, self._bucket, self._version.key)
+            mark = mark if copy is None or copy.etag != etag else mark_of_copy(copy.version_id, etag)
+        return Copied(mark, lost, read_twice=etag != self._version.etag and not is_md5)
 
     def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
         """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO
         computes the ETag before it compresses."""
         found = _IN_PARTS.fullmatch(self._version.etag)
-        if found is None or self._opaque_etags or _ENCRYPTION in first.headers:
+        if found is None or self._opaque_etags or ENCRYPTION in first.headers:
             return False
         return parts == [_by_number(number) for number in range(1, int(found[1]) + 1)]
 
@@ -233,7 +266,7 @@ class Transfer:
         step = _LARGE_PART_BYTES
         if found is not None and (count := max(1, int(found[1]))):
             exact = -(-size // count // MIB) * MIB or MIB
-            step = next((each for each in _PART_BYTES if -(-size // each) == count), max(exact, 5 * MIB))
+            step = next((each for each in _PART_BYTES if -(-size // each) == count), max(exact, _PART_BYTES_MIN))
         starts = range(0, max(size, 1), step)
         return [
             _Part({}, {"Range": f"bytes={start}-{min(start + step, size) - 1}"} if size else {}) for start in starts
@@ -246,7 +279,7 @@ class Transfer:
         upload = self._record.upload(self._bucket, key, source)
         if upload is not None:
             try:
-                return upload, dict(_stored_parts(target, self._path, upload))
+                return upload, {number: etag for number, etag, _ in _stored_parts(target, self._path, upload)}
             except Refused as error:
                 if error.code != "NoSuchUpload":
                     raise
@@ -255,17 +288,39 @@ class Transfer:
         self._record.set_upload(self._bucket, key, source, found)
         return found, {}
 
-    def _read_again(self, parts: list[_Part], etags: list[str], upload: str, source: str) -> None:
-        """Read each part again and compare it. On a difference, abort the upload and raise Corrupt
+    def _verify(
+        self, parts: list[_Part], etags: list[str], originals: list[_Part], upload: str, *, is_md5: bool
+    ) -> None:
+        """Verify an upload that has another ETag than the source, by a second read. Raises Corrupt
         (ChecksumMismatch)."""
-        for number, (part, etag) in enumerate(zip(parts, etags, strict=True), 1):
-            if _read(self._get(part)) != etag:
-                self._abort(upload, source)
-                raise self._mismatch(f"two readings of part {number} differ")
+        if is_md5 and parts == originals:
+            raise self._mismatch(f"its parts have the ETag {_etag_of_parts(etags)} instead of {self._version.etag}")
+        sizes = [size for _, _, size in _stored_parts(self._stores.target, self._path, upload)]
+        if sum(sizes) != self._version.size:
+            raise self._mismatch(f"its parts have {sum(sizes)} bytes instead of {self._version.size}")
+        of_originals: list[str] = []
 
-    def _abort(self, upload: str, source: str) -> None:
-        self._stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
-        self._record.set_upload(self._bucket, self._version.key, source, None)
+        def pieces() -> Iterator[bytes]:
+            for part in originals:
+                found = hashlib.md5(usedforsecurity=False)
+                for piece in self._get(part).pieces():
+                    found.update(piece)
+                    yield piece
+                of_originals.append(found.hexdigest())
+
+        reading = _Reading(pieces(), lambda _: None)
+        for number, (size, etag) in enumerate(zip(sizes, etags, strict=True), 1):
+            if reading.md5_of_next(size) != etag:
+                raise self._mismatch(f"two readings of part {number} differ")
+        if reading.read(1) or (is_md5 and _etag_of_parts(of_originals) != self._version.etag):
+            raise self._mismatch(f"its parts do not have the ETag {self._version.etag}")
+
+    def _abort(self, source: str) -> None:
+        """Close the open response of the source, and abort the upload with this mark, if there is one."""
+        self._stores.source.close()
+        if (upload := self._record.upload(self._bucket, self._version.key, source)) is not None:
+            self._record.set_upload(self._bucket, self._version.key, source, None)
+            self._stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
 
     def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
         inner = [
@@ -284,62 +339,12 @@ class Transfer:
             raise self._mismatch(f"this cluster has stored {stored} instead of {etag}")
         return response
 
-    # ---- metadata
-
-    def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
-        """Return the headers for the copy, and the object's features that this cluster does not support."""
-        given = {name.lower(): value for name, value in response.headers.items()}
-        names = ("content-type", *CONTENT_HEADERS, REDIRECT)
-        headers = dict(
-            forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA)
-        )
-        if int(given.get("x-amz-tagging-count") or 0):
-            pairs = _tags(self._stores.extra, self._path, self._which)
-            headers["x-amz-tagging"] = urlencode(pairs, quote_via=quote)
-        return headers, list(_lost(given))
-
-
-def copy_tags(stores: Stores, bucket: str, source: Version, copy: Version, *, versioned: bool) -> bool:
-    """Give a copy the tags of its source, and return whether the tags differed. Raises the errors of both stores."""
-    path, here = path_of(bucket, source.key), {"versionId": copy.version_id}
-    wanted = _tags(stores.source, path, {"versionId": source.version_id} if versioned else {})
-    if wanted == _tags(stores.target, path, here):
-        return False
-    tags = [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in wanted.items()]
-    stores.target.send(
-        "PUT", path, xml.document("Tagging", [xml.group("TagSet", *tags)]), here | {"tagging": ""}
-    ).body()
-    return True
-
-
-def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
-    try:
-        tags = client.document(path, which | {"tagging": ""}).find("TagSet")
-    except Refused as error:
-        if error.code != "NoSuchTagSet":  # AWS returns an empty set instead of this error
-            raise
-        return {}
-    return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}
-
-
-_ENCRYPTION = "x-amz-server-side-encryption"
-
-
-def _lost(headers: Mapping[str, str]) -> Iterator[str]:
-    """Features of an object that this cluster does not have."""
-    if _ENCRYPTION in headers:
-        yield "server-side encryption of objects"
-    if "x-amz-object-lock-mode" in headers or headers.get("x-amz-object-lock-legal-hold") == "ON":
-        yield "retention and legal holds of objects"
-    if headers.get("x-amz-storage-class", "STANDARD") != "STANDARD":
-        yield "storage classes other than STANDARD"
-
 
 class _Reading:
     """A body that is hashed while it is read."""
 
-    def __init__(self, response: Response, on_bytes: Callable[[int], None]) -> None:
-        self._pieces = response.pieces()
+    def __init__(self, pieces: Iterator[bytes], on_bytes: Callable[[int], None]) -> None:
+        self._pieces = pieces
         self._left = b""
         self._hash = hashlib.md5(usedforsecurity=False)
         self._on_bytes = on_bytes
@@ -357,6 +362,13 @@ class _Reading:
         self._on_bytes(len(piece))
         return piece
 
+    def md5_of_next(self, size: int) -> str:
+        """Read up to `size` bytes, and return the MD5 of these bytes alone."""
+        self._hash = hashlib.md5(usedforsecurity=False)
+        while size and (piece := self.read(size)):
+            size -= len(piece)
+        return self.md5
+
 
 def _read(response: Response) -> str:
     """The MD5 of a whole body."""
@@ -370,15 +382,31 @@ def _by_number(number: int) -> _Part:
     return _Part({"partNumber": str(number)}, {})
 
 
-def _stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int, str]]:
+def _stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int, str, int]]:
+    """The number, ETag and size of each part of an upload."""
     after = "0"
     while True:
         page = client.document(path, {"uploadId": upload, "part-number-marker": after})
         for part in page.all("Part"):
-            yield int(part.value("PartNumber") or 0), (part.value("ETag") or "").strip('"')
+            number, size = (int(part.value(name) or 0) for name in ("PartNumber", "Size"))
+            yield number, (part.value("ETag") or "").strip('"'), size
         if page.value("IsTruncated") != "true":
             return
         after = page.value("NextPartNumberMarker") or ""
+
+
+def _etag_of_parts(etags: list[str]) -> str:
+    return f"{hashlib.md5(bytes.fromhex(''.join(etags)), usedforsecurity=False).hexdigest()}-{len(etags)}"
+
+
+def _mark(response: Response, etag: str) -> str:
+    return mark_of_copy(response.headers.get("x-amz-version-id", NULL), etag)
+
+
+def _length(response: Response) -> int:
+    """The length of the body, -1 if it is not stated."""
+    length = response.headers.get("Content-Length", "")
+    return int(length) if length.isdecimal() else -1
 
 
 def _etag(response: Response) -> str:

@@ -2,7 +2,7 @@
 
 A mode is one statement of the bucket's policy, recognised by its whole content. All other statements of the policy are
 kept, byte for byte. Those statements and ACLs can make the bucket public in any mode, so a report of the mode also
-lists them.
+lists them. The two statements by which MinIO makes a bucket public count as the mode public-read.
 """
 
 from collections.abc import Iterator
@@ -17,6 +17,13 @@ from api.access.policies.public_access import opens
 type AccessMode = Literal["private", "public-read", "authenticated-read"]
 
 _SIDS: dict[AccessMode, str] = {"public-read": "PublicRead", "authenticated-read": "AuthenticatedRead"}
+
+_MINIO_READ = (["s3:GetBucketLocation", "s3:ListBucket"], ["s3:GetObject"])
+_MINIO_READ_WRITE = (
+    ["s3:GetBucketLocation", "s3:ListBucket", "s3:ListBucketMultipartUploads"],
+    ["s3:AbortMultipartUpload", "s3:DeleteObject", "s3:GetObject", "s3:ListMultipartUploadParts", "s3:PutObject"],
+)
+"""The sorted actions on the bucket and on its objects that `mc anonymous set download` and `set public` allow."""
 
 
 class Exposure(msgspec.Struct, frozen=True):
@@ -50,8 +57,9 @@ def _by_policy(rules: Rules, bucket: str) -> Iterator[Exposure]:
         return
     remedy = f"`trilith policy set {bucket} FILE` without that statement, or `trilith policy remove {bucket}`"
     written = _statements(msgspec.json.decode(rules.policy.text, type=_Document))
+    reading = _minio_pair(written, bucket, _MINIO_READ)  # the pair that also allows writes is more than the mode
     for statement, raw in zip(rules.policy.statements, written, strict=True):
-        if opens(statement) and _mode_of(raw, bucket) is None:
+        if opens(statement) and _mode_of(raw, bucket) is None and raw not in reading:
             sid = f" ({statement.sid})" if statement.sid else ""
             yield Exposure(f"statement {statement.number}{sid} of its policy", remedy)
 
@@ -101,8 +109,10 @@ def split_policy(policy: str | None, bucket: str) -> tuple[AccessMode, list[msgs
         return "private", []
     mode: AccessMode = "private"
     others = []
-    for raw in _statements(msgspec.json.decode(policy, type=_Document)):
-        found = _mode_of(raw, bucket)
+    written = _statements(msgspec.json.decode(policy, type=_Document))
+    of_minio = [*_minio_pair(written, bucket, _MINIO_READ), *_minio_pair(written, bucket, _MINIO_READ_WRITE)]
+    for raw in written:
+        found = "public-read" if raw in of_minio else _mode_of(raw, bucket)
         if found is None:
             others.append(raw)
         elif mode != "public-read":  # if the policy has both modes, the wider one counts
@@ -129,3 +139,20 @@ def _statements(document: _Document) -> list[msgspec.Raw]:
 def _mode_of(statement: msgspec.Raw, bucket: str) -> AccessMode | None:
     found = msgspec.json.decode(statement)
     return next((mode for mode in _SIDS if found == _statement(mode, bucket)), None)
+
+
+def _minio_pair(statements: list[msgspec.Raw], bucket: str, actions: tuple[list[str], list[str]]) -> list[msgspec.Raw]:
+    """The statements in MinIO's form that allow everybody these actions; none unless the policy has both."""
+    pair = [
+        {"Effect": "Allow", "Principal": {"AWS": ["*"]}, "Action": allowed, "Resource": [f"arn:aws:s3:::{resource}"]}
+        for allowed, resource in zip(actions, (bucket, f"{bucket}/*"), strict=True)
+    ]
+    decoded = [msgspec.json.decode(raw) for raw in statements]
+    for statement in decoded:
+        if statement.get("Sid") == "":
+            del statement["Sid"]
+        if isinstance(statement.get("Action"), list):
+            statement["Action"].sort(key=str)  # MinIO writes them in any order
+    if not all(each in decoded for each in pair):
+        return []
+    return [raw for raw, statement in zip(statements, decoded, strict=True) if statement in pair]

@@ -106,6 +106,33 @@ async def test_all_that_keeps_a_private_bucket_public_is_named() -> None:
         assert (await users.anonymous("GET", "/anns")).status == 403
 
 
+async def test_a_bucket_that_minio_made_public_has_the_mode_public_read() -> None:
+    def policy(on_bucket: str, on_objects: str) -> bytes:
+        statements = [
+            {
+                "Effect": "Allow",
+                "Principal": {"AWS": ["*"]},
+                "Action": [f"s3:{action}" for action in actions.split()],
+                "Resource": [f"arn:aws:s3:::{resource}"],
+            }
+            for actions, resource in ((on_bucket, "default"), (on_objects, "default/*"))
+        ]
+        return json.dumps({"Version": "2012-10-17", "Statement": statements}).encode()
+
+    writing = "PutObject AbortMultipartUpload DeleteObject GetObject ListMultipartUploadParts"
+    async with running_cluster() as cluster:
+        for document, mode, exposures in (
+            (policy("GetBucketLocation", "GetObject"), "private", 2),
+            (policy("ListBucket GetBucketLocation", "GetObject"), "public-read", 0),
+            (policy("GetBucketLocation ListBucket ListBucketMultipartUploads", writing), "public-read", 2),
+        ):
+            assert (await cluster.call("PUT", "/buckets/default/policy", document)).status == 204
+            found = (await cluster.get("/buckets/default/access")).json
+            assert (found["access"], len(found.get("still_public", ()))) == (mode, exposures)
+        ended = await cluster.put("/buckets/default/access", b'{"access": "private"}')
+        assert ended.json == {"access": "private", "other_statements": 0}
+
+
 async def test_a_mode_is_set_even_if_cached_rules_have_it_already() -> None:
     async with running_cluster() as cluster:
         for mode in (b"public-read", b"private"):  # no read between them refreshes the cache

@@ -122,8 +122,8 @@ async def test_each_object_is_verified() -> None:
             assert json.loads(run(source, target).stdout)["equal"] == 5
         with odd_source({"a": objects["umlaut"], "parts": objects["parts"]}, has_versions=False) as source:
             assert json.loads(run(source, target).stdout)["copied"] == 1
-        with odd_source({"b": objects["wrong"], "a": objects["wrong"]}) as source:
-            assert "lists the key 'a' after 'b'" in run(source, target).output
+        with odd_source({"d": objects["umlaut"], "c": objects["umlaut"]}) as source:  # out of order
+            assert [json.loads(run(source, target).stdout)["copied"] for _ in range(2)] == [2, 0]
 
     async with running_cluster() as cluster, served(cluster) as target:
         await trio.to_thread.run_sync(test, target)

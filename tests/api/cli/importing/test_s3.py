@@ -13,6 +13,7 @@ from click.testing import CliRunner, Result
 
 from api.cli.importing import s3_command
 from api.cli.importing.buckets import Import
+from api.cli.importing.inventory import Inventory
 from api.cli.importing.listing import keys, versions_of
 from api.cli.importing.record import Record
 from api.cli.importing.report import Report
@@ -197,11 +198,11 @@ def follow(source: Access, target: Access, steps: Iterator[None], monkeypatch: p
     """Run `--follow` with a step each time before it lists the source's bucket `box`; the last one ends with Ctrl-C."""
 
     def listing(client: S3Client, bucket: str) -> object:
-        if bucket == "box" and client._access.endpoint == source.endpoint and next(steps, "end"):
+        if bucket == "box" and next(steps, "end"):
             raise KeyboardInterrupt
-        return keys(client, bucket)
+        return Inventory(client, bucket)
 
-    monkeypatch.setattr("api.cli.importing.buckets.keys", listing)
+    monkeypatch.setattr("api.cli.importing.buckets.Inventory", listing)
     monkeypatch.setattr(s3_command, "_FOLLOW_S", 0)
     return run(source, target, "--follow", "--json")
 

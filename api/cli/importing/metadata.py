@@ -1,0 +1,81 @@
+"""What an object has besides its bytes: headers and tags, which are copied, and features that are only reported."""
+
+import contextlib
+from collections.abc import Iterator, Mapping
+from urllib.parse import quote, urlencode
+
+from api.cli.importing.listing import Version
+from api.cli.importing.source_settings import read_acl
+from api.client.http import Response, status_of
+from api.client.s3 import S3Client, forwarded_header, path_of
+from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
+from api.s3.protocol import xml
+from cluster.errors import Corrupt, Refused
+
+ENCRYPTION = "x-amz-server-side-encryption"
+
+
+def describe(
+    response: Response, client: S3Client, path: str, which: dict[str, str], *, has_acls: bool
+) -> tuple[dict[str, str], list[str]]:
+    """Return the headers for the copy, and the object's features that are not copied.
+
+    `response` is the source's response to a GET of `path` with the query `which`. `client` reads tags and the ACL.
+    """
+    given = {name.lower(): value for name, value in response.headers.items()}
+    names = ("content-type", *CONTENT_HEADERS, REDIRECT)
+    headers = dict(forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA))
+    lost = list(_lost(given))
+    if given.get("x-amz-tagging-count", "0") != "0":
+        with _if_shown("tags of objects", lost):
+            headers["x-amz-tagging"] = urlencode(_tags(client, path, which), quote_via=quote)
+    if has_acls:
+        with _if_shown("access control lists of objects", lost):
+            if read_acl(client, path, which).grants:
+                lost.append("access control lists of objects")
+    return headers, lost
+
+
+def copy_tags(
+    source: S3Client, target: S3Client, bucket: str, original: Version, copy: Version, *, versioned: bool
+) -> bool:
+    """Give a copy the tags of its source, and return whether the tags differed. Raises the errors of both"""
+    path, here = path_of(bucket, original.key), {"versionId": copy.version_id}
+    wanted = _tags(source, path, {"versionId": original.version_id} if versioned else {})
+    if wanted == _tags(target, path, here):
+        return False
+    tags = [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in wanted.items()]
+    target.send("PUT", path, xml.document("Tagging", [xml.group("TagSet", *tags)]), here | {"tagging": ""}).body()
+    return True
+
+
+@contextlib.contextmanager
+def _if_shown(what: str, lost: list[str]) -> Iterator[None]:
+    """Add `what` to `lost` if the source refuses to show it. The object is copied without it."""
+    try:
+        yield
+    except (Refused, Corrupt) as error:
+        if status_of(error) not in ("404", "405", "501"):
+            lost.append(f"{what}, which the source refuses to show")
+
+
+def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
+    try:
+        tags = client.document(path, which | {"tagging": ""}).find("TagSet")
+    except Refused as error:
+        if error.code != "NoSuchTagSet":  # AWS returns an empty set instead of this error
+            raise
+        return {}
+    return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}
+
+
+def _lost(headers: Mapping[str, str]) -> Iterator[str]:
+    """Features of an object that this cluster does not have."""
+    if ENCRYPTION in headers:
+        yield "server-side encryption of objects"
+    if "x-amz-object-lock-mode" in headers or headers.get("x-amz-object-lock-legal-hold") == "ON":
+        yield "retention and legal holds of objects"
+    if "x-amz-missing-meta" in headers:
+        yield "user metadata that the source cannot send in headers"
+    if headers.get("x-amz-storage-class", "STANDARD") != "STANDARD":
+        yield "storage classes other than STANDARD"

@@ -1,0 +1,175 @@
+"""The settings that a bucket can have at the source, and how to read them.
+
+A new setting needs one row in `SETTINGS`. It is named in reports, and is copied once this cluster serves its PUT.
+"""
+
+import contextlib
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgspec
+
+from api.cli.importing.source import SourceClient
+from api.client.http import status_of
+from api.client.s3 import S3Client, path_of, root_of
+from api.s3.protocol import xml
+from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
+
+
+class Setting(NamedTuple):
+    """`default` is the value in a new bucket of this cluster. `withdrawn` means that the copy is deleted when the
+    source no longer has the setting."""
+
+    title: str
+    default: str = ""
+    withdrawn: bool = False
+
+
+BLOCK = "publicAccessBlock"
+OWNERSHIP = "ownershipControls"
+
+SETTINGS = {
+    # These two are never withdrawn, because that would open the bucket.
+    OWNERSHIP: Setting("object ownership", "Rule(ObjectOwnership(BucketOwnerEnforced))"),
+    BLOCK: Setting("the public access block", "BlockPublicAcls IgnorePublicAcls"),
+    "tagging": Setting("tags", withdrawn=True),
+    "cors": Setting("CORS rules", withdrawn=True),
+    "requestPayment": Setting("the payer of requests", "Payer(BucketOwner)"),
+    "lifecycle": Setting("lifecycle rules"),
+    "encryption": Setting("default encryption"),
+    "object-lock": Setting("object lock"),
+    "notification": Setting("notifications"),
+    "replication": Setting("replication"),
+    "website": Setting("the website"),
+    "logging": Setting("access logs"),
+    "accelerate": Setting("transfer acceleration"),
+    "inventory": Setting("inventory reports"),
+    "analytics": Setting("storage class analysis"),
+    "metrics": Setting("request metrics"),
+    "intelligent-tiering": Setting("intelligent tiering"),
+    "policy": Setting("the policy", withdrawn=True),
+}
+"""By query parameter, in the order in which they are copied. The policy is last, because it may forbid the others."""
+
+GROUPS = "http://acs.amazonaws.com/groups/"
+
+_ABSENT = ("404", "405", "501")
+"""The statuses for a setting that is not set, or that the source does not have."""
+
+type Grant = tuple[str, str]
+"""A group's URI or a user's id, and the permission."""
+
+
+class Acl(NamedTuple):
+    """An access control list. `grants` leaves out the owner's full control."""
+
+    owner: str
+    grants: list[Grant]
+
+
+@dataclass(slots=True)
+class SourceSettings:
+    """The settings of one bucket at the source.
+
+    `documents` has those that are set, by query parameter. `acl` is None if the source shows none. `unreadable` maps
+    the title of each setting that could not be read to the error's code.
+    """
+
+    documents: dict[str, bytes] = field(default_factory=dict)
+    acl: Acl | None = None
+    quota_bytes: int = 0
+    unreadable: dict[str, str] = field(default_factory=dict)
+
+
+def read_settings(client: S3Client, bucket: str) -> SourceSettings:
+    """Read all settings. Raises Unavailable only if the source does not respond."""
+    found = SourceSettings()
+    for name, setting in SETTINGS.items():
+        with _reading(setting.title, found.unreadable):
+            document = client.call("GET", path_of(bucket), query={name: ""}).body()
+            if _is_set(document):
+                found.documents[name] = document
+    with _reading("its access control list", found.unreadable):
+        found.acl = read_acl(client, path_of(bucket), {})
+    with _reading("the quota", found.unreadable):
+        found.quota_bytes = read_quota(client, bucket)
+    return found
+
+
+class _Quota(msgspec.Struct):
+    """MinIO's answer. Older releases have only `quota`."""
+
+    size: int = 0
+    quota: int = 0
+
+
+def read_quota(client: S3Client, bucket: str) -> int:
+    """A bucket's quota in bytes, from MinIO's admin API. It is 0 if there is none, or if the source is another store.
+
+    A proxy may replace the Server header, so every store but Amazon S3 gets the request. Raises MinIO's errors.
+    """
+    server = client.server if isinstance(client, SourceClient) else ""
+    if server == "AmazonS3":
+        return 0
+    try:
+        answer = client.call("GET", "/minio/admin/v3/get-bucket-quota", query={"bucket": bucket}).body()
+        found = msgspec.json.decode(answer, type=_Quota)
+    except TrilithError:
+        if server.startswith("MinIO"):
+            raise
+        return 0
+    except UNDECODABLE:
+        return 0
+    return found.size or found.quota
+
+
+def read_acl(client: S3Client, path: str, query: dict[str, str]) -> Acl:
+    """The access control list of a bucket or an object. Raises the errors of the store."""
+    document = client.document(path, query | {"acl": ""})
+    owner = next((each.value("ID") or "" for each in document.all("Owner")), "")
+    grants = [
+        (grantee.value("URI") or grantee.value("ID") or grantee.value("EmailAddress") or "", permission)
+        for grants in document.all("AccessControlList")
+        for grant in grants.children
+        for grantee in grant.all("Grantee")
+        if (permission := grant.value("Permission"))
+    ]
+    # Garage names no owner, and shows the rights of the key that asks.
+    return Acl(owner, [grant for grant in grants if grant[0] not in (owner, client.access_key)])
+
+
+def has_object_acls(client: S3Client, bucket: str) -> bool:
+    """Whether objects can have ACLs that take effect. MinIO and Garage have none, and name no owner of a bucket."""
+    with _reading("", {}):
+        if b"BucketOwnerEnforced" in client.call("GET", path_of(bucket), query={OWNERSHIP: ""}).body():
+            return False
+    with _reading("", {}):
+        return bool(read_acl(client, path_of(bucket), {}).owner)
+    return False
+
+
+@contextlib.contextmanager
+def _reading(title: str, unreadable: dict[str, str]) -> Iterator[None]:
+    """Enter an error response in `unreadable`, unless it means that there is no such setting."""
+    try:
+        yield
+    except TrilithError as error:
+        if isinstance(error, Unavailable) and not status_of(error):
+            raise
+        if status_of(error) not in _ABSENT or error.code == "NoSuchBucket":
+            unreadable[title] = error.code
+
+
+def _is_set(document: bytes) -> bool:
+    """Whether a response has a value. SeaweedFS answers with a listing if it does not know a setting."""
+    try:
+        root = xml.parse(document, root_of(document))
+    except Refused:
+        return bool(document.strip())  # a policy is JSON
+    return root.name != "ListBucketResult" and _has_value(root)
+
+
+def _has_value(node: xml.Node) -> bool:
+    is_flag = node.name == "EventBridgeConfiguration"  # the only element that means something when it is empty
+    return node.name != "IsTruncated" and (is_flag or bool(node.text.strip()) or any(map(_has_value, node.children)))
