@@ -134,7 +134,7 @@ def history_blueprint(events: History, process: str) -> Blueprint:
 
 
 def _node_states(facts: StatusFacts) -> Iterator[tuple[str, str, str]]:
-    """Name, state and reason of each member and chunk daemon."""
+    """Name, state and reason of each process."""
     for member in facts.members:
         if not member.up:
             yield member.name, "down", ""
@@ -144,3 +144,5 @@ def _node_states(facts: StatusFacts) -> Iterator[tuple[str, str, str]]:
             yield member.name, "refusing" if member.refusal else "ok", member.refusal
     for disk in facts.chunkds:
         yield disk.name, disk.state, disk.reason
+    for service in facts.services:
+        yield service.name, "ok" if service.state == "up" else service.state, ""

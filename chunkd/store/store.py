@@ -20,6 +20,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from itertools import compress
 from pathlib import Path
 
 from chunkd.protocol.chunk_format import DATA_OFFSET, invalid
@@ -304,8 +305,12 @@ class Store:
                 self._opened.popitem(last=False)
 
     def have(self, names: Sequence[Name]) -> list[bool]:
-        """Which chunks exist durably. Their bytes are not read."""
-        return [name not in self._hidden and self._disk.exists(self._layout.chunk(name)) for name in names]
+        """Which chunks exist durably. Their bytes are not read. Those that exist stop counting as missing."""
+        found = [name not in self._hidden and self._disk.exists(self._layout.chunk(name)) for name in names]
+        with self._guard:
+            for name in self._missing.keys() & compress(names, found):
+                del self._missing[name]
+        return found
 
     def page(self, space: int, after: bytes, limit: int) -> tuple[list[bytes], bool]:
         """Up to `limit` chunk ids greater than `after`, in order, and whether more follow."""

@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from api.operator.history import EVENTS_MAX, History
-from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, ServiceFacts, StatusFacts
 from tests.api.console.signed_in import Browser
 from tests.api.operator.test_metrics import scrape, value
 from tests.api.whole_cluster import refused, running_cluster
@@ -31,6 +31,11 @@ def repair(step: str, done: int, left: int) -> StatusFacts:
     return state(repair=msgspec.structs.replace(made(RepairFacts), step=step, made=done, left=left))
 
 
+def steward(found: str) -> StatusFacts:
+    """The cluster with a steward in a state."""
+    return msgspec.structs.replace(state(), services=[ServiceFacts("steward-1", "steward", found, "")])
+
+
 async def observed(states: list[StatusFacts]) -> History:
     """The events after these states."""
     left = iter(states)
@@ -52,6 +57,7 @@ async def observed(states: list[StatusFacts]) -> History:
         ([state(), state("down"), state("starting"), state()], "node_down node_up"),
         ([state(), state("full", "degraded"), state("failed", "degraded")], "node_full health_changed node_failed"),
         ([state(), state(up=False), state()], "node_down node_up"),
+        ([steward("up"), steward("unknown"), steward("down"), steward("up")], "node_down node_up"),
         ([state(), state(error="rows differ")], "node_failed"),
         ([state(), state(term=2), state(term=1), state(term=2)], "leader_changed"),
         ([state(), repair("done", 5, 0), repair("counting", 0, 0), repair("done", 0, 0)], ""),

@@ -388,6 +388,15 @@ def test_concurrent_puts_of_many_chunks(tmp_path: Path) -> None:
     store.close()
 
 
+def test_a_file_that_was_put_back_is_not_reported_missing_once_it_was_looked_for(tmp_path: Path) -> None:
+    store = open_disk(tmp_path)
+    back, gone = put(store, b"back"), (1, bytes(32))
+    for name in (back, gone):
+        store.note_missing(name)
+    assert (store.have([back, gone]), store.missing()) == ([True, False], [gone])
+    store.close()
+
+
 def test_a_disk_behind_a_symbolic_link_is_used(tmp_path: Path) -> None:
     prepare(tmp_path / "mounted", CLUSTER, "0" * 32)
     (tmp_path / "disk").symlink_to("mounted")
