@@ -131,6 +131,7 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
         assert deleted.returncode == 0
         assert http("HEAD", "/objects/lost").status == 404
         assert all(http("GET", f"/objects/{key}").status == 200 for key in ("whole", "whole-too", "missing", "corrupt"))
+        roles.start("steward-1")
         roles.wait_cluster_ready()  # its state is `ok`
 
 

@@ -15,6 +15,7 @@ import msgspec
 from chaos.sim.cluster.client import Client
 from chaos.sim.cluster.environment import Environment
 from chaos.sim.cluster.process import Process
+from chaos.sim.oracle.invariants import Violation
 from metaraft.direct import notices
 from metaraft.direct.notices import Notice
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
@@ -94,8 +95,11 @@ class DirectReader:
         if not process.lost_power:  # otherwise the reader, which is on the same host, has ended too
             request = encode(QueryRequest(DEFAULT_SPACE, self._query))
             answer = _decode_answer.decode(process.database.run_query(request).encoded)
-            self._world.trace(self._name, "reads {} at {}: {}", self._query, process.member.name, answer)
-            self._cluster.checker.read(self._query, answer, self._must_see, counted_as="direct reads")
+            try:
+                self._cluster.checker.read(self._query, answer, self._must_see, counted_as="direct reads")
+            except Violation:  # correct reads are not traced: they would crowd out the other events
+                self._world.trace(self._name, "reads the database of {} directly", process.member.name)
+                raise
         self.begin()
 
     def _pauses[T](self, step: Callable[[T], None], argument: T) -> bool:
