@@ -31,6 +31,7 @@ _MODULES = {
     "host": ".hosts.host",
     "member": ".metadata.member",
     "level": ".metadata.level",
+    "clock": ".metadata.clock",
     "snapshot": ".metadata.backup",
     "check": ".check.command",
     "import": ".importing.command",
@@ -44,6 +45,7 @@ _MODULES = {
 _SUMMARIES = {
     "chaos": "Fault injection, simulation and benchmarks.",
     "check": "Compare objects, replicas and disks of the running cluster.",
+    "clock": "Show or confirm the time by which retention ends.",
     "cluster-key": "Replace the key that encrypts users' secret keys.",
     "host": "Run this host of a cluster that its hosts form by themselves.",
     "import": "Copy buckets and users of another S3 store.",

@@ -47,6 +47,7 @@ from metaraft.protocol.base import Command
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.uploads import ListStaleUploads
 from metaraft.protocol.results import GarbageChunk
 
@@ -123,7 +124,8 @@ class GarbageCollector:
         """Abort uploads by the time of their creation, not of their last part, as AbortIncompleteMultipartUpload does
         in S3.
         """
-        now_ms = self._meta.state_time_ms
+        clock = (await self._meta.read(GetSpace(), deadline=self._deadline())).space.clock
+        now_ms = self._meta.state_time_ms if clock is None else clock.passed_ms
         if not now_ms:
             return
         made_before_ms = now_ms - int(self._timings.upload_abandoned_s * 1000)

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from metaraft.protocol.clock import Reading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.objects import ObjectAccess
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
@@ -48,7 +49,8 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True):
-    """One Raft entry: commands in order, with one state time, set by the leader that proposed it."""
+    """One Raft entry: commands in order, with the state time and the clocks of the leader that proposed it."""
 
     state_time_ms: int
     envelopes: tuple[msgspec.Raw, ...]
+    reading: Reading | None = None

@@ -9,6 +9,7 @@ from typing import ClassVar, Literal
 
 import msgspec
 
+from metaraft.protocol.clock import Clock
 from metaraft.protocol.iam.model import Acl
 
 DEFAULT_SPACE = 1
@@ -310,7 +311,8 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     """The current revision, horizon and disks of a space, which a writer needs before it stores chunks.
 
     `under_replicated` is None if no chunk is known to lack replicas. `repair` is None if the steward has not reported
-    yet. `converting` is True if some versions or uploads may have another scheme than their bucket.
+    yet. `converting` is True if some versions or uploads may have another scheme than their bucket. `clock` is None
+    below level 3.
     """
 
     space: int
@@ -320,3 +322,4 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     under_replicated: UnderReplicated | None = None
     repair: RepairProgress | None = None
     converting: bool = False
+    clock: Clock | None = None

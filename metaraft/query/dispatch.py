@@ -157,6 +157,7 @@ def _get_space(rows: Reader, space: int, _query: queries.chunks.GetSpace, _rows_
     found = _decode_space(row)
     count = rows.get(space_key(space, Kind.UNDER_REPLICATED))
     repair = rows.get(space_key(space, Kind.REPAIR))
+    state = rows.get(STATE_KEY)
     conversions = space_key(space, Kind.CONVERSION)
     return queries.chunks.SpaceFound(
         SpaceInfo(
@@ -167,6 +168,7 @@ def _get_space(rows: Reader, space: int, _query: queries.chunks.GetSpace, _rows_
             under_replicated=None if count is None else _decode_under_replicated(count),
             repair=None if repair is None else _decode_repair(repair),
             converting=rows.first(conversions, successor(conversions)) is not None,
+            clock=None if state is None else _decode_state(state).clock,
         )
     )
 

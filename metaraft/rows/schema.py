@@ -61,6 +61,7 @@ from awscrt.checksums import crc32c
 
 from cluster.errors import Corrupt
 from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.clock import Clock
 from metaraft.protocol.model import Coded, Part, Replicated, Scheme, Versioning
 
 SCHEMA = 1
@@ -124,7 +125,8 @@ class Kind(enum.IntEnum):
 
 class State(msgspec.Struct, array_like=True):
     """Cluster-wide state. `turn` counts the log entries that have stored results. `access_revision` rises with each
-    change of access rules. At level 1 the access revision is 0, which means unknown."""
+    change of access rules. At level 1 the access revision is 0, which means unknown. There is a `clock` from level 3
+    on."""
 
     state_time_ms: int = 0
     turn: int = 0
@@ -133,8 +135,19 @@ class State(msgspec.Struct, array_like=True):
     buckets: int = 0
     users: int = 0
     access_revision: int = 0
+    clock: Clock | None = None
 
-    added: ClassVar = {"access_revision": 2}
+    added: ClassVar = {"access_revision": 2, "clock": 3}
+
+    @property
+    def date_ms(self) -> int:
+        """The date of what is written now."""
+        return self.state_time_ms if self.clock is None else self.clock.date_ms(self.state_time_ms)
+
+    @property
+    def passed_ms(self) -> int:
+        """The latest time that has certainly come, by which retention ends and data expires."""
+        return self.state_time_ms if self.clock is None else self.clock.passed_ms
 
 
 class Space(msgspec.Struct, array_like=True):

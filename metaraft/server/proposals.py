@@ -19,7 +19,8 @@ import msgspec
 
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Limits
-from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.protocol.clock import Reading
+from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import NOT_AFTER_AHEAD_MS_MAX, CommitResponse, encode
@@ -114,8 +115,9 @@ class ProposalQueue:
         self._waiting.append((body, deadline, reply))
         return True
 
-    def take(self, state_time_ms: int, now: float, entries_max: int) -> list[bytes]:
-        """The waiting commands as up to `entries_max` encoded batches, one log entry each. `proposed` must follow."""
+    def take(self, state_time_ms: int, now: float, entries_max: int, reading: Reading | None = None) -> list[bytes]:
+        """The waiting commands as up to `entries_max` encoded batches, one log entry each, the first of them with the
+        `reading`. `proposed` must follow."""
         assert not self._taken, "batches were taken and never noted as proposed"
         batches: list[bytes] = []
         while self._waiting and len(batches) < entries_max:
@@ -137,7 +139,7 @@ class ProposalQueue:
                 envelopes.append(msgspec.Raw(body))
                 replies.append(reply)
             if envelopes:
-                batches.append(encode(Batch(state_time_ms, tuple(envelopes))))
+                batches.append(encode(Batch(state_time_ms, tuple(envelopes), None if batches else reading)))
                 self._taken.append((state_time_ms, replies))
         return batches
 
@@ -212,8 +214,9 @@ class ProposalQueue:
             return Refused("BadCommand", f"an idempotency key has 16 bytes, not {len(envelope.key)}")
         if envelope.not_after_ms > state_time_ms + NOT_AFTER_AHEAD_MS_MAX:
             return Refused("BadCommand", f"not_after is more than {NOT_AFTER_AHEAD_MS_MAX} ms ahead of state time")
-        if isinstance(envelope.command, RaiseLevel) and level_max is None:
-            return Refused("NotAnOperator", "only a host that has the keys of a member may raise the level")
+        if isinstance(envelope.command, RaiseLevel | ConfirmClock) and level_max is None:
+            message = "only a host that has the keys of a member may raise the level or confirm the clock"
+            return Refused("NotAnOperator", message)
         if isinstance(envelope.command, RaiseLevel) and envelope.command.level > max(level, level_max or 0):
             message = f"level {envelope.command.level} is unknown to some member, or not all members report"
             return Refused("UnknownLevel", message)

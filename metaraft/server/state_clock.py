@@ -13,6 +13,8 @@
 import time
 from collections.abc import Callable
 
+from metaraft.protocol.clock import Reading
+
 _SLEEP_S_MIN = 1.0
 """The two clocks are read one after the other: a smaller difference is no sleep."""
 
@@ -32,6 +34,7 @@ class StateClock:
         self._at_us = 0  # state time as of _now; whole microseconds, because a rounding error could run back
         self._now = 0.0
         self._known = False
+        self._read_ms = 0  # monotonic time of the last reading
 
     def follow(self, state_time_ms: int, now: float) -> None:
         """Take over the leader's state time as it is, back or forward."""
@@ -41,6 +44,12 @@ class StateClock:
         """This member leads from now on; `floor_ms` is the last state time in its log."""
         at_us = self._at_us + self._elapsed_us(now) if self._known else wall_ms * 1000
         self._set(max(at_us, floor_ms * 1000), now)
+        self.read(now, wall_ms)
+
+    def read(self, now: float, wall_ms: int) -> Reading:
+        """The leader's reading for its next entry (`metaraft.protocol.clock`)."""
+        before_ms, self._read_ms = self._read_ms, round(self._awake(now) * 1000)
+        return Reading(wall_ms, max(0, self._read_ms - before_ms))
 
     def stamp(self, now: float, wall_ms: int) -> int:
         """The leader's state time now, in milliseconds; never less than before."""

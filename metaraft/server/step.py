@@ -132,7 +132,7 @@ class MemberLogic:
         if not self.can_propose:
             return []
         room = ENTRIES_IN_FLIGHT_MAX - self.commits.entries_in_flight
-        return self.commits.take(self.clock.stamp(now, wall_ms), now, room)
+        return self.commits.take(self.clock.stamp(now, wall_ms), now, room, self.clock.read(now, wall_ms))
 
     def _hurry(self, index: int) -> None:
         self.hurry_to = max(self.hurry_to, index)

@@ -64,7 +64,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
         name=command.name,
         bucket_id=state.next_bucket_id,
         space=space,
-        created_ms=state.state_time_ms,
+        created_ms=state.date_ms,
         owner=command.owner,
         scheme=command.scheme,
         region=command.region,

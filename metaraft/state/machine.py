@@ -28,6 +28,7 @@ import msgspec
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
 from metaraft.protocol.base import Done
+from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
@@ -101,6 +102,14 @@ def _raise_level(counters: Counters, space: int, command: commands.steward.Raise
     return Done(counters.revision(space))
 
 
+def _confirm_clock(counters: Counters, space: int, command: commands.steward.ConfirmClock) -> Result:
+    clock = counters.state.clock
+    if clock is None or abs(clock.wall_ms - command.wall_ms) > TOLERANCE_MS:
+        return refused("ClockChanged", "the leader's clock does not show the time that was confirmed; check all clocks")
+    counters.state.clock = Clock(clock.wall_ms, clock.wall_ms)
+    return Done(counters.revision(space))
+
+
 def _in_bucket(apply: Callable[[Counters, Bucket, Any], Result]) -> Callable[[Counters, int, Any], Result]:
     """Wrap the function of a command on a bucket: pass the bucket that the command names, or refuse NoSuchBucket."""
 
@@ -166,6 +175,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.chunks.MarkGarbage: fenced(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
     commands.steward.RaiseLevel: _raise_level,
+    commands.steward.ConfirmClock: _confirm_clock,
     commands.steward.Touch: _touch,
 }
 
@@ -223,6 +233,9 @@ class Machine:
             raise UnknownMeaning(f"the log has an entry that is not a batch: {error}") from error
         state = self._counters.state
         state.state_time_ms = max(state.state_time_ms, batch.state_time_ms)
+        if batch.reading is not None and state.level >= 3:
+            began_ms = min(state.state_time_ms, batch.reading.wall_ms)
+            state.clock = state.clock.after(batch.reading) if state.clock else Clock(batch.reading.wall_ms, began_ms)
         self._sweep()
         kept: dict[bytes, bytes] = {}  # new results by idempotency key
         expiry_ms = 0

@@ -68,7 +68,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         return changes
     version = Version(
         revision=counters.revise(space),
-        created_ms=counters.state.state_time_ms,
+        created_ms=counters.state.date_ms,
         size=command.size,
         etag=command.etag,
         content_type=command.content_type,
@@ -139,7 +139,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
     # Every field is named, so that a copy never inherits a field that is added to `Version` later.
     version = Version(
         revision=counters.revise(space),
-        created_ms=counters.state.state_time_ms,
+        created_ms=counters.state.date_ms,
         size=source.size,
         etag=source.etag,
         content_type=replaced[0],
@@ -192,7 +192,7 @@ def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> 
     failed = unmet(command.condition, present(found), command.key)
     if failed is not None:
         return failed
-    now = counters.state.state_time_ms
+    now = counters.state.date_ms
     if isinstance(place, Place) and which is None and bucket.versioning != "off":
         return _add_marker(counters, place, newest, command.owner)
     if newest is None or found is None or isinstance(place, Failed):
@@ -238,7 +238,7 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
 def _add_marker(counters: Counters, place: Place, newest: Found | None, owner: str) -> ObjectDone:
     marker = Version(
         revision=counters.revise(place.bucket.space),
-        created_ms=counters.state.state_time_ms,
+        created_ms=counters.state.date_ms,
         size=0,
         etag="",
         content_type="",

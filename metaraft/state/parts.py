@@ -213,7 +213,7 @@ def _store(
         add_trash(counters, space, revision, Trash(into.bucket.bucket_id, upload.key, 0, (replaced,)))
     head = PartHead(
         number=number,
-        created_ms=counters.state.state_time_ms,
+        created_ms=counters.state.date_ms,
         etag=etag,
         size=part.size,
         md5=part.md5,

@@ -49,7 +49,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
     upload = Upload(
         upload_id=_REVISION.pack(counters.revise(space)) + command.nonce,
         key=command.key,
-        created_ms=counters.state.state_time_ms,
+        created_ms=counters.state.date_ms,
         generation=0,
         owner=command.owner,
         content_type=command.content_type,
@@ -88,7 +88,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         return failed
     version = Version(
         revision=counters.revise(bucket.space),
-        created_ms=counters.state.state_time_ms,
+        created_ms=counters.state.date_ms,
         size=sum(heads[number].size for number in command.parts),
         etag=command.etag,
         content_type=upload.content_type,

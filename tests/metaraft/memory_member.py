@@ -69,7 +69,8 @@ class MemoryMember:
             level_max=LEVEL,
             refusal=None,
         )
-        for batch in self._commits.take(now_ms, trio.current_time(), 1):
+        now = trio.current_time()
+        for batch in self._commits.take(now_ms, now, 1, self._clock.read(now, wall_ms())):
             self._index += 1
             self._commits.proposed([(self._index, TERM)], self._node.slot)
             results = self._machine.apply(batch)

@@ -2,6 +2,7 @@
 
 import typing
 from functools import cache
+from math import inf
 from random import Random
 from types import NoneType, UnionType
 from typing import Any
@@ -20,23 +21,27 @@ def structs_in(kind: Any) -> set[type[msgspec.Struct]]:
     return set().union(*map(structs_in, typing.get_args(kind)))
 
 
-def drawn(kind: Any, draw: Random) -> Any:
-    """A random value of the type. Defaults, zeros and empty values are frequent, because encoders treat them apart."""
+def drawn(kind: Any, draw: Random, level: float = inf) -> Any:
+    """A random value of the type. Defaults, zeros and empty values are frequent, because encoders treat them apart.
+    Fields that were added after `level` keep their defaults."""
     if isinstance(kind, typing.TypeAliasType):
-        return drawn(kind.__value__, draw)
+        return drawn(kind.__value__, draw, level)
     origin, inner = typing.get_origin(kind), typing.get_args(kind)
     if origin in (UnionType, typing.Union):
-        return drawn(draw.choice(inner), draw)
+        return drawn(draw.choice(inner), draw, level)
     if origin is typing.Literal:
         return draw.choice(inner)
     if origin is dict:
-        return {drawn(inner[0], draw): drawn(inner[1], draw) for _ in range(draw.randrange(3))}
+        return {drawn(inner[0], draw, level): drawn(inner[1], draw, level) for _ in range(draw.randrange(3))}
     if origin is tuple:
-        return tuple(drawn(item, draw) for item in (inner[:1] * draw.randrange(3) if inner[-1] is ... else inner))
+        return tuple(
+            drawn(item, draw, level) for item in (inner[:1] * draw.randrange(3) if inner[-1] is ... else inner)
+        )
     if issubclass(kind, msgspec.Struct):
         share = draw.choice((0.0, 0.2, 0.8))
-        chosen = [field for field in fields(kind) if field.required or draw.random() < share]
-        return kind(**{field.name: drawn(field.type, draw) for field in chosen})
+        known = [field for field in fields(kind) if getattr(kind, "added", {}).get(field.name, 1) <= level]
+        chosen = [field for field in known if field.required or draw.random() < share]
+        return kind(**{field.name: drawn(field.type, draw, level) for field in chosen})
     samples = {
         NoneType: [None],
         bool: [False, True],

@@ -144,7 +144,7 @@ class InvariantChecker:
             return
         model = self._models[-1][1].copy()
         batch = _decode_batch(entry.data)
-        model.begin(batch.state_time_ms)
+        model.begin(batch.state_time_ms, batch.reading)
         expected: list[tuple[bytes, Result]] = []
         for raw in batch.envelopes:
             envelope = _decode_envelope(raw)

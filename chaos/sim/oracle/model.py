@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from metaraft.protocol.base import Done
+from metaraft.protocol.clock import Clock, Reading
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
 from metaraft.protocol.commands.chunks import Ack, Dereference, MarkGarbage, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -93,7 +94,8 @@ class Model:
     """The metadata at one index."""
 
     def __init__(self) -> None:
-        self.time_ms = 0
+        self.time_ms = self.date_ms = 0
+        self.clock: Clock | None = None
         self.revision = 0
         self.horizon = 0
         self.bucket_ids = 0
@@ -124,9 +126,13 @@ class Model:
 
     # ---- commands
 
-    def begin(self, state_time_ms: int) -> None:
-        """Begin an entry: expire old results."""
+    def begin(self, state_time_ms: int, reading: Reading | None = None) -> None:
+        """Begin an entry: advance the clocks, and expire old results."""
         self.time_ms = max(self.time_ms, state_time_ms)
+        if reading is not None:
+            first = Clock(reading.wall_ms, min(self.time_ms, reading.wall_ms))
+            self.clock = first if self.clock is None else self.clock.after(reading)
+        self.date_ms = self.time_ms if self.clock is None else self.clock.date_ms(self.time_ms)
         for _ in range(SWEPT_MAX):
             if self._kept and self._kept[0][0] <= self.time_ms // MINUTE_MS:
                 for key in self._kept.pop(0)[2]:
@@ -174,7 +180,7 @@ class Model:
             return refused("BucketAlreadyExists")
         self._revise()
         self.bucket_ids += 1
-        bucket = Bucket(command.name, self.bucket_ids, 1, self.time_ms, command.owner, command.scheme)
+        bucket = Bucket(command.name, self.bucket_ids, 1, self.date_ms, command.owner, command.scheme)
         self.buckets[command.name] = bucket
         return BucketDone(bucket)
 
@@ -203,7 +209,7 @@ class Model:
                 return _unavailable("PutAgain")
         version = Version(
             revision=self._revise(),
-            created_ms=self.time_ms,
+            created_ms=self.date_ms,
             size=command.size,
             etag=command.etag,
             content_type=command.content_type,
@@ -263,9 +269,9 @@ class Model:
             return refused("PreconditionFailed")
         before = self.objects.pop((command.bucket, command.key), None)
         if before is None:
-            return ObjectDone(self.revision, self.time_ms, "", existed=False)
+            return ObjectDone(self.revision, self.date_ms, "", existed=False)
         self.trash += self._references_of(before)
-        return ObjectDone(self._revise(), self.time_ms, "", existed=True)
+        return ObjectDone(self._revise(), self.date_ms, "", existed=True)
 
     def delete_objects(self, command: DeleteObjects) -> Result:
         """Single deletes in order."""
@@ -284,7 +290,7 @@ class Model:
         if command.bucket not in self.buckets:
             return refused("NoSuchBucket")
         upload_id = self._revise().to_bytes(8, "big") + command.nonce
-        upload = Upload(upload_id, command.key, self.time_ms, 0, command.owner, command.content_type)
+        upload = Upload(upload_id, command.key, self.date_ms, 0, command.owner, command.content_type)
         self.uploads[upload_id] = _Begun(command.bucket, upload, {})
         return UploadDone(upload)
 
@@ -308,10 +314,10 @@ class Model:
         replaced = begun.parts.get(command.number)
         self.trash += () if replaced is None else replaced[1]
         part, number = command.part, command.number
-        head = PartHead(number, self.time_ms, command.etag, part.size, part.md5, part.scheme, len(names))
+        head = PartHead(number, self.date_ms, command.etag, part.size, part.md5, part.scheme, len(names))
         upload = msgspec.structs.replace(begun.upload, generation=begun.upload.generation + 1)
         self.uploads[command.upload_id] = _Begun(begun.bucket, upload, {**begun.parts, number: (head, names)})
-        return PartDone(number, self.time_ms, command.etag)
+        return PartDone(number, self.date_ms, command.etag)
 
     def complete_upload(self, command: CompleteUpload) -> Result:
         """A repeated completion gets the first one's result."""
@@ -331,7 +337,7 @@ class Model:
         sizes = tuple((number, begun.parts[number][0].size) for number in command.parts)
         version = Version(
             revision=self._revise(),
-            created_ms=self.time_ms,
+            created_ms=self.date_ms,
             size=sum(size for _, size in sizes),
             etag=command.etag,
             content_type=begun.upload.content_type,

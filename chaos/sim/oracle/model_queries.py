@@ -61,7 +61,7 @@ def _get_holders(model: Model, query: GetHolders) -> QueryResult:
 
 def _get_space(model: Model, _query: GetSpace) -> QueryResult:
     disks = tuple(model.disks[disk_id] for disk_id in sorted(model.disks))
-    return SpaceFound(SpaceInfo(1, model.revision, model.horizon, disks))
+    return SpaceFound(SpaceInfo(1, model.revision, model.horizon, disks, clock=model.clock))
 
 
 def _list_parts(model: Model, query: ListParts) -> QueryResult:

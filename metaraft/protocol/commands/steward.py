@@ -50,6 +50,15 @@ class RaiseLevel(Command[Done], frozen=True, tag="raise_level"):
     level_min, heavy, grows = 1, False, False
 
 
+class ConfirmClock(Command[Done], frozen=True, tag="confirm_clock"):
+    """An operator states that the leader's wall clock is right, which showed `wall_ms`. The counted time is set to that
+    clock (`metaraft.protocol.clock`). Refused: ClockChanged."""
+
+    wall_ms: int
+
+    level_min, heavy, grows = 3, False, False
+
+
 class Touch(Command[Done], frozen=True, tag="touch"):
     """Write a log entry that changes nothing. It advances state time and proves that a majority commits."""
 
@@ -58,4 +67,4 @@ class Touch(Command[Done], frozen=True, tag="touch"):
     level_min, heavy, grows = 1, False, False
 
 
-type StewardCommand = AcquireLease | ReportRepair | CountUnderReplicated | RaiseLevel | Touch
+type StewardCommand = AcquireLease | ReportRepair | CountUnderReplicated | RaiseLevel | ConfirmClock | Touch

@@ -68,7 +68,7 @@ def taken_key(writer: Writer, key: AccessKey) -> Failed | None:
 
 def insert_key(writer: Writer, key: AccessKey) -> None:
     """Write a new access key."""
-    put_access_key(writer, msgspec.structs.replace(key, created_ms=writer.state.state_time_ms))
+    put_access_key(writer, msgspec.structs.replace(key, created_ms=writer.state.date_ms))
     writer.rows.insert(user_keys_key(key.user) + key.access_key.encode(), b"")
 
 

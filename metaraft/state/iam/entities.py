@@ -124,7 +124,7 @@ def create_group(writer: Writer, space: int, command: CreateGroup) -> Result:
     failed = _uncreatable(writer, group)
     if failed is not None:
         return failed
-    _insert(writer, msgspec.structs.replace(group, created_ms=writer.state.state_time_ms))
+    _insert(writer, msgspec.structs.replace(group, created_ms=writer.state.date_ms))
     return changed(writer, space)
 
 
@@ -136,7 +136,7 @@ def create_role(writer: Writer, space: int, command: CreateRole) -> Result:
     failed = _uncreatable(writer, role) or _invalid_role(role) or invalid_tags(role.tags)
     if failed is not None:
         return failed
-    _insert(writer, msgspec.structs.replace(role, created_ms=writer.state.state_time_ms))
+    _insert(writer, msgspec.structs.replace(role, created_ms=writer.state.date_ms))
     return changed(writer, space)
 
 
@@ -168,7 +168,7 @@ def create_policy(writer: Writer, space: int, command: CreatePolicy) -> Result:
         name=given.name,
         path=given.path,
         description=given.description,
-        created_ms=writer.state.state_time_ms,
+        created_ms=writer.state.date_ms,
         newest=0,
         tags=given.tags,
     )

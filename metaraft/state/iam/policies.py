@@ -193,7 +193,7 @@ def create_policy_version(writer: Writer, space: int, command: CreatePolicyVersi
 
 def add_version(writer: Writer, policy: ManagedPolicy, document: str, *, default: bool) -> None:
     """Add a version to a policy, and write the policy's row."""
-    now, number = writer.state.state_time_ms, policy.newest + 1
+    now, number = writer.state.date_ms, policy.newest + 1
     writer.rows.insert(document_key(policy.policy_id, number), document.encode())
     after = msgspec.structs.replace(
         policy,
@@ -223,5 +223,5 @@ def change_policy_version(writer: Writer, space: int, command: ChangePolicyVersi
         policy = msgspec.structs.replace(policy, versions=left)
     else:
         policy = msgspec.structs.replace(policy, default=command.number)
-    put_entity(writer, msgspec.structs.replace(policy, changed_ms=writer.state.state_time_ms))
+    put_entity(writer, msgspec.structs.replace(policy, changed_ms=writer.state.date_ms))
     return changed(writer, space)

@@ -106,7 +106,7 @@ def _too_many(writer: Writer) -> Failed | None:
 
 
 def _insert_user(writer: Writer, user: User) -> None:
-    put_entity(writer, msgspec.structs.replace(user, created_ms=writer.state.state_time_ms))
+    put_entity(writer, msgspec.structs.replace(user, created_ms=writer.state.date_ms))
     writer.rows.insert(user_id_key(user.canonical_id), encode_row(user.name))
     if user.email:
         writer.rows.insert(user_email_key(user.email), encode_row(user.name))

@@ -14,7 +14,7 @@ from cluster.identity import OPERATOR_NAME
 from cluster.rpc.frames import Frame, Kind
 from cluster.rpc.server import Channel, Peer, Request, TransferPool
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.protocol.commands.steward import RaiseLevel, Touch
+from metaraft.protocol.commands.steward import ConfirmClock, RaiseLevel, Touch
 from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.messages import SERVICE, Method, MoveLeader, encode
 from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
@@ -89,6 +89,8 @@ async def test_only_operators_raise_the_level() -> None:
             raising = encode(Envelope(1, 1, b"k" * 16, 1000, RaiseLevel(LEVEL + 1)))
             assert await refusal(config, "api-1", Method.COMMIT, raising) == "NotAnOperator"
             assert await refusal(config, OPERATOR_NAME, Method.COMMIT, raising) == "UnknownLevel"
+            confirming = encode(Envelope(3, 1, b"k" * 16, 1000, ConfirmClock(0)))
+            assert await refusal(config, "api-1", Method.COMMIT, confirming) == "NotAnOperator"
 
 
 async def test_only_operators_change_members_move_the_leader_or_copy_the_database(tmp_path: Path) -> None:

@@ -127,6 +127,7 @@ FIELDS_OF_3 = {
     "CreateProfile": ["profile"],
     "SetProfileRole": ["profile", "role", "member"],
     "InstanceProfile": ["profile_id", "account", "name", "path", "created_ms", "role", "tags"],
+    "ConfirmClock": ["wall_ms"],
 }
 
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}
@@ -189,6 +190,10 @@ def test_every_field_of_a_command_has_a_version() -> None:
     for name, fields in (*FIELDS_OF_2.items(), *FIELDS_OF_3.items()):
         known[name] = known.get(name, []) + fields
     assert {kind.__name__: list(kind.__struct_fields__) for kind in structs_in(AnyCommand)} == known
+    for kind in structs_in(AnyCommand):
+        if kind.__name__ in FIELD_NAMES_OF_1 | FIELDS_OF_2:
+            later = [name for name, level in getattr(kind, "added", {}).items() if level == 3]
+            assert later == FIELDS_OF_3.get(kind.__name__, []), kind
 
 
 def level_in_bb3c8c7(command: Any) -> int:

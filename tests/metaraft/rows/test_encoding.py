@@ -42,29 +42,33 @@ Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 Ga
 Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
-DeletionDone=4 ObjectsDeleted=3
+DeletionDone=4 ObjectsDeleted=3 Clock=2
 """
 """How many fields each stored struct had when it was first released."""
+
+
+def released_fields(value: Any) -> tuple[Any, ...]:
+    """The values of the fields that bb3c8c7 knows."""
+    later = sum(level > 2 for level in getattr(value, "added", {}).values())
+    return astuple(value)[: len(value.__struct_fields__) - later]
 
 
 def encoded_by_bb3c8c7(value: Any) -> bytes:
     """The encoders that this release had for each struct."""
     match value:
         case Bucket():
-            return encode(value if value.region else astuple(value)[:-1])
+            return encode(released_fields(value)[: None if value.region else -1])
         case Disk():
             used = 8 if value.seat else 7 if value.down_since_ms is not None else 6 if value.address else 5
             return encode(astuple(value)[:used])
         case State():
-            return encode(value if value.access_revision else astuple(value)[:-1])
-        case Version():
-            return encode(value if value.acl is not None else astuple(value)[:-1])
-        case Upload():  # that release had no initiator
-            return encode(astuple(value)[: 12 if value.initiator else 10 if value.acl is None else 11])
-        case AccountCounts(profile=0) | RepairProgress(crowded=0):
-            return encode(astuple(value)[:-1])
+            return encode(released_fields(value)[: None if value.access_revision else -1])
+        case Version() | Upload():
+            return encode(released_fields(value)[: None if value.acl is not None else -1])
+        case AccountCounts() | RepairProgress():
+            return encode(released_fields(value))
         case Assembly():
-            return encode(value if value.bucket_id else astuple(value)[:-1])
+            return encode(released_fields(value)[: None if value.bucket_id else -1])
         case User() | AccessKey():
             least, empty = (5, User("", "", "", "")) if isinstance(value, User) else (4, AccessKey("", "", b""))
             fields, defaults = astuple(value), astuple(empty)
@@ -84,8 +88,8 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
 def test_random_rows_have_the_bytes_of_the_last_release_and_decode_to_themselves(kind: Any) -> None:
     draw, decoder = Random(kind.__name__), msgspec.msgpack.Decoder(kind)
     for _ in range(300):
-        value = drawn(kind, draw)
-        assert encode_row(value) == encoded_by_bb3c8c7(value), value
+        released, value = drawn(kind, draw, level=2), drawn(kind, draw)
+        assert encode_row(released) == encoded_by_bb3c8c7(released), released
         assert decoder.decode(encode_row(value)) == value
 
 

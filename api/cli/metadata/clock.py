@@ -1,0 +1,61 @@
+"""`trilith clock`: shows the time by which retention ends and data expires, and confirms the wall clock."""
+
+import click
+import trio
+
+from api.cli.options import config_of, dir_option, json_option, yes_option
+from api.cli.output import command, confirm, human_seconds, print_json, say
+from api.cli.session import operate_members
+from api.http.timestamps import iso_second
+from cluster.errors import Refused
+from metaraft.members.operator import CHANGE_S, Operator
+from metaraft.protocol.clock import Clock
+from metaraft.protocol.commands.steward import ConfirmClock, Touch
+from metaraft.protocol.queries.chunks import GetSpace
+
+
+@click.command()
+@click.option("--confirm", "confirms", is_flag=True, help="State that the cluster's clock is right.")
+@yes_option
+@json_option
+@dir_option()
+@command
+def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> None:
+    """Show the time by which retention ends and objects expire.
+
+    Time that passed while the whole cluster was down does not count, because a wrong clock would look the same. Check
+    the clock, and let that time count with --confirm.
+    """
+    config = config_of(directory)
+    found = operate_members(config, _read)
+    if confirms:
+        if not yes:
+            say(f"the cluster's clock shows {iso_second(found.wall_ms)}")
+            say("all retention up to that time will end, and lifecycle rules will delete what is due by then")
+            confirm()
+        found = operate_members(config, lambda operator: _read(operator, ConfirmClock(found.wall_ms)))
+    facts = {"clock": iso_second(found.wall_ms), "passed": iso_second(found.passed_ms)}
+    if as_json:
+        print_json(facts | {"unconfirmed_s": found.unconfirmed_ms // 1000})
+        return
+    click.echo(f"clock   {facts['clock']}")
+    click.echo(f"passed  {facts['passed']} (retention ends and objects expire by this time)")
+    if found.unconfirmed_ms:
+        click.echo(describe_unconfirmed(found.unconfirmed_ms // 1000))
+
+
+def describe_unconfirmed(seconds: int) -> str:
+    """What it means that the wall clock is so far ahead of the counted time, or behind it, and what to do."""
+    cause = "the cluster was down, or the clock is ahead" if seconds > 0 else "the clock was set back"
+    effect = f"retention and expiry are {human_seconds(abs(seconds))} late"
+    return f"{effect}: {cause}; if the clock is right, run: trilith clock --confirm"
+
+
+async def _read(operator: Operator, first: ConfirmClock | None = None) -> Clock:
+    """The clock after a commit, which renews it."""
+    deadline = trio.current_time() + CHANGE_S
+    await operator.client.commit(first or Touch(), deadline=deadline)
+    found = (await operator.client.read(GetSpace(), deadline=deadline)).space.clock
+    if found is None:
+        raise Refused("NotImplemented", "the cluster counts time from feature level 3 on: trilith level --raise")
+    return found

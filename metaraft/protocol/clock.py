@@ -1,0 +1,54 @@
+"""The time by which retention ends and data expires. A wrong wall clock must not advance it. Pure.
+
+State time cannot serve, because it follows the leader's wall clock wherever that goes. So the metadata also adds up the
+time that its leaders have measured with their monotonic clocks. That **counted** time never runs faster than real time,
+and stands still while no member leads. The wall clock is believed as long as it agrees with the counted time. If it
+does not, the cluster was down or a clock is wrong, and only an operator can tell which (`ConfirmClock`).
+"""
+
+import msgspec
+
+TOLERANCE_MS = 15 * 60_000
+"""How far the wall clock may differ from the counted time and still be believed. It covers elections and short restarts
+of all members, and is the difference that S3 accepts between the clocks of client and server."""
+
+
+class Reading(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a leader's clocks show when it proposes an entry. `elapsed_ms` is the monotonic time since its previous
+    reading, or since its election, so the readings of different leaders never cover the same time."""
+
+    wall_ms: int
+    elapsed_ms: int
+
+
+class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The leader's wall clock and the counted time, as of the last entry."""
+
+    wall_ms: int
+    counted_ms: int
+
+    def after(self, reading: Reading) -> "Clock":
+        """The clock as of an entry with this reading."""
+        return Clock(reading.wall_ms, self.counted_ms + reading.elapsed_ms)
+
+    @property
+    def unconfirmed_ms(self) -> int:
+        """How far the wall clock is ahead of the counted time, or behind it if negative; 0 within the tolerance."""
+        ahead_ms = self.wall_ms - self.counted_ms
+        return ahead_ms if abs(ahead_ms) > TOLERANCE_MS else 0
+
+    @property
+    def passed_ms(self) -> int:
+        """The latest time that has certainly come. Dates of retention and expiry are compared with this."""
+        return self.counted_ms if self.unconfirmed_ms > 0 else self.wall_ms
+
+    def date_ms(self, state_time_ms: int) -> int:
+        """The date of what is written now.
+
+        That is the state time, unless a wrong wall clock has led it astray. A date must not be too early, because ages
+        are counted from it. And it must not stay in the future after the wall clock is corrected.
+        """
+        latest_ms = max(self.wall_ms, self.counted_ms)
+        if state_time_ms > latest_ms + TOLERANCE_MS:
+            return latest_ms
+        return self.counted_ms if state_time_ms < self.counted_ms - TOLERANCE_MS else state_time_ms

@@ -1,0 +1,93 @@
+"""Whatever the wall clocks show, the time that has passed is never ahead of real time by more than the tolerance."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from metaraft.protocol.clock import TOLERANCE_MS
+from metaraft.protocol.commands.steward import ConfirmClock, Touch
+from metaraft.protocol.envelope import Batch
+from metaraft.protocol.messages import encode
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.server.state_clock import StateClock
+from tests.metaraft.metadata import START_MS, Metadata, envelope, put, results, with_bucket
+
+HOUR_MS = 3_600_000
+TEN_YEARS_MS = 3653 * 24 * HOUR_MS
+
+
+class Leader:
+    """A state machine, and a leader whose wall clock is `wrong_ms` ahead of `real_ms`."""
+
+    def __init__(self, level=3):
+        self.metadata, self.real_ms, self.wrong_ms = with_bucket(Metadata(level)), START_MS, 0
+        self.restart(0)
+
+    def restart(self, down_ms):
+        self.real_ms += down_ms
+        self.timer = StateClock()
+        self.timer.lead(self.metadata.machine.state_time_ms, self.real_ms / 1000, self.real_ms + self.wrong_ms)
+        self.do(Touch())
+
+    def run(self, duration_ms):
+        self.real_ms += duration_ms
+        self.do(Touch())
+
+    def do(self, command):
+        now, wall_ms, machine = self.real_ms / 1000, self.real_ms + self.wrong_ms, self.metadata.machine
+        stamp = self.timer.stamp(now, wall_ms)
+        sent = envelope(command, self.metadata.next_key(), stamp + 1000, version=machine.level)
+        applied = machine.apply(encode(Batch(stamp, (sent,), self.timer.read(now, wall_ms))))
+        machine.flush()
+        return results(applied)[0]
+
+    @property
+    def clock(self):
+        return self.metadata.ask(GetSpace()).space.clock
+
+    def date_ms(self):
+        return self.do(put("k")).created_ms
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_clock_ten_years_ahead_gains_nothing_and_leaves_no_trace_when_it_is_corrected(restarts):
+    leader = Leader()
+    leader.wrong_ms = TEN_YEARS_MS
+    if restarts:
+        leader.restart(0)
+    for duration_ms in (1000, 5 * HOUR_MS):
+        leader.run(duration_ms)
+        assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, TEN_YEARS_MS)
+    leader.wrong_ms = 0
+    leader.run(1000)
+    assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
+    assert leader.date_ms() == leader.real_ms < leader.metadata.machine.state_time_ms
+
+
+def test_a_short_restart_counts_and_a_long_one_when_it_is_confirmed():
+    leader = Leader()
+    leader.restart(60_000)
+    assert leader.clock.passed_ms == leader.real_ms
+    leader.restart(48 * HOUR_MS)
+    assert (leader.clock.passed_ms, leader.date_ms()) == (START_MS, leader.real_ms)
+    assert leader.do(ConfirmClock(leader.real_ms - HOUR_MS)).code == "ClockChanged"
+    assert leader.clock.passed_ms == START_MS
+    leader.do(ConfirmClock(leader.real_ms - 5000))
+    assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
+
+
+def test_a_released_level_stores_no_clock():
+    assert Leader(2).clock is None
+
+
+WRONG = st.one_of(st.integers(-2 * TOLERANCE_MS, 2 * TOLERANCE_MS), st.integers(-START_MS // 2, TEN_YEARS_MS))
+
+
+@given(st.lists(st.tuples(WRONG, st.integers(0, 48 * HOUR_MS), st.booleans()), max_size=12))
+def test_nothing_is_early(steps):
+    leader, down_ms = Leader(), 0
+    for leader.wrong_ms, duration_ms, is_down in steps:
+        (leader.restart if is_down else leader.run)(duration_ms)
+        down_ms += duration_ms * is_down
+        assert leader.clock.passed_ms <= leader.real_ms + TOLERANCE_MS
+        assert leader.date_ms() >= leader.real_ms - down_ms - TOLERANCE_MS
