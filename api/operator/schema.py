@@ -158,6 +158,9 @@ class StatusFacts(msgspec.Struct):
     `crowded` counts the chunks that are known to have several replicas on one host or drive. `wrong_zones` names the
     disks whose zones allow that. `capacity` is that of the disks that respond.
     `protection` is None while the metadata is unavailable.
+
+    `notes` say what an operator should know although it does not affect the state. `clock_unconfirmed_s` is
+    `Clock.unconfirmed_ms` in seconds.
     """
 
     cluster_id: str
@@ -179,6 +182,8 @@ class StatusFacts(msgspec.Struct):
     protection: ProtectionFacts | None = None
     crowded: int = 0
     wrong_zones: list[str] = []
+    notes: list[str] = []
+    clock_unconfirmed_s: int = 0
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -314,7 +314,7 @@ def _(_: Any, self: proposals.ProposalQueue, commit: int, leader: int | None) ->
 
 
 @mutant("client denies the uncertain", retry.RetryState, "_final", "PySyncObj")
-def _(original: Any, self: retry.RetryState, error: TrilithError | None) -> Any:
+def _(original: Any, self: retry.RetryState, error: TrilithError | None, **facts: Any) -> Any:
     """a client that got no response reports that its command did not take effect"""
     self.may_have_happened = False
-    return original(self, error)
+    return original(self, error, **facts)

@@ -42,6 +42,14 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
         """The latest time that has certainly come. Dates of retention and expiry are compared with this."""
         return self.counted_ms if self.unconfirmed_ms > 0 else self.wall_ms
 
+    @property
+    def advice(self) -> str:
+        """What an operator must know and do, if some time is unconfirmed."""
+        hours = abs(self.unconfirmed_ms) / 3_600_000
+        late = f"{hours:.1f} hours" if hours < 48 else f"{hours / 24:,.0f} days"
+        cause = "the cluster was down, or its clock is ahead" if self.unconfirmed_ms > 0 else "its clock was set back"
+        return f"retention and expiry are {late} late: {cause}; if the date is right, run: trilith clock --confirm"
+
     def date_ms(self, state_time_ms: int) -> int:
         """The date of what is written now.
 

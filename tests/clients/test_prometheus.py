@@ -295,6 +295,7 @@ CAUSES = {
     "TrilithMemberDown": {'trilith_member_up{member="meta-1"}': "0"},
     "TrilithMemberUnhealthy": {'trilith_member_healthy{member="meta-1"}': "0"},
     "TrilithLeaderChanges": {"trilith_leader_term": "3+1x{minutes}"},
+    "TrilithClockUnconfirmed": {"trilith_clock_unconfirmed_seconds": "86400"},
     "TrilithClocksDiffer": {'trilith_member_clock_skew_seconds{member="meta-1"}': "5"},
     "TrilithDiskDown": {'trilith_disk_state{disk="chunk-1",state="down"}': "1"},
     "TrilithDiskFull": {'trilith_disk_free_bytes{disk="chunk-1"}': "50000000000"},

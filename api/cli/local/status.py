@@ -106,7 +106,7 @@ def _print_status(facts: StatusFacts, local: list[dict[str, Any]]) -> None:
     click.echo(f"cluster {facts.cluster_id}  {facts.state}  leader {facts.leader or 'none'}  term {facts.term}")
     if facts.level_max > facts.level:
         click.echo(f"  level {facts.level_max} is available: trilith level --raise (when all programs are upgraded)")
-    for line in (*facts.reasons, *(_repair(facts.repair) if facts.repair else ())):
+    for line in (*facts.reasons, *facts.notes, *(_repair(facts.repair) if facts.repair else ())):
         click.echo(f"  {line}")
     stopped = {process["name"] for process in local if process["state"] == "stopped"}
     nodes: list[MemberFacts | ChunkdFacts] = [*facts.members, *facts.chunkds]

@@ -4,7 +4,7 @@ import click
 import trio
 
 from api.cli.options import config_of, dir_option, json_option, yes_option
-from api.cli.output import command, confirm, human_seconds, print_json, say
+from api.cli.output import command, confirm, print_json, say
 from api.cli.session import operate_members
 from api.http.timestamps import iso_second
 from cluster.errors import Refused
@@ -41,14 +41,7 @@ def clock(confirms: bool, yes: bool, as_json: bool, directory: str | None) -> No
     click.echo(f"clock   {facts['clock']}")
     click.echo(f"passed  {facts['passed']} (retention ends and objects expire by this time)")
     if found.unconfirmed_ms:
-        click.echo(describe_unconfirmed(found.unconfirmed_ms // 1000))
-
-
-def describe_unconfirmed(seconds: int) -> str:
-    """What it means that the wall clock is so far ahead of the counted time, or behind it, and what to do."""
-    cause = "the cluster was down, or the clock is ahead" if seconds > 0 else "the clock was set back"
-    effect = f"retention and expiry are {human_seconds(abs(seconds))} late"
-    return f"{effect}: {cause}; if the clock is right, run: trilith clock --confirm"
+        click.echo(found.advice)
 
 
 async def _read(operator: Operator, first: ConfirmClock | None = None) -> Clock:

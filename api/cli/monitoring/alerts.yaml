@@ -57,6 +57,13 @@ groups:
         annotations:
           summary: The clocks of the members differ by {{ $value }} seconds. Synchronise them, for example with chrony.
           runbook_url: docs/troubleshooting.md#log-events
+      - alert: TrilithClockUnconfirmed
+        expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Retention and expiry are {{ $value }} seconds late. Check the date with `trilith clock`, and confirm it.
+          runbook_url: docs/operating.md#the-clock
       - alert: TrilithDiskDown
         expr: max without (instance) (trilith_disk_state{state=~"down|failed|read_only|new_disk"}) == 1
         for: 5m

@@ -20,6 +20,11 @@ def _leader_term(facts: StatusFacts) -> int | None:
 _CLUSTER: tuple[Row[StatusFacts], ...] = (
     ("trilith_feature_level", "Feature level.", lambda facts: facts.level),
     ("trilith_feature_level_max", "Feature level that it can be raised to.", lambda facts: facts.level_max or None),
+    (
+        "trilith_clock_unconfirmed_seconds",
+        "How far the leader's clock is ahead of the time that the cluster has counted; 0 while they agree.",
+        lambda facts: facts.clock_unconfirmed_s,
+    ),
     ("trilith_leader_term", "Term of the leader: each new leader has a higher one.", _leader_term),
     (
         "trilith_under_replicated_chunks",

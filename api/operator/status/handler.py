@@ -72,6 +72,9 @@ class Status:
             if any(member.refusal and member.name == facts.leader for member in members):
                 blocked.append("the leader refuses changes that need space")
             degraded += await self._add_replicas(facts, nodes, space)
+            if space.clock is not None and space.clock.unconfirmed_ms:
+                facts.clock_unconfirmed_s = space.clock.unconfirmed_ms // 1000
+                facts.notes.append(space.clock.advice)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts

@@ -77,6 +77,7 @@ function Attention({ status }) {
     <section class="state ${kind}">
       <h2><${Icon} name=${icon} /> ${title}</h2>
       ${status.reasons.length > 0 && html`<ul>${status.reasons.map((reason) => html`<li>${reason}</li>`)}</ul>`}
+      ${status.notes?.map((note) => html`<p>${note}</p>`)}
       ${isRepairing && html`
         <p>${repair.step === "moving" ? "Moving" : "Restoring"} ${plural(repair.left, "copy", "copies")}, ${size(repair.left_bytes)}${repair.seconds_left === null ? "" : `: about ${duration(repair.seconds_left)} left`}
           <progress aria-label="Repair" value=${repair.made} max=${repair.made + repair.left} /></p>
