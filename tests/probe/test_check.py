@@ -204,4 +204,5 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
         )
         unknown = check(folder, "--read", "nowhere")
         assert (unknown.returncode != 0, "NoSuchBucket" in unknown.stderr) == (True, True), unknown
+        assert "a DIRECTORY goes before --read" in check(folder, "--read", str(folder)).stderr
         assert check(folder, "--read", "default", "--delete-lost").returncode == CommandExit.USAGE

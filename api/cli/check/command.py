@@ -51,6 +51,8 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
     Exit codes: 0 no differences; 5 a daemon did not respond, or something else could not be compared;
     8 differences, or corrupt replicas without --repair.
     """
+    if read and read.startswith(("/", ".")):
+        raise click.UsageError(f"{read!r} names no bucket; a DIRECTORY goes before --read")
     if read and delete_lost:
         raise click.UsageError("--delete-lost deletes in all buckets, so --read cannot name one")
     scope = parse(read) if read else None
