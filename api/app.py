@@ -146,7 +146,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root), config.s3.new_buckets == "acls")
     native = compose_native(config, operations, access, Authenticator(keyring), cursors)
     s3 = compose_s3(config, name, operations, keyring, access)
-    router = Router(native, s3.dialect, compose_iam(meta, keyring, sealer, config.oidc), config.s3.domains)
+    iam = compose_iam(meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None))
+    router = Router(native, s3.dialect, iam, config.s3.domains)
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)

@@ -30,7 +30,7 @@ FILE_NAME = "cluster.toml"
 _DOMAIN = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 _REGION = re.compile(r"[a-z0-9-]{1,63}")
 _ISSUER = re.compile(r"https?://[A-Za-z0-9.:-]+(/[!-~]*)?")
-_JWKS_URL = re.compile(r"(https://[A-Za-z0-9.:-]+|http://(127\.0\.0\.1|localhost)(:[0-9]+)?)(/[!-~]*)?")
+JWKS_URL = re.compile(r"(https://[A-Za-z0-9.:-]+|http://(127\.0\.0\.1|localhost)(:[0-9]+)?)(/[!-~]*)?")
 _ORIGIN = re.compile(r"https?://([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?/?")
 _NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,62}")
 """Node names are used in file names, certificates and the log."""
@@ -170,13 +170,17 @@ class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     buckets: tuple[str, ...] = ()
 
 
-class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
     """An OpenID Connect issuer, whose tokens for one of the `audiences` can be exchanged for temporary credentials
-    (AssumeRoleWithWebIdentity). Its keys are read from `jwks_url`, an https address, or http on this host."""
+    (AssumeRoleWithWebIdentity). Its keys are read from `jwks_url`, an https address, or http on this host; by default
+    from the one that the issuer publishes. `ca_file` has the only authorities that are trusted for these requests, and
+    `token_file` a bearer token for them."""
 
     issuer: str
-    jwks_url: str
+    jwks_url: str = ""
     audiences: tuple[str, ...]
+    ca_file: str = ""
+    token_file: str = ""
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
@@ -206,6 +210,17 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def path(self, text: str) -> Path:
         """A path from the file as an absolute path."""
         return Path(self.base, text).resolve()
+
+    def issuers(self) -> tuple[OidcConfig, ...]:
+        """The sections `oidc`, with complete paths. Links are not resolved: Kubernetes replaces a file by its link."""
+        return tuple(
+            msgspec.structs.replace(
+                each,
+                ca_file=each.ca_file and str(Path(self.base, each.ca_file)),
+                token_file=each.token_file and str(Path(self.base, each.token_file)),
+            )
+            for each in self.oidc
+        )
 
     @property
     def nodes(self) -> tuple["NodeConfig", ...]:
@@ -353,7 +368,9 @@ def _invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
     for each in issuers:
         if not _ISSUER.fullmatch(each.issuer):
             return f"oidc.issuer is {each.issuer!r}; it must be https://HOST or https://HOST/PATH"
-        if not _JWKS_URL.fullmatch(each.jwks_url):
+        if not each.jwks_url and not JWKS_URL.fullmatch(each.issuer):
+            return f"oidc.jwks_url is missing; {each.issuer!r} needs one, because it does not begin with https://"
+        if each.jwks_url and not JWKS_URL.fullmatch(each.jwks_url):
             return f"oidc.jwks_url is {each.jwks_url!r}; it must begin with https://, or http://127.0.0.1"
         if not all(each.audiences) or not each.audiences:
             return f"oidc.audiences of {each.issuer!r} must name at least one audience"

@@ -13,10 +13,11 @@ from dataclasses import replace
 from functools import partial
 
 from api.access.call import Call
-from api.access.identities import bucket_rules
+from api.access.identities import BUCKET_TAGS, bucket_rules, tags_in
 from api.access.keyring import Keyring
 from api.access.policies.acl import DELETIONS, owner_of_new_object
 from api.access.policies.actions import ACTIONS
+from api.access.policies.condition_keys import tag_keys
 from api.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredObject, decide
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.document import Policy
@@ -30,7 +31,7 @@ from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.changes import bucket_subject
 from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
 from metaraft.protocol.model import Bucket, DeleteMarker, Version, Which
-from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess
+from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess, GetBucketSetting
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import GetUpload
 
@@ -38,6 +39,7 @@ _CACHE_MAX = 1024
 """Buckets whose rules are cached (chosen)."""
 
 _EXISTING_TAG = "s3:existingobjecttag/"
+_BUCKET_TAGS = ("aws:resourcetag/", "s3:buckettag/")
 
 MISSING = ("NoSuchKey", "NoSuchVersion")
 """The codes for an object that does not exist."""
@@ -252,6 +254,9 @@ class Authorizer:
         if rules is not None and rules.policy is not None:
             keys |= rules.policy.condition_keys
         facts = self._facts(check, row) if keys else {}
+        if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
+            tags = await self._bucket_tags(row.name, call)
+            facts |= tag_keys("aws:resourcetag", tags) | tag_keys("s3:buckettag", tags)
         if check.listed:
             return decide_listing(caller, check.action, check.arn, facts, rules, check.listed)
         stored = None
@@ -264,7 +269,7 @@ class Authorizer:
                 version = await call.authority.depend_on(name, partial(self._read_version, name, call))
                 if version is not None:
                     stored = StoredObject(self.owner_of(version, known.row), version.acl or ())
-                    facts |= {_EXISTING_TAG + tag.lower(): value for tag, value in version.tags.items()}
+                    facts |= tag_keys("s3:existingobjecttag", version.tags)
         decision = decide(caller, check.action, check.arn, facts, rules, stored)
         if decision.by == "nothing" and check.upload is not None and check.action in OF_INITIATOR and caller.account:
             initiator = await self._read_initiator(GetUpload(check.bucket, check.key, check.upload), call)
@@ -329,6 +334,12 @@ class Authorizer:
                 return _Known(row, Rules(row.owner, account_id(row.owner)), 0)
         found = await self._meta.read(GetBucketAccess(name), deadline=call.deadline, trace_id=call.trace_id)
         return _Known(found.bucket, bucket_rules(found), found.access_revision)
+
+    async def _bucket_tags(self, name: str, call: Call) -> Mapping[str, str]:
+        """The tags of a bucket. A change of them leaves the access revision as it is, so each call reads them once."""
+        if name not in call.bucket_tags:
+            call.bucket_tags[name] = tags_in((await call.read(self._meta, GetBucketSetting(name, BUCKET_TAGS))).value)
+        return call.bucket_tags[name]
 
     async def _read_version(self, name: ObjectName, call: Call) -> Version | None:
         query = GetObject(name.bucket, name.key, with_holders=False, which=name.which)

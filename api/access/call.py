@@ -52,6 +52,8 @@ class Call:
     authority: "Authority[Call]" = field(default_factory=Authority, compare=False)
     notes: Notes = field(default_factory=Notes, compare=False)
     postponed_s: float = 0.0
+    bucket_tags: dict[str, Mapping[str, str]] = field(default_factory=dict, compare=False)
+    """The tags of buckets that its decisions have read."""
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)

@@ -8,6 +8,7 @@ import msgspec
 from blake3 import blake3
 
 from api.access.policies.acl import canned_acl
+from api.access.policies.condition_keys import claim_keys, tag_keys
 from api.access.policies.decision import Attached, Bucket, Caller
 from api.access.policies.document import EVERYTHING, Policy, parse
 from api.access.policies.statements import Kind
@@ -37,12 +38,18 @@ NO_BLOCK = PublicAccessBlock(block_acls=False, ignore_acls=False)
 REMOVED = b"\xc0"
 """The value (nil) of an ownership setting or public access block that was removed: not the same as one never set."""
 
+BUCKET_TAGS = "tagging"
+"""The name of the setting with the tags of a bucket."""
+
+_PRINCIPAL_TAG = "aws:principaltag"
+
 _SEPARATOR = "\0"
 """Precedes each incarnation after the document of a stored policy. JSON cannot contain it."""
 
 encode_setting = msgspec.msgpack.Encoder().encode
 _decode_acl = msgspec.msgpack.Decoder(Acl.__value__).decode
 _decode_ownership = msgspec.msgpack.Decoder(Ownership.__value__).decode
+_decode_tags = msgspec.msgpack.Decoder(dict[str, str]).decode
 _decode_block = msgspec.msgpack.Decoder(PublicAccessBlock).decode
 
 
@@ -93,8 +100,7 @@ def identity_of(found: IdentityFound) -> Principal:
     """The principal of a key with all policies that apply to it."""
     key, user = found.key, found.user
     number = account_id(user.owner)
-    facts = {"aws:username": user.name, "aws:userid": user.canonical_id}
-    facts |= {f"aws:principaltag/{name.lower()}": value for name, value in user.tags.items()}
+    facts = {"aws:username": user.name, "aws:userid": user.canonical_id, **tag_keys(_PRINCIPAL_TAG, user.tags)}
     caller = Caller(
         "user" if user.account else "root",
         user.owner,
@@ -117,6 +123,7 @@ def user_session(parent: Principal, session: Session) -> Principal:
     policies = tuple(compiled(document, "identity") for document in session.policies)
     caller = replace(own, session_policies=policies, facts=facts)
     if session.name:
+        facts.pop("aws:username", None)
         caller = replace(
             caller,
             kind="session",
@@ -124,7 +131,7 @@ def user_session(parent: Principal, session: Session) -> Principal:
             parent_arn=own.arn,
             superuser=False,
             identity_policies=(_OF_ROOT,) if own.kind == "root" else own.identity_policies,
-            facts={**_session_facts(session), "aws:userid": f"{own.account_id}:{session.name}"},
+            facts={**facts, "aws:userid": f"{own.account_id}:{session.name}"},
         )
     kind = parent.kind if caller.superuser else "user"
     return replace(parent, kind=kind, access_key="", secret="", identity=caller, session=session)
@@ -134,8 +141,8 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
     """The principal of an assumed role."""
     role = found.role
     number = account_id(role.account)
-    facts = {"aws:userid": f"{role.role_id}:{session.name}", **_session_facts(session)}
-    facts |= {f"aws:principaltag/{name.lower()}": value for name, value in role.tags.items()}
+    facts = {"aws:userid": f"{role.role_id}:{session.name}", **tag_keys(_PRINCIPAL_TAG, role.tags)}
+    facts |= _session_facts(session)
     caller = Caller(
         "session",
         role.account,
@@ -151,9 +158,13 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
     return Principal(role.account, "user", f"{role.name}/{session.name}", identity=caller, session=session)
 
 
-def _session_facts(session: Session) -> dict[str, str]:
-    facts = {"aws:tokenissuetime": iso_second(session.issued_s * 1000)}
-    return {**facts, "aws:federatedprovider": session.provider} if session.provider else facts
+def _session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:
+    """The condition keys of temporary credentials. Session tags replace those of the role or user."""
+    facts = claim_keys(session.provider.partition(":oidc-provider/")[2], session.claims)
+    facts |= tag_keys(_PRINCIPAL_TAG, dict(session.tags))
+    facts |= {"aws:tokenissuetime": iso_second(session.issued_s * 1000), "aws:multifactorauthpresent": "false"}
+    optional = {"aws:federatedprovider": session.provider, "aws:sourceidentity": session.source_identity}
+    return facts | {key: value for key, value in optional.items() if value}
 
 
 _OF_ROOT = Attached("the root of the account", EVERYTHING)
@@ -179,6 +190,11 @@ def bucket_rules(found: BucketAccessFound) -> Bucket:
         ownership=ownership_of(settings),
         block=block_of(settings),
     )
+
+
+def tags_in(setting: bytes | None) -> Mapping[str, str]:
+    """The tags of a bucket, from the value of BUCKET_TAGS."""
+    return {} if setting is None else _decode_tags(setting)
 
 
 def acl_of(settings: Mapping[str, bytes], owner: str) -> Acl:

@@ -7,6 +7,7 @@ from typing import Literal
 
 from blake3 import blake3
 
+from api.access.policies.condition_keys import tag_keys
 from api.access.policies.decision import Caller
 from api.access.sessions import Session
 from api.http.messages import Notes, Request
@@ -105,8 +106,7 @@ def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
     """The condition keys of the tags that a request gives to an object."""
     if not tags:
         return {}
-    facts: dict[str, str | tuple[str, ...]] = {"s3:requestobjecttagkeys": tuple(tags)}
-    return facts | {f"s3:requestobjecttag/{key.lower()}": value for key, value in tags.items()}
+    return {**tag_keys("s3:requestobjecttag", tags), "s3:requestobjecttagkeys": tuple(tags)}
 
 
 ANONYMOUS = Principal("", "anonymous")

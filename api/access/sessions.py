@@ -10,6 +10,7 @@ import binascii
 
 import msgspec
 
+from api.access.policies.condition_keys import Claim
 from cluster.errors import Corrupt, Refused
 from cluster.identity import Credentials, random_credentials
 from cluster.sealing import Sealer
@@ -27,7 +28,9 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     `parent` is the access key that it was made with, directly or through other sessions, and `mark` that of its secret
     (`Sealer.mark`). It acts for the user of that key, unless `role_id` names a role that was assumed; only then may
     `parent` be empty, as for a web identity. `name`: of the role's session or the federated user. `policies`: documents
-    that must allow each request, too. `provider`: who vouched for the user of a role.
+    that must allow each request, too. `provider`: who vouched for the user of a role, and `claims` what it said of
+    that user. `tags`: session tags; those with a key in `transitive` pass to the sessions that this one requests, and
+    so does `source_identity`. New fields go at the end: older programs ignore them, and older tokens lack them.
     """
 
     secret: str
@@ -39,6 +42,10 @@ class Session(msgspec.Struct, frozen=True, array_like=True):
     name: str = ""
     policies: tuple[str, ...] = ()
     provider: str = ""
+    claims: tuple[Claim, ...] = ()
+    tags: tuple[tuple[str, str], ...] = ()
+    transitive: tuple[str, ...] = ()
+    source_identity: str = ""
 
     def __repr__(self) -> str:
         return f"Session(parent={self.parent!r}, role_id={self.role_id!r}, name={self.name!r})"

@@ -25,10 +25,11 @@ def compose_iam(
     issuers: tuple[OidcConfig, ...],
     now: Callable[[], float] = time.time,
     get: Fetch = fetch,
+    region: str = "us-east-1",
 ) -> IamDialect:
     """Both APIs. `now` is the wall clock, which signatures and sessions refer to; `get` reads the keys
-    of an issuer."""
-    services = Services(meta, keyring, sealer, Gate(meta, keyring), now)
+    of an issuer; `region` is the one that policies see."""
+    services = Services(meta, keyring, sealer, Gate(meta, keyring), now, region)
     assumption = RoleHandlers(Accounts(meta, keyring.root), Issuers(issuers, get))
     tables = (users, access_keys, roles, identity_policies, policies, instance_profiles, account, absent, credentials)
     operations = {name: each for table in tables for name, each in table.OPERATIONS.items()}

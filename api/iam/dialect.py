@@ -98,7 +98,7 @@ class IamDialect:
         call = Call(
             principal, request.deadline, request.request_id, invocation_id(request.headers), notes=request.notes
         )
-        facts = common_facts(request, self._services.now())
+        facts = common_facts(request, self._services.now()) | {"aws:requestedregion": self._services.region}
         return await operation.handler(IamRequest(action, given, call, facts, self._services, operation.service))
 
     async def _sender(self, request: Request, service: Service) -> Principal:

@@ -13,13 +13,23 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import msgspec
 import trio
 
 from api.app import Apps, compose
 from api.process import make_default_bucket
 from api.steward.process import run_steward
 from chunkd.server import ChunkServer
-from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
+from cluster.config import (
+    ApiConfig,
+    ChunkdConfig,
+    Config,
+    MemberConfig,
+    MetricsConfig,
+    OidcConfig,
+    S3Config,
+    StewardConfig,
+)
 from cluster.identity import Credentials, NodeIdentity
 from cluster.limits import Limits, Timings
 from metaraft.protocol.queries.objects import GetObject
@@ -232,6 +242,7 @@ async def running_cluster(
     s3: S3Config | None = None,
     metrics: MetricsConfig | None = None,
     apis: int = 1,
+    oidc: tuple[OidcConfig, ...] = (),
     **timings: float,
 ) -> AsyncIterator[WholeCluster]:
     """A cluster with the default bucket; sockets and data in a short temporary folder. `members` is the number of real
@@ -249,6 +260,7 @@ async def running_cluster(
         apis=apis,
         **timings,
     )
+    config = msgspec.structs.replace(config, oidc=oidc)
     try:
         if members > 1:
             skip_idle_time()  # elections

@@ -7,7 +7,10 @@ global condition context keys'.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+
+type Claim = tuple[str, str | tuple[str, ...]]
+"""Name and value of a claim of a web identity."""
 
 _KEYS = """
     aws:AssumedRoot aws:CalledVia aws:CalledViaFirst aws:CalledViaLast aws:ChatbotSourceArn aws:CurrentTime
@@ -45,10 +48,9 @@ _TAGS = """
 
 CONDITION_KEYS = frozenset(_KEYS.lower().split())
 
-_OF_IDENTITIES = "iam:*User* iam:*Role* iam:*AccessKey* iam:*LoginProfile iam:List*"
 _WITH_ACL = "s3:CreateBucket s3:PutBucketAcl s3:PutObject s3:PutObjectAcl s3:PutObjectVersionAcl"
 _WITH_TAGS = """
-    s3:CreateBucket s3:TagResource iam:CreateUser iam:CreateRole iam:CreatePolicy iam:Tag* sts:AssumeRole*
+    s3:CreateBucket s3:TagResource iam:Create* iam:Tag* sts:AssumeRole*
     sts:GetFederationToken sts:TagSession sts:SetSourceIdentity
 """
 _OF_ROLES = "sts:AssumeRole* sts:TagSession sts:SetSourceIdentity"
@@ -82,7 +84,8 @@ _SUPPLIED = {
     s3:x-amz-storage-class s3:x-amz-website-redirect-location
     """: "s3:PutObject*",
     "s3:LocationConstraint s3:x-amz-bucket-namespace s3:x-amz-object-ownership": "s3:CreateBucket",
-    "iam:PermissionsBoundary": _OF_IDENTITIES,
+    "iam:PermissionsBoundary": "iam:*User* iam:*Role* iam:*AccessKey*",
+    "iam:PassedToService": "iam:PassRole",
     "iam:PolicyARN": "iam:Attach* iam:Detach*",
     "iam:ResourceTag/": f"iam:* {_OF_ROLES}",
     "sts:ExternalId sts:RoleSessionName sts:SourceIdentity sts:TransitiveTagKeys": _OF_ROLES,
@@ -115,5 +118,25 @@ def provider_of(issuer: str) -> str:
 
 
 def tag_keys(prefix: str, tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys `PREFIX/KEY` of tags. `prefix` is in lower case."""
-    return {f"{prefix}/{key.lower()}": value for key, value in tags.items()}
+    """The condition keys `PREFIX/KEY` of tags. `prefix` is in lower case. Tags whose keys differ only in case are one
+    condition key with several values, so that none of them hides another from a Deny."""
+    values: dict[str, list[str]] = {}
+    for key, value in tags.items():
+        values.setdefault(f"{prefix}/{key.lower()}", []).append(value)
+    return {key: found[0] if len(found) == 1 else tuple(found) for key, found in values.items()}
+
+
+def request_tag_keys(added: Mapping[str, str], removed: tuple[str, ...] = ()) -> dict[str, str | tuple[str, ...]]:
+    """The condition keys of a request that adds or removes tags of anything but an object."""
+    keys = (*added, *removed)
+    return {**tag_keys("aws:requesttag", added), "aws:tagkeys": keys} if keys else {}
+
+
+def entity_tag_keys(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
+    """The condition keys of the tags that a user, role or other entity of IAM has."""
+    return tag_keys("aws:resourcetag", tags) | tag_keys("iam:resourcetag", tags)
+
+
+def claim_keys(provider: str, claims: Iterable[Claim]) -> dict[str, str | tuple[str, ...]]:
+    """The condition keys of the claims of a web identity."""
+    return {f"{provider}:{name}".lower(): value for name, value in claims}

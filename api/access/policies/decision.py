@@ -29,7 +29,7 @@ from api.access.policies.acl import DELETIONS, GRANTED
 from api.access.policies.actions import ACTIONS
 from api.access.policies.document import Policy
 from api.access.policies.patterns import Context
-from api.access.policies.principals import EVERYBODY, Names, Reach, bound_name
+from api.access.policies.principals import ANONYMOUS_ID, EVERYBODY, Names, Reach, bound_name
 from api.access.policies.public_access import effective_acl, is_public
 from api.access.policies.statements import Statement
 from metaraft.protocol.iam.model import (
@@ -130,6 +130,8 @@ class Caller:
                 "aws:principalisawsservice": "false",
                 "aws:principalarn": self.parent_arn if of_role else self.arn,
             }
+        elif self.kind == "anonymous":
+            found["aws:principalaccount"] = found["aws:userid"] = ANONYMOUS_ID
         return found
 
     @cached_property
@@ -246,12 +248,12 @@ def decide(
     """
     assert action in ACTIONS, action
     facts = {**context, **caller.context}
-    if bucket is not None:
-        facts["aws:resourceaccount"] = facts["s3:resourceaccount"] = bucket.account_id
+    if account := _account_of(caller, arn) if bucket is None else bucket.account_id:
+        facts["aws:resourceaccount"] = facts["s3:resourceaccount"] = account
     if denied := _denied(caller, action, arn, facts):
         return denied
     if bucket is None:
-        if caller.superuser or arn == "*" or arn.split(":", 5)[4] in ("", "aws", caller.account_id):
+        if caller.superuser or account in ("aws", caller.account_id):
             return _by_caller(caller, action, arn, facts)
         return _nothing("the account of the resource")
 
@@ -288,6 +290,11 @@ def decide_assume_role(caller: Caller, action: str, role: Role, context: Context
     if granted is None or caller.kind == "anonymous":
         return _nothing("the trust policy")
     return _settle(caller, granted, action, role.arn, facts, own=caller.account == role.account)
+
+
+def _account_of(caller: Caller, arn: str) -> str:
+    """The account of a resource other than an existing bucket: the caller's, unless the ARN names one."""
+    return (arn != "*" and arn.split(":", 5)[4]) or caller.account_id
 
 
 def _settle(caller: Caller, granted: _Granted, action: str, arn: str, facts: Context, *, own: bool) -> Decision:

@@ -18,6 +18,9 @@ from api.access.policies.faults import PolicyFault, shown
 
 EVERYBODY = "*"
 
+ANONYMOUS_ID = "anonymous"
+"""`aws:PrincipalAccount` and `aws:userid` of a request without credentials."""
+
 _NAME = r"[\w+=,.@-]{1,128}"
 _IDENTITY = re.compile(
     rf"arn:aws:iam::[0-9]{{12}}:(?:user|role)/(?:[!-)+-~]{{1,510}}/)?{_NAME}"

@@ -13,7 +13,7 @@ import ipaddress
 from api.access.policies.acl import PUBLIC_GROUPS, public_grants
 from api.access.policies.conditions import Condition
 from api.access.policies.document import Policy
-from api.access.policies.principals import EVERYBODY
+from api.access.policies.principals import ANONYMOUS_ID, EVERYBODY
 from api.access.policies.statements import Statement
 from metaraft.protocol.iam.model import Acl, PublicAccessBlock
 
@@ -65,7 +65,7 @@ def _restricts(condition: Condition) -> bool:
 
 
 def _is_fixed(value: str) -> bool:
-    return not any(character in value for character in "*?$")
+    return value.lower() != ANONYMOUS_ID and not any(character in value for character in "*?$")
 
 
 def _is_narrow(value: str) -> bool:

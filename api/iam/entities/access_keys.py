@@ -8,6 +8,7 @@ create nor activate a key that outlasts it.
 import base64
 import math
 from collections.abc import Sequence
+from dataclasses import replace
 
 from api.access.policies.document import Policy
 from api.iam.entities import shown
@@ -53,7 +54,7 @@ async def _authorize(request: IamRequest, owner: Entity, access_key: str = "", *
             is_own = found.user.name == caller.facts.get("aws:username")
             if not is_own or caller.key_policy is not None or caller.session_policies:
                 given = await gate.policies_of(owner, call)
-        return Resource(arn_of(found.user), {}, given)
+        return replace(await request.resource(owner), given=given)
 
     await request.decide(find)
     if is_other:
@@ -155,8 +156,7 @@ async def get_access_key_last_used(request: IamRequest) -> str:
             if error.code != "NoSuchAccessKey":
                 raise
             return Resource("arn:aws:iam::000000000000:user/unknown", {})
-
-        return Resource(arn_of(found.user), {})
+        return await request.resource(Entity("user", found.user.account, found.user.name))
 
     await request.decide(find)
     key = (await request.read(GetIdentity(access_key))).key

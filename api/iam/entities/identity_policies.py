@@ -5,6 +5,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from api.access.identities import compiled
+from api.access.policies.condition_keys import request_tag_keys
 from api.access.policies.document import EVERYTHING, Policy
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import managed_policy, own_policy, read_policy, store_aws_policy
@@ -82,7 +83,7 @@ async def attach(kind: EntityKind, request: IamRequest) -> None:
     async def given(_found: EntityFound) -> Sequence[Policy]:
         return [await managed_policy(request, policy)]
 
-    await request.authorize(entity, given, {"iam:policyarn": request.text("PolicyArn")})
+    await request.authorize(entity, given)
     await store_aws_policy(request, policy)
     await request.commit(AttachPolicy(entity, policy))
 
@@ -94,7 +95,7 @@ async def detach(kind: EntityKind, request: IamRequest) -> None:
     async def given(_found: EntityFound) -> Sequence[Policy]:
         return await _freed(request, policy)
 
-    await request.authorize(entity, given, {"iam:policyarn": request.text("PolicyArn")})
+    await request.authorize(entity, given)
     await request.commit(AttachPolicy(entity, policy, attached=False))
 
 
@@ -120,7 +121,7 @@ async def put_boundary(kind: EntityKind, request: IamRequest) -> None:
         former = Entity("policy", found.boundary.account, found.boundary.name)
         return [await managed_policy(request, policy), *await _freed(request, former)]
 
-    await request.authorize(entity, given, {"iam:permissionsboundary": request.text("PermissionsBoundary")})
+    await request.authorize(entity, given)
     await store_aws_policy(request, policy)
     await request.commit(SetBoundary(entity, policy))
 
@@ -142,8 +143,7 @@ async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
 async def tag(kind: EntityKind, request: IamRequest) -> None:
     """Tag..."""
     entity, added = own_policy(request) if kind == "policy" else request.entity(kind), request.tags()
-    of_request = {f"aws:requesttag/{key.lower()}": value for key, value in added.items()}
-    await request.authorize(entity, facts={**of_request, "aws:tagkeys": tuple(added)})
+    await request.authorize(entity, facts=request_tag_keys(added))
     await request.commit(TagEntity(entity, added))
 
 
@@ -151,7 +151,7 @@ async def untag(kind: EntityKind, request: IamRequest) -> None:
     """Untag..."""
     entity = own_policy(request) if kind == "policy" else request.entity(kind)
     removed = tuple(request.listed("TagKeys"))
-    await request.authorize(entity, facts={"aws:tagkeys": removed})
+    await request.authorize(entity, facts=request_tag_keys({}, removed))
     await request.commit(TagEntity(entity, removed=removed))
 
 

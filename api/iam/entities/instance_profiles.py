@@ -7,9 +7,8 @@ each role by default, and reads it back.
 from functools import partial
 
 from api.iam.entities import shown
-from api.iam.entities.users import creation_facts, delete
-from api.iam.protocol.arns import arn, arn_of, check_path, new_id
-from api.iam.protocol.authorization import Resource
+from api.iam.entities.users import delete
+from api.iam.protocol.arns import check_path, new_id
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
 from api.s3.protocol.xml import group
@@ -22,7 +21,7 @@ from metaraft.protocol.iam.queries import GetEntity, ListEntities
 async def create_profile(request: IamRequest) -> str:
     """CreateInstanceProfile."""
     entity, path = request.entity("profile"), check_path(request.given.get("Path", "/"))
-    await request.authorize_arn(arn("profile", request.account, path, entity.name), creation_facts(request))
+    await request.authorize_new(entity, path)
     profile = InstanceProfile(new_id("profile"), request.account, entity.name, path, tags=request.tags())
     await request.commit(CreateProfile(profile))
     return await _described(request, entity)
@@ -73,11 +72,9 @@ async def add_role(request: IamRequest) -> None:
     """AddRoleToInstanceProfile, which also needs iam:PassRole on the role."""
     entity, role = request.entity("profile"), request.entity("role")
 
-    async def passed() -> Resource:
-        found = await _role(request, role.name)
-        return Resource(arn("role", role.account, "/", role.name) if found is None else arn_of(found), {})
-
-    await request.services.gate.require("iam:PassRole", passed, request.call, request.facts)
+    await request.decide(
+        partial(request.resource, role, facts={"iam:passedtoservice": "ec2.amazonaws.com"}), "PassRole"
+    )
     await request.authorize(entity)
     await request.commit(SetProfileRole(entity, role.name))
 

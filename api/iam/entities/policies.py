@@ -7,8 +7,7 @@ from api.access.identities import compiled
 from api.access.policies.document import EVERYTHING, Policy
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import DOCUMENTS, aws_policy, own_policy, read_policy
-from api.iam.entities.users import creation_facts
-from api.iam.protocol.arns import arn, check_name, check_path, invalid, new_id, parse_policy_arn
+from api.iam.protocol.arns import check_name, check_path, invalid, new_id, parse_policy_arn
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
 from api.iam.protocol.rights import denies
@@ -29,7 +28,7 @@ async def create_policy(request: IamRequest) -> str:
     """CreatePolicy."""
     name = check_name("PolicyName", request.text("PolicyName"), "policy")
     path, document = check_path(request.given.get("Path", "/")), await request.policy("PolicyDocument")
-    await request.authorize_arn(arn("policy", request.account, path, name), creation_facts(request))
+    await request.authorize_new(Entity("policy", request.account, name), path)
     description, tags = request.given.get("Description", ""), request.tags()
     policy = ManagedPolicy(new_id("policy"), request.account, name, path, description, tags=tags)
     await request.commit(CreatePolicy(policy, document.text))

@@ -3,6 +3,7 @@
 Every account has all of them. They can be read through IAM, but only the operator changes them.
 """
 
+from api.access.policies.condition_keys import provider_of, request_tag_keys
 from api.iam.protocol.request import ANY_PARAMETERS, IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members, tags
 from api.s3.protocol.xml import element, escape
@@ -57,7 +58,7 @@ class ProviderHandlers:
     async def create(self, request: IamRequest) -> None:
         """Raises Refused (EntityAlreadyExists, NotImplemented)."""
         provider = provider_of(request.text("Url"))
-        await request.authorize_arn(_arn(request, provider))
+        await request.authorize_arn(_arn(request, provider), request_tag_keys(request.tags()))
         if provider in self._issuers:
             raise Refused("EntityAlreadyExists", f"there is a provider {provider!r} already")
         raise _only_configured()
@@ -71,15 +72,11 @@ class ProviderHandlers:
         """The provider that a request names. Raises Refused (AccessDenied, NoSuchEntity)."""
         named = request.text(_ARN)
         provider = named.partition(":oidc-provider/")[2]
-        await request.authorize_arn(_arn(request, provider))
+        facts = request_tag_keys(request.tags(), tuple(request.listed("TagKeys")))
+        await request.authorize_arn(_arn(request, provider), facts)
         if provider not in self._issuers or named != _arn(request, provider):
             raise Refused("NoSuchEntity", f"there is no provider {named[:200]!r}")
         return provider
-
-
-def provider_of(issuer: str) -> str:
-    """An issuer as ARNs name it: its URL without the scheme."""
-    return issuer.partition("://")[2]
 
 
 def _arn(request: IamRequest, provider: str) -> str:

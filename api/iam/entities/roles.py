@@ -8,8 +8,8 @@ import msgspec
 from api.access.identities import stored_policy
 from api.access.policies.document import Policy
 from api.iam.entities import shown
-from api.iam.entities.users import creation_facts, delete, first_boundary, list_entities
-from api.iam.protocol.arns import arn, check_path, new_id
+from api.iam.entities.users import delete, first_boundary, list_entities
+from api.iam.protocol.arns import check_path, new_id
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.operations.permissions.accounts import Accounts
 from api.s3.protocol.xml import group
@@ -32,7 +32,7 @@ async def create_role(request: IamRequest) -> str:
         _session_s_max(request) or SESSION_S_MIN,
         tags=request.tags(),
     )
-    await request.authorize_arn(arn("role", request.account, path, entity.name), creation_facts(request))
+    await request.authorize_new(entity, path)
     boundary = await first_boundary(request)
     await request.commit(CreateRole(msgspec.structs.replace(role, trust_policy=await _stored(request, policy))))
     if boundary is not None:

@@ -4,7 +4,6 @@ from collections.abc import Sequence
 from functools import partial
 
 from api.access.policies.document import EVERYTHING, Policy
-from api.access.principal import Facts
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import store_aws_policy
 from api.iam.protocol.arns import arn, check_name, check_path, new_id, parse_policy_arn
@@ -13,7 +12,6 @@ from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
 from api.iam.protocol.rights import denies
 from api.s3.protocol.xml import element, group
-from cluster.errors import Refused
 from metaraft.protocol.iam.commands import (
     CreateGroup,
     CreateUser,
@@ -31,24 +29,13 @@ from metaraft.protocol.iam.queries import EntityFound, GetEntity, ListEntities, 
 async def create_user(request: IamRequest) -> str:
     """CreateUser."""
     entity, path = request.entity("user"), check_path(request.given.get("Path", "/"))
-    await request.authorize_arn(arn("user", request.account, path, entity.name), creation_facts(request))
+    await request.authorize_new(entity, path)
     boundary = await first_boundary(request)
     user = User(entity.name, new_id("user"), entity.name, "", account=request.account, path=path, tags=request.tags())
     await request.commit(CreateUser(user))
     if boundary is not None:
         await request.commit(SetBoundary(entity, boundary))
     return group("User", await _user(request, entity))
-
-
-def creation_facts(request: IamRequest) -> Facts:
-    """The condition keys of a request that creates a user, role or policy."""
-    found = request.tags()
-    facts: dict[str, str | tuple[str, ...]] = {f"aws:requesttag/{key.lower()}": value for key, value in found.items()}
-    if found:
-        facts["aws:tagkeys"] = tuple(found)
-    if "PermissionsBoundary" in request.given:
-        facts["iam:permissionsboundary"] = request.given["PermissionsBoundary"]
-    return facts
 
 
 async def first_boundary(request: IamRequest) -> Entity | None:
@@ -101,13 +88,10 @@ async def rename(kind: EntityKind, request: IamRequest) -> None:
         check_path(path)
 
     async def renamed() -> Resource:
-        try:
-            present = (await request.peek(GetEntity(entity))).entity
-        except Refused as error:
-            if error.code != "NoSuchEntity":
-                raise
-            return Resource(arn(kind, request.account, path or "/", name or entity.name), {})
-        return Resource(arn(kind, request.account, path or present.path, name or present.name), {})
+        present = await request.resource(entity)
+        folder, _, present_name = present.arn.rpartition("/")
+        start = f"{folder}/" if path is None else arn(kind, request.account, path, "")
+        return Resource(start + (name or present_name), present.facts)
 
     await request.authorize(entity)
     await request.decide(renamed)

@@ -1,8 +1,9 @@
 """Decides who may do what in IAM.
 
 Each action is decided by the policies in force, for the ARN of the entity that it is about, and in the caller's own
-account alone. What gives rights to somebody is refused if the caller does not have them itself (`rights`). The call's
-reads and commits confirm a decision, as for buckets (`api.access.authority`).
+account alone. What gives rights to somebody is refused if the caller does not have them itself (`rights`), unless it
+was delegated within a permissions boundary. The call's reads and commits confirm a decision, as for buckets
+(`api.access.authority`).
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -29,6 +30,9 @@ from metaraft.protocol.iam.queries import (
     IdentityFound,
     ListAccessKeys,
 )
+
+BOUNDARY = "iam:permissionsboundary"
+"""The condition key with the boundary that the request sets, or else with the one that its user or role has."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,14 +122,34 @@ def _subject_of(query: object) -> Subject:
 
 
 def _require(caller: Caller, action: str, resource: Resource, facts: Facts, call: Call) -> None:
-    decision = decide(caller, action, resource.arn, {**facts, **resource.facts})
+    facts = {**facts, **resource.facts}
+    decision = decide(caller, action, resource.arn, facts)
     call.notes.decide(action, resource.arn, decision, allowed=decision.allowed)
     if not decision.allowed:
         raise refusal(caller, action, resource.arn, str(decision))
-    if exceeds(caller, resource.given):
+    if exceeds(caller, resource.given, delegated=_is_delegated(caller, action, resource.arn, facts)):
         reason = "it would give rights that the caller does not have itself"
         call.notes.refuse(reason)
         raise refusal(caller, action, resource.arn, reason)
+
+
+def _is_delegated(caller: Caller, action: str, arn: str, facts: Facts) -> bool:
+    """Whether the caller may give rights to a user or role because of that particular permissions boundary.
+
+    Whoever wrote that condition has chosen the boundary as the limit of what the caller may give (IAM User Guide,
+    'Delegating responsibility to others using permissions boundaries'). A condition that similar names meet too is no
+    such limit, because the caller could create a policy of that name.
+    """
+    boundary = facts.get(BOUNDARY)
+    if not isinstance(boundary, str) or (action.startswith("iam:Delete") and action.endswith("PermissionsBoundary")):
+        return False
+    folder, _, name = boundary.rpartition("/")
+    others = [{**facts, BOUNDARY: f"{folder}/{similar}"} for similar in (f"{name}=", f"={name}")]
+    kind = "Role" if arn.split(":", 5)[5].startswith("role/") else "User"
+    return any(
+        decide(caller, each, arn, facts).allowed and not any(decide(caller, each, arn, one).allowed for one in others)
+        for each in (action, f"iam:Put{kind}Policy", f"iam:Attach{kind}Policy")
+    )
 
 
 def refusal(caller: Caller, action: str, arn: str, reason: str) -> Refused:

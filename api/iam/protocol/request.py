@@ -3,16 +3,18 @@
 import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 
 from api.access.call import Call
 from api.access.keyring import Keyring, KnownKey
 from api.access.new_policies import parse_new
+from api.access.policies.condition_keys import entity_tag_keys, request_tag_keys
 from api.access.policies.decision import Caller
 from api.access.policies.document import Policy
 from api.access.policies.statements import Kind
 from api.access.principal import Facts
-from api.iam.protocol.arns import arn, arn_of, check_name, invalid, word_for
-from api.iam.protocol.authorization import FindResource, Gate, Resource
+from api.iam.protocol.arns import arn, arn_of, check_name, invalid, parse_policy_arn, word_for
+from api.iam.protocol.authorization import BOUNDARY, FindResource, Gate, Resource
 from api.iam.protocol.responses import Service
 from api.operations.commits import commit, read
 from api.s3.protocol import xml
@@ -21,6 +23,7 @@ from cluster.sealing import Sealer
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.iam.model import (
+    AWS_ACCOUNT,
     TAG_KEY_CHARACTERS_MAX,
     Entity,
     EntityKind,
@@ -43,13 +46,14 @@ _NUMBER = re.compile(r"[0-9]{1,9}")
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """What handlers use. `now`: the wall clock in Unix seconds."""
+    """What handlers use. `now`: the wall clock in Unix seconds. `region`: that of the cluster."""
 
     meta: AccessMetadata
     keyring: Keyring
     sealer: Sealer
     gate: Gate
     now: Callable[[], float]
+    region: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -186,38 +190,76 @@ class IamRequest:
         facts: Facts | None = None,
     ) -> None:
         """Raises Refused (AccessDenied) if the caller may not do this with an entity. `gives` returns the policies
-        whose rights somebody gets by it. An entity that does not exist is treated as one without a path."""
+        whose rights somebody gets by it."""
+        await self.decide(partial(self.resource, entity, gives, facts))
+
+    async def resource(
+        self,
+        entity: Entity,
+        gives: Callable[[EntityFound], Awaitable[Sequence[Policy]]] | None = None,
+        facts: Facts | None = None,
+    ) -> Resource:
+        """An entity as it is now, for a decision. One that does not exist is treated as one without a path."""
+        known = {**(facts or {}), **await self._named_policies()}
+        found = await self._maybe(entity)
+        if found is None:
+            return Resource(arn(entity.kind, entity.account, "/", entity.name), known)
+        one = found.entity
+        tags = getattr(one, "tags", {})
+        if found.boundary is not None:
+            known.setdefault(BOUNDARY, arn_of(found.boundary))
+        if isinstance(keys := known.get("aws:tagkeys"), tuple) and isinstance(one, User | Role):
+            known["aws:tagkeys"] = tuple({*keys, *tag_keys_meant(tags, keys)})  # also in their stored spelling
+        return Resource(arn_of(one), entity_tag_keys(tags) | known, await gives(found) if gives else ())
+
+    async def authorize_new(self, entity: Entity, path: str) -> None:
+        """Raises Refused (AccessDenied) if the caller may not create an entity, or give it the tags of the request."""
+        tags = self.tags()
 
         async def find() -> Resource:
-            try:
-                found = await self.peek(GetEntity(entity))
-            except Refused as error:
-                if error.code != "NoSuchEntity":
-                    raise
-                return Resource(arn(entity.kind, entity.account, "/", entity.name), facts or {})
-            one = found.entity
-            tags = getattr(one, "tags", {})
-            of_tags = {
-                f"{key}:resourcetag/{name.lower()}": value for name, value in tags.items() for key in ("aws", "iam")
-            }
-            known = {**of_tags, **(facts or {})}
-            if isinstance(keys := known.get("aws:tagkeys"), tuple) and isinstance(one, User | Role):
-                known["aws:tagkeys"] = tuple({*keys, *tag_keys_meant(tags, keys)})  # also in their stored spelling
-            return Resource(arn_of(one), known, await gives(found) if gives else ())
+            facts = {**entity_tag_keys(tags), **request_tag_keys(tags), **await self._named_policies()}
+            return Resource(arn(entity.kind, entity.account, path, entity.name), facts)
 
         await self.decide(find)
+        if tags:
+            await self.decide(find, f"Tag{word_for(entity.kind)}")
 
-    async def authorize_arn(self, resource: str = "*", facts: Facts | None = None) -> None:
-        """Raises Refused (AccessDenied) if the caller may not do this with what has that ARN."""
+    async def _named_policies(self) -> dict[str, str]:
+        """The condition keys of the managed policies that the request attaches, detaches or sets as a boundary.
+
+        Their values are the ARNs of the stored policies, because a request may write another path.
+        """
+        if self.action.startswith(("Attach", "Detach")):
+            key, given = "iam:policyarn", self.text("PolicyArn")
+        elif self.given.get("PermissionsBoundary") and self.action.startswith(("Create", "Put")):
+            key, given = BOUNDARY, self.given["PermissionsBoundary"]
+        else:
+            return {}
+        policy = parse_policy_arn(given, self.account)
+        if (found := await self._maybe(policy)) is not None:
+            return {key: arn_of(found.entity)}
+        return {key: arn("policy", AWS_ACCOUNT, "/", policy.name) if policy.account == AWS_ACCOUNT else given}
+
+    async def _maybe(self, entity: Entity) -> EntityFound | None:
+        try:
+            return await self.peek(GetEntity(entity))
+        except Refused as error:
+            if error.code != "NoSuchEntity":
+                raise
+            return None
+
+    async def authorize_arn(self, resource: str = "*", facts: Facts | None = None, action: str = "") -> None:
+        """As `decide`, for what has that ARN."""
 
         async def find() -> Resource:
             return Resource(resource, facts or {})
 
-        await self.decide(find)
+        await self.decide(find, action)
 
-    async def decide(self, find: FindResource) -> None:
-        """Raises Refused (AccessDenied) if the caller may not do this with a resource."""
-        await self.services.gate.require(f"{self.service}:{self.action}", find, self.call, self.facts)
+    async def decide(self, find: FindResource, action: str = "") -> None:
+        """Raises Refused (AccessDenied) if the caller may not do this, or another action that it needs, with a
+        resource."""
+        await self.services.gate.require(f"{self.service}:{action or self.action}", find, self.call, self.facts)
 
 
 def more(marker: str | None) -> str:

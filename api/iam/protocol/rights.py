@@ -27,11 +27,12 @@ def denies(policy: Policy) -> bool:
     return any(not statement.allows for statement in policy.statements)
 
 
-def exceeds(caller: Caller, given: Iterable[Policy]) -> bool:
-    """Whether the policies allow what the caller may not do."""
-    limits = [limit.policy for limit in caller.limits]
-    sources = [[limit] for limit in limits]
-    if caller.kind != "root":
+def exceeds(caller: Caller, given: Iterable[Policy], *, delegated: bool = False) -> bool:
+    """Whether the policies allow what the caller may not do. `delegated`: the caller may give rights that its user or
+    role lacks, so only the limits of its access key and its session count."""
+    limits = (*caller.session_policies, caller.key_policy, None if delegated else caller.boundary)
+    sources = [[limit] for limit in limits if limit is not None]
+    if caller.kind != "root" and not delegated:
         sources.append([attached.policy for attached in caller.identity_policies])
     if not sources:
         return False

@@ -2,12 +2,14 @@
 
 import re
 
+from api.access.policies.condition_keys import Claim
 from api.access.policies.decision import decide
 from api.access.sessions import Session, new_credentials, seal_session
 from api.iam.protocol.arns import invalid
 from api.iam.protocol.authorization import refusal
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.protocol.responses import time
+from api.iam.sts.attributes import Attributes
 from api.iam.sts.session_policies import session_policies
 from api.s3.protocol.xml import element, group
 
@@ -17,6 +19,7 @@ ROOT_SESSION_S_MAX = 3600
 """Longest session of an account itself (STS: GetSessionToken)."""
 
 _DURATION_S = 43_200
+_NO_ATTRIBUTES = Attributes()
 _SESSION_NAME = re.compile(r"[A-Za-z0-9_+=,.@-]{2,64}")
 
 NOTHING = '{"Version":"2012-10-17","Statement":[{"Effect":"Deny","Action":"*","Resource":"*"}]}'
@@ -47,11 +50,14 @@ async def get_federation_token(request: IamRequest) -> str:
     _require_long_term(request)
     number = request.caller.account_id
     arn = f"arn:aws:sts::{number}:federated-user/{name}"
-    await request.authorize_arn(arn)
+    attributes = await requested_attributes(request)
+    await request.authorize_arn(arn, attributes.facts)
+    if attributes.tags:
+        await request.authorize_arn(arn, attributes.facts, "TagSession")
     policies = await session_policies(request, request.account) or (NOTHING,)
     most = ROOT_SESSION_S_MAX if request.caller.kind == "root" else USER_SESSION_S_MAX
     user = element("FederatedUserId", f"{number}:{name}") + element("Arn", arn)
-    made = await credentials(request, min(duration_s, most), name=name, policies=policies)
+    made = await credentials(request, min(duration_s, most), name=name, policies=policies, attributes=attributes)
     return made + group("FederatedUser", user)
 
 
@@ -60,6 +66,15 @@ def session_name(field: str, name: str) -> str:
     if not _SESSION_NAME.fullmatch(name):
         raise invalid(f"{field} {name[:80]!r} is not valid: 2 to 64 letters, digits and any of _+=,.@-")
     return name
+
+
+async def requested_attributes(request: IamRequest) -> Attributes:
+    """The session tags and source identity in the parameters. Raises Refused (as `Attributes`; LevelTooLow)."""
+    tags, transitive = tuple(request.tags().items()), tuple(request.listed("TransitiveTagKeys"))
+    attributes = Attributes(tags, transitive, request.given.get("SourceIdentity", ""))
+    if attributes.actions:  # older API processes would ignore them, and a Deny that rests on them
+        await request.services.meta.require_level(3, "A session with tags or a source identity")
+    return attributes
 
 
 def _require_long_term(request: IamRequest) -> None:
@@ -75,6 +90,8 @@ async def credentials(
     name: str = "",
     policies: tuple[str, ...] = (),
     provider: str = "",
+    claims: tuple[Claim, ...] = (),
+    attributes: Attributes = _NO_ATTRIBUTES,
 ) -> str:
     """The element `Credentials` with new ones, which end with the caller's access key. For the arguments see
     `Session`."""
@@ -84,7 +101,8 @@ async def credentials(
     if key is not None:
         parent, mark = request.services.keyring.mark(key.principal)
         expires_s = int(min(expires_s, key.expires_at))
-    session = Session(made.secret_key, now, expires_s, parent, mark, role_id, name, policies, provider)
+    about = (claims, attributes.tags, attributes.transitive, attributes.source_identity)
+    session = Session(made.secret_key, now, expires_s, parent, mark, role_id, name, policies, provider, *about)
     return group(
         "Credentials",
         element("AccessKeyId", made.access_key),
@@ -97,5 +115,5 @@ async def credentials(
 OPERATIONS: Operations = {
     "GetCallerIdentity": operation(get_caller_identity, service="sts"),
     "GetSessionToken": operation(get_session_token, "DurationSeconds", "sts"),
-    "GetFederationToken": operation(get_federation_token, "Name DurationSeconds Policy PolicyArns", "sts"),
+    "GetFederationToken": operation(get_federation_token, "Name DurationSeconds Policy PolicyArns Tags", "sts"),
 }

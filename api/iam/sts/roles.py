@@ -4,6 +4,7 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from api.access.identities import compiled
+from api.access.policies.condition_keys import SESSION_CLAIMS, Claim, claim_keys, entity_tag_keys
 from api.access.policies.decision import Caller, decide_assume_role
 from api.access.policies.decision import Role as Assumed
 from api.access.principal import Facts, account_id
@@ -11,10 +12,11 @@ from api.iam.protocol.arns import arn_of, invalid, parse_role_arn
 from api.iam.protocol.authorization import refusal
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.sts.accounts import Accounts
-from api.iam.sts.credentials import DURATION_S_MIN, credentials, session_name
+from api.iam.sts.attributes import Attributes
+from api.iam.sts.credentials import DURATION_S_MIN, credentials, requested_attributes, session_name
 from api.iam.sts.session_policies import session_policies
 from api.iam.sts.web_identity import Issuers
-from api.s3.protocol.xml import element, group
+from api.s3.protocol.xml import element, group, optional
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import SESSION_S_MAX, SESSION_S_MIN, Entity, Role
 from metaraft.protocol.iam.queries import GetEntity
@@ -36,7 +38,7 @@ class RoleHandlers:
         """The operations by action."""
         web = operation(self.assume_with_web_identity, f"{_COMMON} WebIdentityToken ProviderId", "sts", public=True)
         return {
-            "AssumeRole": operation(self.assume, f"{_COMMON} ExternalId", "sts"),
+            "AssumeRole": operation(self.assume, f"{_COMMON} ExternalId SourceIdentity Tags TransitiveTagKeys", "sts"),
             "AssumeRoleWithWebIdentity": web,
         }
 
@@ -48,8 +50,9 @@ class RoleHandlers:
         async def caller() -> Caller:
             return (await request.services.gate.caller(request.call)).caller
 
-        role = await self._permitted(request, caller, {**facts, "sts:rolesessionname": name})
-        return await _session(request, role, name)
+        attributes = (await requested_attributes(request)).after(request.call.principal.session)
+        role = await self._permitted(request, caller, {**facts, "sts:rolesessionname": name}, attributes)
+        return await _session(request, role, name, attributes)
 
     async def assume_with_web_identity(self, request: IamRequest) -> str:
         """AssumeRoleWithWebIdentity: the token of a configured issuer stands for a signature."""
@@ -62,18 +65,21 @@ class RoleHandlers:
         async def caller() -> Caller:
             return found
 
-        own = identity.provider.lower()
-        facts = {f"{own}:sub": identity.subject, f"{own}:aud": identity.audience, "sts:rolesessionname": name}
-        role = await self._permitted(request, caller, facts)
+        facts = claim_keys(identity.provider, identity.claims) | {"sts:rolesessionname": name}
+        role = await self._permitted(request, caller, facts, identity.attributes)
         described = (
             element("SubjectFromWebIdentityToken", identity.subject)
             + element("Audience", identity.audience)
             + element("Provider", provider)
         )
-        return await _session(request, role, name, provider) + described
+        kept = tuple(claim for claim in identity.claims if claim[0] in SESSION_CLAIMS)
+        return await _session(request, role, name, identity.attributes, provider, kept) + described
 
-    async def _permitted(self, request: IamRequest, caller: Callable[[], Awaitable[Caller]], facts: Facts) -> Role:
-        """The role, if the caller may assume it. A missing one is not distinguished. Raises Refused (AccessDenied)."""
+    async def _permitted(
+        self, request: IamRequest, caller: Callable[[], Awaitable[Caller]], facts: Facts, attributes: Attributes
+    ) -> Role:
+        """The role, if the caller may assume it with these attributes. A missing one is not distinguished. Raises
+        Refused (AccessDenied)."""
         given = request.text("RoleArn")
         number, name = parse_role_arn(given)
         meta, action = request.services.meta, f"sts:{request.action}"
@@ -92,14 +98,26 @@ class RoleHandlers:
             if request.call.authority.is_unchanged(meta, revision):
                 break
         trusted = Assumed(arn_of(role), role.account, account_id(role.account), compiled(role.trust_policy, "trust"))
-        decision = decide_assume_role(sender, action, trusted, {**request.facts, **facts})
+        facts = {**request.facts, **facts, **attributes.facts, **entity_tag_keys(role.tags)}
+        decision = decide_assume_role(sender, action, trusted, facts)
         request.call.notes.decide(action, given, decision, allowed=decision.allowed)
         if not decision.allowed or trusted.arn != given:
             raise refusal(sender, action, given, "there is no such role, or it does not trust the caller")
+        for needed in attributes.actions:
+            if not (decision := decide_assume_role(sender, needed, trusted, facts)).allowed:
+                request.call.notes.decide(needed, given, decision, allowed=False)
+                raise refusal(sender, needed, given, str(decision))
         return role
 
 
-async def _session(request: IamRequest, role: Role, name: str, provider: str = "") -> str:
+async def _session(
+    request: IamRequest,
+    role: Role,
+    name: str,
+    attributes: Attributes,
+    provider: str = "",
+    claims: tuple[Claim, ...] = (),
+) -> str:
     most = min(role.session_s_max, SESSION_S_MAX)
     session = request.call.principal.session
     if session is not None and session.role_id:
@@ -108,7 +126,16 @@ async def _session(request: IamRequest, role: Role, name: str, provider: str = "
     if duration_s > most:
         raise invalid(f"the requested DurationSeconds {duration_s} exceeds {most}, the longest session of this role")
     policies = await session_policies(request, role.account)
-    made = await credentials(request, duration_s, role_id=role.role_id, name=name, policies=policies, provider=provider)
+    made = await credentials(
+        request,
+        duration_s,
+        role_id=role.role_id,
+        name=name,
+        policies=policies,
+        provider=provider,
+        claims=claims,
+        attributes=attributes,
+    )
     arn = f"arn:aws:sts::{account_id(role.account)}:assumed-role/{role.name}/{name}"
     assumed = element("AssumedRoleId", f"{role.role_id}:{name}") + element("Arn", arn)
-    return made + group("AssumedRoleUser", assumed)
+    return made + group("AssumedRoleUser", assumed) + optional("SourceIdentity", attributes.source_identity or None)

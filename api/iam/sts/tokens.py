@@ -1,7 +1,8 @@
 """Verifies the signature and the claims of a token of an OpenID Connect issuer (OpenID Connect Core 1.0, 3.1.3.7; RFC
 8725). Pure.
 
-The signature is RS256 or ES256, by a key of the issuer. Issuer, subject, audience and expiry are required.
+The signature is RSA or ECDSA, by a key of the issuer. Issuer, subject and expiry are required, and a configured
+audience in `azp` or `aud`. Unknown header parameters are ignored unless `crit` lists them (RFC 7515, 4).
 """
 
 from dataclasses import dataclass
@@ -11,11 +12,15 @@ import msgspec
 from joserfc import jwt
 from joserfc.errors import ExpiredTokenError, InvalidKeyIdError, JoseError
 from joserfc.jwk import KeySet
+from joserfc.jws import JWSRegistry
 
+from api.access.policies.condition_keys import Claim, provider_of
+from api.iam.sts.attributes import Attributes, attributes_in
 from cluster.config import OidcConfig
 from cluster.errors import Refused
 
-_ALGORITHMS = ("RS256", "ES256")
+_SIGNATURES = JWSRegistry(algorithms=("RS256", "RS384", "RS512", "ES256", "ES384", "ES512"), strict_check_header=False)
+_SIGNATURES.max_header_length = _SIGNATURES.max_payload_length  # a chain in `x5c` exceeds the library's 512 bytes
 
 _LEEWAY_S = 60
 """Largest difference between the clocks of issuer and server (chosen)."""
@@ -23,11 +28,14 @@ _LEEWAY_S = 60
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whom a verified token is about. `provider`: the issuer without its scheme, as ARNs and condition keys have it."""
+    """Whom a verified token is about. `provider`: the issuer without its scheme, as ARNs and condition keys have it.
+    `claims`: those that conditions can test, by their names in lower case."""
 
     provider: str
     subject: str
     audience: str
+    claims: tuple[Claim, ...]
+    attributes: Attributes
 
 
 class UnknownKeyError(Exception):
@@ -44,23 +52,53 @@ def verify_token(token: str, keys: bytes, issuer: OidcConfig, now: float) -> Ide
         leeway=_LEEWAY_S,
         iss={"essential": True, "value": issuer.issuer},
         sub={"essential": True},
-        aud={"essential": True},
         exp={"essential": True},
     )
     try:
-        claims = jwt.decode(token, _key_set(keys), algorithms=_ALGORITHMS).claims
+        claims = jwt.decode(token, _key_set(keys), registry=_SIGNATURES).claims
         registry.validate(claims)
+        msgspec.json.encode(claims)  # raises for half of a character, which no response could contain
     except InvalidKeyIdError:
         raise UnknownKeyError from None
     except ExpiredTokenError:
         raise Refused("ExpiredTokenException", "the web identity token has expired") from None
-    except (JoseError, ValueError, TypeError) as error:
+    except (JoseError, ValueError, TypeError, RecursionError) as error:
         raise invalid_token(str(error)) from None
-    named = claims["aud"] if isinstance(claims["aud"], list) else [claims["aud"]]
-    audience = next((each for each in issuer.audiences if each in named), None)
-    if audience is None:
+    return _identity(claims, issuer)
+
+
+def _identity(claims: dict[str, object], issuer: OidcConfig) -> Identity:
+    """As in AWS, the condition key `aud` is the client that the token was issued to, and `oaud` the claim `aud`."""
+    subject, named = claims["sub"], claims.get("aud")
+    if not isinstance(subject, str) or not subject:
+        raise invalid_token("its subject is empty or no string")
+    candidates = [claims.get("azp"), *(named if isinstance(named, list) else [named])]
+    accepted = [each for each in issuer.audiences if each in candidates]
+    if not accepted:
         raise invalid_token("it is for another audience")
-    return Identity(issuer.issuer.partition("://")[2], claims["sub"], audience)
+    audience = next((each for each in accepted if each == claims.get("azp")), accepted[0])
+    try:
+        attributes = attributes_in(claims)
+    except Refused as error:
+        raise invalid_token(error.message) from None
+    # A name in lower case wins over another spelling, so that no claim `Email` can stand in for `email`.
+    values = {name.lower(): claims.get(name.lower(), value) for name, value in claims.items()}
+    values |= {"aud": audience, "oaud": named}
+    testable = tuple((name, value) for name, each in values.items() if (value := _value(each)) is not None)
+    return Identity(provider_of(issuer.issuer), subject, audience, testable, attributes)
+
+
+def _value(claim: object) -> str | tuple[str, ...] | None:
+    """A claim as the value of a condition key. Objects have none."""
+    if isinstance(claim, list):
+        return tuple(text for each in claim if (text := _text(each)) is not None)
+    return _text(claim)
+
+
+def _text(claim: object) -> str | None:
+    if isinstance(claim, bool | int | float):
+        return str(claim).lower()
+    return claim if isinstance(claim, str) else None
 
 
 @lru_cache(maxsize=16)

@@ -1,21 +1,23 @@
 """The OpenID Connect issuers in `cluster.toml`, and their keys.
 
-Keys come from the configured address alone, never from one in a token, without redirects. They are cached, and read
-again when a token names one that is not among them.
+Keys come from the configured address, or else from the one that the issuer publishes (OpenID Connect Discovery 1.0);
+never from one in a token, and without redirects. They are cached, and read again when a token names an unknown one.
 """
 
 import base64
 import http.client
 import math
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 import msgspec
 import trio
 
-from cluster.config import OidcConfig
+from cluster.config import JWKS_URL, OidcConfig
 from cluster.errors import Refused
 from cluster.limits import KIB
 from cluster.log import get_logger
@@ -36,25 +38,36 @@ NEW_KEYS_S = 60.0
 FETCH_S = 5.0
 KEYS_BYTES_MAX = 256 * KIB
 
+_BEARER_TOKEN = re.compile(rb"[!-~]+")
+
 _log = get_logger("api")
 
-type Fetch = Callable[[str], bytes]
-"""Reads the document at a URL; runs in a thread. Raises OSError, ValueError, HTTPException."""
+type Fetch = Callable[[str, str, str], bytes]
+"""As `fetch`; runs in a thread."""
 
 
-def fetch(url: str) -> bytes:
-    """GET a small document. Redirects are refused."""
+def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
+    """GET a small document. Redirects are refused. Raises OSError, ValueError, HTTPException.
+
+    Both files are read each time, because Kubernetes replaces them while a program runs.
+    """
+    headers = {"Accept": "application/json, application/jwk-set+json, */*"}
+    if token_file:
+        token = Path(token_file).read_bytes().strip()
+        if not _BEARER_TOKEN.fullmatch(token):  # the error of http.client would show it
+            raise ValueError(f"{token_file} does not contain one token")
+        headers["Authorization"] = f"Bearer {token.decode()}"
     parts = urlsplit(url)
     host = parts.hostname or ""
     if parts.scheme == "https":
-        context = outside_context()
+        context = outside_context(ca_file or None)
         connection: http.client.HTTPConnection = http.client.HTTPSConnection(
             host, parts.port, timeout=FETCH_S, context=context
         )
     else:
         connection = http.client.HTTPConnection(host, parts.port, timeout=FETCH_S)
     try:
-        connection.request("GET", f"{parts.path or '/'}{parts.query and '?'}{parts.query}")
+        connection.request("GET", f"{parts.path or '/'}{parts.query and '?'}{parts.query}", headers=headers)
         response = connection.getresponse()
         body = response.read(KEYS_BYTES_MAX + 1)
     finally:
@@ -62,6 +75,27 @@ def fetch(url: str) -> bytes:
     if response.status != 200 or len(body) > KEYS_BYTES_MAX:
         raise ValueError(f"status {response.status} with {len(body)} bytes; wanted 200 with at most {KEYS_BYTES_MAX}")
     return body
+
+
+class _Discovery(msgspec.Struct):
+    issuer: str
+    jwks_uri: str
+
+
+def _read_keys(get: Fetch, config: OidcConfig) -> bytes:
+    """The key set of an issuer. Blocks, and raises as `fetch`."""
+    url = config.jwks_url
+    if not url:
+        document = get(
+            f"{config.issuer.rstrip('/')}/.well-known/openid-configuration", config.ca_file, config.token_file
+        )
+        found = msgspec.json.decode(document, type=_Discovery)
+        if found.issuer != config.issuer:
+            raise ValueError(f"the discovery document is that of the issuer {found.issuer[:200]!r}")
+        url = found.jwks_uri
+        if not (url.startswith("https://") or (config.issuer.startswith("http://") and JWKS_URL.fullmatch(url))):
+            raise ValueError(f"jwks_uri {url[:200]!r} in the discovery document does not begin with https://")
+    return get(url, config.ca_file, config.token_file)
 
 
 class _Claims(msgspec.Struct):
@@ -109,11 +143,10 @@ class Issuers:
             if now - issuer.read_at >= (age_s if issuer.keys else NEW_KEYS_S):
                 issuer.read_at = now
                 try:
-                    url = issuer.config.jwks_url
-                    keys = await trio.to_thread.run_sync(self._fetch, url, abandon_on_cancel=True)
+                    keys = await trio.to_thread.run_sync(_read_keys, self._fetch, issuer.config, abandon_on_cancel=True)
                     check_keys(keys)
                     issuer.keys = keys
-                except (OSError, http.client.HTTPException, ValueError) as error:
+                except (OSError, http.client.HTTPException, ValueError, msgspec.DecodeError, RecursionError) as error:
                     _log.warning("oidc_keys_unavailable", issuer=issuer.config.issuer, reason=str(error))
             if issuer.keys is None:
                 raise Refused("IDPCommunicationError", "the keys of the identity provider cannot be read; try again")
@@ -127,7 +160,7 @@ def _named_issuer(token: str) -> str:
         return ""
     try:
         return _decode(base64.urlsafe_b64decode(parts[1] + "=" * (-len(parts[1]) % 4))).iss
-    except (msgspec.DecodeError, ValueError):
+    except (msgspec.DecodeError, ValueError, RecursionError):
         return ""
 
 

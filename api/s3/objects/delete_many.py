@@ -163,7 +163,8 @@ class _Deletions:
         self._begun[entry] = call.notes
         deletion = _deletion(entry)
         action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
-        await self._authorizer.require(action, request.bucket, deletion.key, call, request.context, deletion.which)
+        context = request.context.with_facts({"s3:if-match": entry.etag or ()})  # the header has no effect here
+        await self._authorizer.require(action, request.bucket, deletion.key, call, context, deletion.which)
         return deletion, call
 
     def _step(self, authority: Authority[Call]) -> Call:

@@ -6,15 +6,9 @@ Source: Service Authorization Reference, 'Actions defined by Amazon S3'.
 from collections.abc import Mapping
 
 from api.access.authorizer import Authorizer
+from api.access.policies.condition_keys import request_tag_keys
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
-
-
-def request_tag_facts(added: Mapping[str, str], removed: tuple[str, ...] = ()) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of a request that adds tags to a bucket or removes them."""
-    keys = (*added, *removed)
-    values = {f"aws:requesttag/{key.lower()}": value for key, value in added.items()}
-    return {**values, "aws:tagkeys": keys} if keys else {}
 
 
 async def require_tagging(
@@ -31,7 +25,7 @@ async def require_tagging(
     AccessDenied has the words of AWS, because Terraform looks for them before it tries Get- or PutBucketTagging.
     """
     bucket, call = request.bucket, request.call
-    context = request.context.with_facts(request_tag_facts(added, removed))
+    context = request.context.with_facts(request_tag_keys(added, removed))
     try:
         await authorizer.require(action, bucket, "", call, context, new=new)
     except Refused as error:

@@ -7,7 +7,7 @@ keys'. Only the parameters and headers that have a meaning here are looked at, s
 from collections.abc import Mapping
 from contextlib import suppress
 
-from api.access.policies.condition_keys import CONDITION_KEYS
+from api.access.policies.condition_keys import SUPPLIED
 from api.access.principal import Facts, common_facts, tag_facts
 from api.http.messages import Request
 from api.s3.formats.copy_source import parse_source
@@ -22,7 +22,7 @@ _TAGGING_DIRECTIVE = "x-amz-tagging-directive"
 _PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys"}
 """Condition key, without `s3:`, by query parameter."""
 
-_HEADERS = frozenset(key.removeprefix("s3:") for key in CONDITION_KEYS if key.startswith("s3:x-amz-"))
+_HEADERS = frozenset(key.removeprefix("s3:") for key in SUPPLIED if key.startswith("s3:x-amz-"))
 
 _CREATES_OBJECT = {
     **dict.fromkeys(("PutObject", "PostObject", "CopyObject", "CompleteMultipartUpload"), "true"),

@@ -10,11 +10,12 @@ from typing import cast, get_args
 
 from api.access.identities import block_of, ownership_of
 from api.access.policies.acl import accepts_acl, canned_acl
+from api.access.policies.condition_keys import request_tag_keys
 from api.access.policies.public_access import blocks_acl
 from api.operations.permissions.bucket_access import WITH_ACLS
 from api.s3.formats.acl import acl_in_headers
 from api.s3.permissions.acls import Acls
-from api.s3.permissions.bucket_tags import request_tag_facts, require_tagging
+from api.s3.permissions.bucket_tags import require_tagging
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
@@ -50,7 +51,7 @@ class NewBuckets:
         context = request.context.with_facts({"s3:locationconstraint": constraint} if constraint else {})
         if tags:
             await require_tagging(self.acls.access.authorizer, "s3:TagResource", request, tags, new=True)
-        await require("s3:CreateBucket", bucket, "", call, context.with_facts(request_tag_facts(tags)))
+        await require("s3:CreateBucket", bucket, "", call, context.with_facts(request_tag_keys(tags)))
         ownership = _ownership(request.headers)
         if ownership is not None:
             await require("s3:PutBucketOwnershipControls", bucket, "", call, context, new=True)

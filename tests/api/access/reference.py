@@ -41,6 +41,8 @@ POLICY_ACTIONS = ["s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPo
 def allowed(caller, action, arn, context, bucket=None, stored=None):
     """Whether the request is allowed. All arguments are plain: see `tests.api.access.requests`."""
     request = action, arn, request_context(caller, context, bucket)
+    if bucket is None and (account := (arn != "*" and arn.split(":")[4]) or caller["account_id"]):
+        request[2]["aws:resourceaccount"] = request[2]["s3:resourceaccount"] = account
     if refused_by_caller(caller, request):
         return False
     if bucket is None:  # only S3 and STS have policies of resources, so resources of other accounts are out of reach
@@ -124,6 +126,8 @@ def request_context(caller, context, bucket):
     if caller["kind"] != "anonymous":
         result["aws:principalaccount"] = caller["account_id"]
         result["aws:principalarn"] = caller["parent_arn"] if role else caller["arn"]
+    else:
+        result["aws:principalaccount"] = result["aws:userid"] = "anonymous"
     if bucket:
         result["aws:resourceaccount"] = result["s3:resourceaccount"] = bucket["account_id"]
     return result

@@ -57,7 +57,7 @@ class Provider:
         self.keys = keys
         self.reads: list[str] = []
 
-    def __call__(self, url: str) -> bytes:
+    def __call__(self, url: str, *_files: str) -> bytes:
         self.reads.append(url)
         if not self.keys:
             raise OSError("unreachable")
@@ -143,14 +143,14 @@ async def test_new_keys_of_the_issuer_are_found_and_missing_ones_asked_for_rarel
 @pytest.mark.parametrize("keys", [b"ok\n", b"[]", b'{"keys":[1]}', b"[" * 100_000], ids=range(4))
 async def test_a_document_that_has_no_keys_is_a_failure_of_the_issuer(keys: bytes) -> None:
     with pytest.raises(Refused) as caught:
-        await Issuers((CONFIG,), lambda _url: keys).verify(token(), time.time())
+        await Issuers((CONFIG,), lambda *_: keys).verify(token(), time.time())
     assert caught.value.code == "IDPCommunicationError"
 
 
 async def test_a_hanging_issuer_does_not_delay_other_tokens_with_known_keys(mock_clock: Any) -> None:
     get, responding = Provider(RSA), threading.Event()
 
-    def slow(url: str) -> bytes:
+    def slow(url: str, *_files: str) -> bytes:
         keys = get(url)
         responding.wait()
         return keys
