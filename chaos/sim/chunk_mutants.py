@@ -14,6 +14,7 @@ from chaos.sim.simulate_chunks import simulate
 from chunkd.store.seen_revisions import Name, Seen
 from cluster.placement import score
 from metaraft.protocol.commands.chunks import StoredChunk
+from metaraft.protocol.model import Replicated
 from metaraft.protocol.zones import Zones
 from metaraft.state import chunks
 
@@ -63,11 +64,18 @@ async def _(*_: Any) -> bool:
 
 
 _ZONES = "zones: a chunk survives the loss of any one"
-_APPLIES_ANY = (chunks, "_is_durable", lambda *_: True)
+
+
+def _drop_any(original: Any, counters: Any, _scheme: Any, chunk: Any, replica: Any) -> Any:
+    return original(counters, Replicated(1), chunk, replica)
 
 
 def _keep_first(_: Any, chunk: Any, holders: list[bytes], _zones: Zones) -> tuple[bytes, ...]:
     return tuple(holders[: chunk.scheme.disks])
+
+
+_DROPS_ANY = (chunks, "_is_surplus", _drop_any)
+_KEEPS_FIRST = (replica_plan, "_kept", _keep_first)
 
 
 @_chunk_mutant("counts disks", Zones, "is_durable", _ZONES)
@@ -76,15 +84,19 @@ def _(_: Any, self: Zones, scheme: Any, holders: Any) -> bool:
     return bool(len(self.by_disk.keys() & holders) >= scheme.write_quorum)
 
 
-@_chunk_mutant(
-    "drops surplus by disks", replica_plan, "place", _ZONES, (replica_plan, "_kept", _keep_first), _APPLIES_ANY
-)
+@_chunk_mutant("commits by disks", chunks, "_is_durable", _ZONES)
+def _(*_: Any) -> bool:
+    """a commit counts disks, although the zones have changed since the writer chose them"""
+    return True
+
+
+@_chunk_mutant("drops surplus by disks", replica_plan, "place", _ZONES, _KEEPS_FIRST, _DROPS_ANY)
 def _(_: Any, chunk_id: bytes, disks: Any) -> Any:
     """the steward and the state machine keep enough replicas, in whichever zones"""
     return sorted(disks, key=lambda disk: -score(chunk_id, disk))
 
 
-@_chunk_mutant("drains into one zone", replica_plan, "_kept", _ZONES, _APPLIES_ANY)
+@_chunk_mutant("drains into one zone", replica_plan, "_kept", _ZONES, _DROPS_ANY)
 def _(*arguments: Any) -> Any:
     """a draining disk gives up the last replica outside a zone"""
     return _keep_first(*arguments)

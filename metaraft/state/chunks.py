@@ -35,7 +35,14 @@ import msgspec
 
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.base import Done
-from metaraft.protocol.commands.chunks import AddHolders, DropHolder, DropSurplus, MarkGarbage, StoredChunk
+from metaraft.protocol.commands.chunks import (
+    AddHolders,
+    DropHolder,
+    DropSurplus,
+    MarkGarbage,
+    StoredChunk,
+    SurplusReplica,
+)
 from metaraft.protocol.model import COPIES_MAX, Bucket, Chunk, Part, Replicated, Scheme
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
 from metaraft.rows.encoding import encode_row
@@ -301,16 +308,18 @@ def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result
     for replica in command.replicas:
         key = chunk_key(space, scheme, replica.chunk_id)
         chunk = _read(counters, key)
-        if chunk is None or chunk.garbage or replica.disk_id not in chunk.holders or not replica.kept:
-            continue
-        if replica.disk_id in replica.kept or not {*replica.kept} <= {*_registered(counters, chunk.holders)}:
-            continue
-        if not _is_durable(counters, command.scheme, replica.kept):
+        if chunk is None or not _is_surplus(counters, command.scheme, chunk, replica):
             continue
         holders = tuple(disk for disk in chunk.holders if disk != replica.disk_id)
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))
         changed = True
     return Done(counters.revise(space) if changed else counters.revision(space))
+
+
+def _is_surplus(counters: Counters, scheme: Scheme, chunk: Chunk, replica: SurplusReplica) -> bool:
+    if chunk.garbage or replica.disk_id not in chunk.holders or replica.disk_id in replica.kept or not replica.kept:
+        return False
+    return {*replica.kept} <= {*_registered(counters, chunk.holders)} and _is_durable(counters, scheme, replica.kept)
 
 
 def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
