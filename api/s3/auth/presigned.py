@@ -124,12 +124,9 @@ def hoisted_headers(request: Request) -> dict[str, str]:
 def _of_no_body(hoisted: Mapping[str, str]) -> frozenset[str]:
     """The names of the checksums that say nothing about the body of a PUT, and of the algorithm that repeats them.
 
-    The AWS SDK for JavaScript signs the checksum of what it has when it makes the URL: of an empty body, or by default
-    the CRC32 of whatever the application passed in place of the body. S3 ignores both.
+    The AWS SDK for JavaScript signs the checksum of an empty body if it has no body when it makes the URL.
     """
-    names = {name for algorithm, name in HEADERS.items() if hoisted.get(name) == _OF_EMPTY_BODY[algorithm]}
-    if hoisted.get(_SDK_ALGORITHM, "").upper() == "CRC32":
-        names.add(HEADERS["CRC32"])
+    names = (name for algorithm, name in HEADERS.items() if hoisted.get(name) == _OF_EMPTY_BODY[algorithm])
     return frozenset({_SDK_ALGORITHM, *names})
 
 

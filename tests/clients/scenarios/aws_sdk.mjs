@@ -5,7 +5,7 @@
 // with the keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Each step fails by an assertion.
 
 import assert from "node:assert/strict";
-import { randomBytes, randomUUID } from "node:crypto";
+import { createHash, randomBytes, randomUUID } from "node:crypto";
 import http from "node:http";
 import { createRequire } from "node:module";
 import { pathToFileURL } from "node:url";
@@ -65,6 +65,16 @@ async function presigned(s3, Bucket) {
   const MultipartUpload = { Parts: [{ PartNumber: 1, ETag: headers.etag }] };
   await s3.completeMultipartUpload({ ...at, UploadId, MultipartUpload });
   assert.equal((await s3.headObject(at)).ContentLength, MIB - 1);
+
+  // The SDK moves these options into the query.
+  const put = async (options) => send("PUT", await getSignedUrl(s3, new PutObjectCommand({ ...at, ...options })), body);
+  const sha256 = (data) => createHash("sha256").update(data).digest("base64");
+  assert.equal((await put({ ChecksumSHA256: sha256("other") })).status, 400);
+  for (const options of [{ Body: body }, { ChecksumAlgorithm: "SHA256" }, { ChecksumSHA256: sha256(body) }]) {
+    assert.equal((await put({ ...options, ACL: "private", Metadata: { Colour: "red" }, Tagging: "a=b" })).status, 200);
+    assert.deepEqual((await s3.headObject(at)).Metadata, { colour: "red" });
+    assert.deepEqual((await s3.getObjectTagging(at)).TagSet, [{ Key: "a", Value: "b" }]);
+  }
 }
 
 async function uploads(s3, Bucket) {

@@ -222,3 +222,13 @@ def test_a_command_authorized_by_earlier_rules_has_no_effect_and_can_be_repeated
     assert isinstance(found, Failed)
     assert (found.kind, found.code) == ("unavailable", "AccessChanged")
     assert isinstance(metadata.do(versioning, key=key, access_revision=access_revision(metadata.rows)), Done)
+
+
+def test_a_bucket_is_created_with_all_of_its_first_settings_or_not_at_all() -> None:
+    metadata = Metadata()
+    too_many = {f"s{number}": b"" for number in range(SETTINGS_MAX + 1)}
+    for settings in (too_many, {"a": b"1", "": b""}, {"a": bytes(SETTING_BYTES_MAX + 1)}):
+        assert metadata.do(CreateBucket("b", "o", COPIES, settings=settings)).code == "BadSetting"
+    assert setting_rows(metadata) == 0
+    metadata.do(CreateBucket("b", "o", COPIES, settings={"a": b"1", "b": b"2"}))
+    assert (setting(metadata, "a"), setting(metadata, "b")) == (b"1", b"2")

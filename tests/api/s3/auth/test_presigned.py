@@ -137,7 +137,7 @@ def test_headers_in_the_query_are_found_however_the_signature_is_encoded() -> No
     "checksum",
     [
         "x-amz-checksum-crc32=AAAAAA%3D%3D",
-        "x-amz-checksum-crc32=AQIDBA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32",
+        "x-amz-checksum-crc32=AAAAAA%3D%3D&x-amz-sdk-checksum-algorithm=CRC32",
         "X-Amz-Checksum-Sha1=2jmj7l5rSw0yVb%2FvlWAYkK%2FYBwk%3D&X-Amz-Sdk-Checksum-Algorithm=SHA1",
     ],
 )
