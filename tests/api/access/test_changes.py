@@ -35,6 +35,8 @@ from tests.metaraft.state.iam.entities import ACCOUNT, entity, policy
 
 SEALER, SECRET = Sealer(bytes(32)), "a-secret-key"
 USERS, GROUPS, POLICIES, BUCKETS = ("ben", "carl"), ("dev", "ops"), ("one", "two"), ("photos", "videos")
+SPARE = "spare"
+"""A name that users and groups get by renaming."""
 
 
 def document(effect: str, **more: object) -> str:
@@ -66,7 +68,7 @@ class Process:
 
     def __init__(self, meta: LaggingMetadata) -> None:
         self.meta = meta
-        keyring = Keyring(meta, SEALER, Credentials("ROOTKEY", "secret"), trio.current_time)
+        self.keyring = keyring = Keyring(meta, SEALER, Credentials("ROOTKEY", "secret"), trio.current_time)
         self.authorizer, self.gate = Authorizer(meta, keyring, may_exist), Gate(meta, keyring)
 
     async def get(self, principal: Principal, bucket: str) -> Call:
@@ -113,7 +115,8 @@ def random_change(draw: Random) -> Command:
             iam.CreateRole(Role("R-web", ACCOUNT, "web", "trust")),
             iam.ChangeRole(ACCOUNT, "web", description=str(draw.random())),
             policy(managed.name, text) if yes else iam.DeleteEntity(managed),
-            iam.RenameEntity(holder, draw.choice((*USERS, *GROUPS)) if holder.kind == "group" else draw.choice(USERS)),
+            iam.RenameEntity(holder, SPARE),
+            iam.RenameEntity(entity(holder.kind, SPARE), holder.name),
             iam.TagEntity(person, {"team": "red" if yes else "blue"}),
             iam.SetMembership(ACCOUNT, group, name, yes),
             iam.SetInlinePolicy(holder, "own", text if yes else None),
@@ -129,15 +132,15 @@ type Decide = Callable[[Process], Awaitable[tuple[Call, object]]]
 
 
 def random_decision(draw: Random) -> Decide:
-    """Returns the call, and what the decision has seen of its resource. Raises Refused."""
+    """Returns the call, and the rules that the decision has seen. Raises Refused."""
     principal, bucket = draw.choice(PRINCIPALS), draw.choice(BUCKETS)
-    target = draw.choice((entity("user", draw.choice(USERS)), entity("group", draw.choice(GROUPS))))
+    target = draw.choice((entity("user", draw.choice((*USERS, SPARE))), entity("group", draw.choice((*GROUPS, SPARE)))))
 
     async def in_s3(process: Process) -> tuple[Call, object]:
         call = await process.get(principal, bucket)
         admitted = dict(call.admitted)
         call.admitted.clear()  # the test is about the subjects alone
-        return call, admitted
+        return call, (admitted, (await process.keyring.in_force(principal, deadline=call.deadline)).caller)
 
     async def in_iam(process: Process) -> tuple[Call, object]:
         call, seen = Call(principal, trio.current_time() + 5, "t"), []
@@ -153,7 +156,7 @@ def random_decision(draw: Random) -> Decide:
         await process.gate.require("iam:GetUser", find, call, {})
         return call, list(seen)
 
-    return in_s3 if principal is ANONYMOUS or draw.random() < 0.7 else in_iam
+    return in_s3 if principal is ANONYMOUS or draw.random() < 0.6 else in_iam
 
 
 async def verdict(decide: Decide, process: Process) -> object:
@@ -167,6 +170,8 @@ async def test_a_decision_that_is_not_voided_equals_deciding_again() -> None:
     counts = Counter[str]()
     for seed in range(20):
         draw, meta = Random(seed), prepared()
+        meta.state.do(iam.SetMembership(ACCOUNT, "dev", "ben"))
+        meta.state.do(iam.SetBoundary(entity("user", "carl"), entity("policy", "two")))
         process, held = Process(meta), []
         for _ in range(50):
             meta.state.do(random_change(draw))
