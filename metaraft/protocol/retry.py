@@ -13,8 +13,8 @@ Rules:
 * A commit is retried only with the same key and `not_after`, so it is applied once however often it is sent.
 * A commit ends with its result, with a refusal, with Unavailable if it was certainly not applied, or else with
   OutcomeUnknown. A failed read may always be retried.
-* A call that runs out of time ends with NoQuorum only if no leader has answered this client during the last
-  `ATTEMPT_S`. Otherwise there is a quorum, and the call ends with Overloaded.
+* A call that runs out of time ends with Overloaded if a leader has answered another call meanwhile, and during the last
+  `ATTEMPT_S`: there is a quorum then. Otherwise it ends with NoQuorum.
 * `not_after` is computed from the state time last seen, never from the wall clock.
 * A member that does not lead is excluded until all other members were tried. After a round without a leader the call
   backs off.
@@ -132,9 +132,9 @@ class Members:
         """State time last seen, plus the time passed since; 0 while none was seen."""
         return self._seen_ms + int((now - self._seen_at) * 1000) if self._seen_ms else 0
 
-    def has_quorum(self, now: float) -> bool:
-        """Whether a leader has just shown that there is a quorum."""
-        return now - self.quorum_at < ATTEMPT_S
+    def has_quorum(self, now: float, since: float = -math.inf) -> bool:
+        """Whether a leader has just shown that there is a quorum, and later than `since`."""
+        return self.quorum_at > max(since, now - ATTEMPT_S)
 
     def pick(self, excluded: set[int]) -> int | None:
         """The slot to try: the leader, if known, else the next connected one; None if all are excluded."""
@@ -169,6 +169,7 @@ class RetryState:
         self._sent: Send | None = None
         self._excluded: set[int] = set()
         self._rounds = 0
+        self._began = -math.inf  # when the first attempt was made
         self._last: TrilithError | None = None
 
     @property
@@ -179,6 +180,8 @@ class RetryState:
     def next(self, method: Method, body: bytes, now: float) -> Send | Backoff:
         """Try the best member; after all were tried, back off. Raises the final error at the deadline."""
         if now < self._deadline:
+            if self._began == -math.inf:
+                self._began = now
             slot = self._members.pick(self._excluded)
             if slot is not None:
                 self._sent = Send(slot, method, body, min(self._deadline, now + ATTEMPT_S))
@@ -188,7 +191,7 @@ class RetryState:
             self._rounds += 1
             if now + delay < self._deadline:
                 return Backoff(delay)
-        raise self._final(None, has_quorum=self._members.has_quorum(now)) from self._last
+        raise self._final(None, has_quorum=self._members.has_quorum(now, self._began)) from self._last
 
     def failed(self, error: TrilithError) -> None:
         """Exclude this member. Raises the final error, unless another member can be tried."""

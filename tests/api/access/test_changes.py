@@ -198,6 +198,20 @@ async def test_a_decision_that_is_not_voided_equals_deciding_again() -> None:
     assert counts["revoked"] > 20
 
 
+async def test_a_decision_about_a_missing_user_is_voided_when_a_user_gets_that_name() -> None:
+    meta, call = prepared(), Call(user("ben"), trio.current_time() + 5, "t")
+    gate = Process(meta).gate
+
+    async def find() -> Resource:
+        with pytest.raises(Refused):
+            await gate.read(GetEntity(entity("user", SPARE)), call)
+        return Resource("*", {})
+
+    await gate.require("iam:DeleteUser", find, call, {})
+    meta.state.do(iam.RenameEntity(entity("user", "carl"), SPARE.upper()))
+    assert await maybe_commit(meta, Touch(), call, None) is None
+
+
 UNRELATED = (
     CreateBucket("another", ACCOUNT, COPIES),
     SetBucketSetting("videos", BUCKET_POLICY, b"{}"),

@@ -109,7 +109,7 @@ async def test_a_part_replaced_during_completion_never_changes_the_object() -> N
                 assert found.headers["etag"] == f'"{hashlib.md5(bytes.fromhex(etag.strip('"'))).hexdigest()}-1"'
                 assert code(replaced) in ("", "NoSuchUpload")
             else:
-                assert code(completed) in ("InvalidPart", "ServiceUnavailable")
+                assert code(completed) in ("InvalidPart", "SlowDown")
                 assert (replaced.status, found.status) == (200, 404)
 
 

@@ -397,12 +397,16 @@ def test_reads_tell_the_client_which_rules_have_changed() -> None:
     assert not changes.extended(10, (100,)).leave_valid((1,), 8)  # a step is unknown
 
 
-@pytest.mark.parametrize(("answered_at", "code"), [(1.0, "NoQuorum"), (8.5, "Overloaded")])
-def test_a_call_out_of_time_reports_no_quorum_only_if_no_leader_answers_others(answered_at: float, code: str) -> None:
+@pytest.mark.parametrize(
+    ("began", "answered_at", "code"), [(1, 2, "NoQuorum"), (1, 8.5, "Overloaded"), (8.6, 8.5, "NoQuorum")]
+)
+def test_a_call_out_of_time_reports_no_quorum_only_if_no_leader_answers_others(
+    began: float, answered_at: float, code: str
+) -> None:
     members = Members((1,), Random(1))
     members.changed(1, True)
     late, other = (Read(members, ListBuckets(), deadline=9.0) for _ in range(2))
-    late.next(1.0)
+    late.next(began)
     other.next(answered_at)
     other.answered(encode(ReadResponse(NOW_MS, msgspec.Raw(encode(BucketsFound((), False))))), answered_at)
     late.failed(Unavailable("DeadlineExceeded", "no response"))
