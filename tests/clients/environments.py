@@ -49,6 +49,15 @@ def node_modules(name: str) -> Path:
     return folder
 
 
+def terraform_with_provider() -> tuple[Path, Path]:
+    """Terraform on PATH, and the folder of providers that conda-forge installs next to it. Raises MissingClient."""
+    found = shutil.which("terraform")
+    if found is None or not (plugins := Path(found).parents[1] / "plugins").is_dir():
+        how = "micromamba create -p DIR -c conda-forge terraform terraform-provider-aws, and put DIR/bin first on PATH"
+        raise MissingClient(f"there is no Terraform with the AWS provider; run {how}")
+    return Path(found), plugins
+
+
 def debian(package: str, file: str) -> Path:
     """A file of a Debian package, usually a program. Raises MissingClient."""
     found = Path(file)

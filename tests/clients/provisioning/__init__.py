@@ -1,0 +1,1 @@
+"""Terraform and Ansible create, read back and destroy buckets, users and roles."""

@@ -1,0 +1,66 @@
+"""Terraform with the AWS provider, configured as in docs/clients.md. The first test applies every `.tf` file here."""
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.api.iam.sdk import document
+from tests.clients.environments import terraform_with_provider
+from tests.clients.provisioning.provisioned import TAGS, check_absent, check_present, client
+from tests.clients.scenarios.steps import new_name
+from tests.clients.test_examples import example
+
+pytestmark = pytest.mark.clients
+
+FOLDER = Path(__file__).parent
+
+
+class Terraform:
+    """A working folder with these files. `settings` are added to the provider's block."""
+
+    def __init__(self, programs, files, settings=""):
+        self.programs, self.name = programs, new_name("terraform")
+        self.program, plugins = terraform_with_provider()
+        provider = example("Terraform").replace("http://s3.localhost:9000", programs.store.access.endpoint)
+        (programs.folder / "provider.tf").write_text(provider.replace("{\n", f"{{\n{settings}\n", 1))
+        for file in files:
+            shutil.copy(file, programs.folder)
+        self("init", f"-plugin-dir={plugins}")
+
+    def __call__(self, command, *arguments):
+        return self.programs(self.program, command, "-no-color", *arguments, timeout_s=600)
+
+    def apply(self, tags):
+        """Apply the files with these tags. A plan must then find nothing to change."""
+        (self.programs.folder / "terraform.tfvars.json").write_text(json.dumps({"name": self.name, "tags": tags}))
+        self("apply", "-auto-approve")
+        self("plan", "-detailed-exitcode")
+
+
+def test_terraform_creates_changes_and_destroys_without_drift(programs, store):
+    terraform = Terraform(programs, FOLDER.glob("*.tf"))
+    for tags in TAGS:
+        terraform.apply(tags)
+        check_present(store, terraform.name, tags, json.loads(terraform("output", "-json", "key")))
+    terraform("destroy", "-auto-approve")
+    check_absent(store, terraform.name)
+
+
+@pytest.mark.parametrize("lacking", ["account", "rights"])
+def test_terraform_tags_a_bucket_without_s3_control(programs, store, lacking):
+    if lacking == "rights":
+        iam, name = client(store, "iam"), new_name("provisioner")
+        iam.create_user(UserName=name)
+        policy = document("s3:Get*", "s3:Put*", "s3:Delete*", "s3:ListBucket*", "s3:CreateBucket")
+        iam.put_user_policy(UserName=name, PolicyName="buckets", PolicyDocument=policy)
+        key = iam.create_access_key(UserName=name)["AccessKey"]
+        programs.environ |= {"AWS_ACCESS_KEY_ID": key["AccessKeyId"], "AWS_SECRET_ACCESS_KEY": key["SecretAccessKey"]}
+    settings = "skip_requesting_account_id = true" if lacking == "account" else ""
+    terraform = Terraform(programs, [FOLDER / "bucket.tf"], settings)
+    for tags in TAGS:
+        terraform.apply(tags)
+        found = client(store, "s3").get_bucket_tagging(Bucket=terraform.name)["TagSet"]
+        assert {tag["Key"]: tag["Value"] for tag in found} == tags
+    terraform("destroy", "-auto-approve")
