@@ -9,6 +9,7 @@ import io
 import re
 import time
 from collections.abc import Mapping
+from typing import Any
 from urllib.parse import quote, unquote
 
 from api.client.endpoint import Access
@@ -29,6 +30,9 @@ the prefix and decodes the value."""
 class S3Client(Client):
     """Calls one S3 endpoint in path style. Not thread-safe, except `interrupt`."""
 
+    server = ""
+    """The Server header of the last successful response."""
+
     def __init__(self, access: Access, *, region: str = DEFAULT_REGION, service: str = "s3") -> None:
         super().__init__(access)
         self._region = region
@@ -38,6 +42,12 @@ class S3Client(Client):
     def access_key(self) -> str:
         """The key that signs the requests."""
         return self._access.access_key
+
+    def call(self, method: str, path: str, **options: Any) -> Response:
+        """As `Client.call`."""
+        response = super().call(method, path, **options)
+        self.server = response.headers.get("Server", "")
+        return response
 
     def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
         """The headers of a request, signed. The idempotency key has the name that AWS's SDKs use."""

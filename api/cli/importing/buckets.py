@@ -109,6 +109,7 @@ class Import:
             except TrilithError as error:
                 if ends_import(error):
                     raise
+                self._source.close()  # a response may be unread
                 self._report.add_failed(name, f"{error.code}: {error.message}")
 
     def _copy(self, inventory: Inventory) -> None:

@@ -8,18 +8,28 @@ temporary file. Where a listing is in doubt, HEAD decides (`Inventory.look_up`).
 import contextlib
 import sqlite3
 import threading
-from collections.abc import Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Self
 
 import msgspec
 
+from api.cli.importing import listing
 from api.cli.importing.alignment import mark_of_source
-from api.cli.importing.listing import NULL, Version, Versions, head, list_objects, list_versions, versions_of
+from api.cli.importing.listing import (
+    NULL,
+    Version,
+    Versions,
+    head,
+    list_objects,
+    list_versions,
+    oldest_first,
+    versions_of,
+)
 from api.cli.importing.settings import Versioning, versioning
 from api.client.http import status_of
 from api.client.s3 import S3Client
-from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.errors import Corrupt, Refused, TrilithError
 
 UNLISTED = ""
 """The version id of an object in a versioned bucket that only the listing of objects shows."""
@@ -43,7 +53,8 @@ class Inventory:
         self.bucket = bucket
         self.notes: list[str] = []
         self.hides_versions = False
-        self.is_empty = True
+        self._count = 0
+        self._is_ordered = True
         self._has_ids = False
         self._list = list_versions
         self._lock = threading.Lock()
@@ -68,13 +79,15 @@ class Inventory:
             with self._using() as database:
                 rows = database.execute(query, (last, _ROWS)).fetchall()
             for key, lines in rows:
-                unique: dict[str, Version] = {}
-                for version in _decode(lines):
-                    unique.setdefault(version.version_id, version)
-                yield key, tuple(unique.values())[::-1]
+                yield key, oldest_first(_decode(lines))
             if len(rows) < _ROWS:
                 return
             last = rows[-1][0]
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the source has listed nothing."""
+        return not self._count
 
     def look_up(self, client: S3Client, key: str, seen: Versions, copied: Container[str]) -> Versions:
         """Ask the source again for the versions of a key, which were `seen` earlier, and correct the inventory.
@@ -90,10 +103,7 @@ class Inventory:
                 found.append(version)
             elif (shown := self.head(client, key, version.version_id)) is not None:
                 found.append(_corrected(version, shown))
-        with self._using() as database:
-            database.execute("DELETE FROM keys WHERE key = ?", (key,))
-            if found:
-                database.execute("INSERT INTO keys VALUES (?, ?)", (key, "".join(map(_line, reversed(found)))))
+        self._replace(key, found)
         return tuple(found)
 
     def head(self, client: S3Client, key: str, version_id: str) -> Version | None:
@@ -109,8 +119,10 @@ class Inventory:
         appending = "UPDATE SET versions = versions || excluded.versions"
         try:
             self._add(list_versions(client, self.bucket), appending)
-        except Refused as error:
-            if not self.is_empty or status_of(error) not in ("403", *_NOT_SUPPORTED):
+        except TrilithError as error:
+            is_refused = self.is_empty and status_of(error) in ("403", *_NOT_SUPPORTED)
+            is_dispensable = state == "" and not self._has_ids and _is_answer(error)
+            if not (is_refused or is_dispensable):
                 raise
             self._list = list_objects
             self.hides_versions = bool(state) or (state is None and status_of(error) == "403")
@@ -118,23 +130,42 @@ class Inventory:
             self.notes.append(f"{self.bucket}: older versions, if there are any: the source refuses to list them")
         self.state: Versioning = state or ("Enabled" if self._has_ids else "")
         self.versioned = bool(self.state) and self._list is list_versions
+        has_pages = self._count >= listing.PAGE_KEYS
         current = list_objects(client, self.bucket)
+        if self.versioned:
+            current = (replace(each, version_id=UNLISTED) for each in current)
         try:
-            self._add(
-                (replace(each, version_id=UNLISTED) for each in current) if self.versioned else current, "NOTHING"
-            )
-        except Refused as error:
-            if self._list is list_objects or status_of(error) not in ("403", *_NOT_SUPPORTED):
+            self._add(current, "NOTHING")
+        except TrilithError as error:
+            if self._list is list_objects or not _is_answer(error):
                 raise
+            self.notes.append(f"{self.bucket}: objects that only ListObjectsV2 shows: it fails with {error.code}")
+        if self.versioned and has_pages and (not self._is_ordered or client.server.startswith("SeaweedFS")):
+            self._list_each_key(client)
+
+    def _list_each_key(self, client: S3Client) -> None:
+        """A store that walks folders in another order than that of their keys skips versions between two pages. The
+        listing of a single key has them, but a key that no listing shows stays unknown."""
+        for key, seen in self:
+            if len(found := versions_of(client, self.bucket, key)) >= len(seen) and found != seen:
+                self._replace(key, found)
+        self.hides_versions = True
+        self.notes.append(f"{self.bucket}: versions of deleted objects, if the source leaves them out of its listing")
+
+    def _replace(self, key: str, versions: Sequence[Version]) -> None:
+        with self._using() as database:
+            database.execute("DELETE FROM keys WHERE key = ?", (key,))
+            if versions:
+                database.execute("INSERT INTO keys VALUES (?, ?)", (key, "".join(map(_line, reversed(versions)))))
 
     def _read_state(self, client: S3Client) -> Versioning | None:
         """The state of versioning, None if the source does not show it."""
         try:
             state = versioning(client, self.bucket)
-        except (Refused, Unavailable, Corrupt) as error:
+        except TrilithError as error:
             if status_of(error) in _NOT_SUPPORTED or status_of(error) == "404":
                 return ""
-            if isinstance(error, Unavailable) and not status_of(error):
+            if not _is_answer(error):
                 raise
             self.notes.append(f"{self.bucket}: versioning: it cannot be read at the source ({error.code})")
             return None
@@ -144,8 +175,10 @@ class Inventory:
 
     def _add(self, versions: Iterable[Version], on_conflict: str) -> None:
         def rows() -> Iterator[tuple[str, str]]:
+            last = ""
             for version in versions:
-                self.is_empty = False
+                self._count += 1
+                self._is_ordered, last = self._is_ordered and last <= version.key, version.key
                 self._has_ids |= version.version_id != NULL
                 yield version.key, _line(version)
 
@@ -160,6 +193,11 @@ class Inventory:
             except sqlite3.Error as error:
                 message = f"the listing cannot be kept in a temporary file (TMPDIR): {error}"
                 raise Refused("CannotRecord", message) from error
+
+
+def _is_answer(error: TrilithError) -> bool:
+    """Whether the source has responded, so that it may still serve other requests."""
+    return isinstance(error, Corrupt) or bool(status_of(error))
 
 
 def _line(version: Version) -> str:

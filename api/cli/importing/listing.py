@@ -1,16 +1,16 @@
 """Lists the versions or the objects in a bucket, with one page in memory at a time."""
 
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby, takewhile
 from urllib.parse import unquote_plus
 from xml.etree import ElementTree
 
-from api.client.http import status_of
+from api.client.http import ATTEMPTS, status_of
 from api.client.s3 import S3Client, path_of
 from api.http.timestamps import parse_iso_ms
-from cluster.errors import Corrupt, Refused
+from cluster.errors import Corrupt, Refused, Unavailable
 
 NULL = "null"
 """The version id of objects that were stored without versioning."""
@@ -68,7 +68,16 @@ def versions_of(
     client: S3Client, bucket: str, key: str, listing: Callable[[S3Client, str, str], Iterator[Version]] = list_versions
 ) -> Versions:
     """The versions of one key, () if none is listed. A key comes before all others that begin with it."""
-    return tuple(takewhile(lambda version: version.key == key, listing(client, bucket, key)))[::-1]
+    found = takewhile(lambda version: version.key <= key, listing(client, bucket, key))
+    return oldest_first(version for version in found if version.key == key)  # SeaweedFS also lists the parent folder
+
+
+def oldest_first(listed: Iterable[Version]) -> Versions:
+    """The versions of one key in a listing, without repetitions."""
+    unique: dict[str, Version] = {}
+    for version in listed:
+        unique.setdefault(version.version_id, version)
+    return tuple(unique.values())[::-1]
 
 
 def head(client: S3Client, bucket: str, key: str, version_id: str | None = None) -> Version | None:
@@ -94,7 +103,7 @@ def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> 
     query = {"encoding-type": "url", "max-keys": str(PAGE_KEYS), **kind} | ({"prefix": prefix} if prefix else {})
     markers: dict[str, str] = {}
     while True:
-        page = _parse(client.call("GET", path_of(bucket), query=query | markers).body())
+        page = _parse(_read_page(client, bucket, query | markers))
         namespace = page.tag[: page.tag.rfind("}") + 1]
         decode = unquote_plus if page.findtext(f"{namespace}EncodingType") == "url" else str
         kinds = {f"{namespace}{name}" for name in ("Version", "DeleteMarker", "Contents")}
@@ -115,6 +124,17 @@ def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> 
         if following == markers or not following:
             raise Corrupt("BadListing", f"the listing of {bucket} does not continue after {markers}")
         markers = following
+
+
+def _read_page(client: S3Client, bucket: str, query: dict[str, str]) -> bytes:
+    """The client repeats a request that fails, but not one whose body breaks."""
+    for _ in range(ATTEMPTS - 1):
+        response = client.call("GET", path_of(bucket), query=query)
+        try:
+            return response.body()
+        except Unavailable:
+            client.close()
+    return client.call("GET", path_of(bucket), query=query).body()
 
 
 def _parse(raw: bytes) -> ElementTree.Element:

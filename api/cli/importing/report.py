@@ -144,7 +144,7 @@ class Report:
             missing = max(self.failed.count + self.conflicts.count, self.count.source - self.count.present)
             return f"{missing:,} objects or buckets not copied"
         if self.hides_versions:
-            return "all current objects copied, but no older versions,"
+            return "all listed objects copied, but the source may have more versions,"
         if self.count.surplus:
             return f"all objects copied, and {self.count.surplus:,} more are in this cluster,"
         if kept_buckets:

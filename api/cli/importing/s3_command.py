@@ -217,7 +217,8 @@ def _print_plan(planned: list[dict[str, Any]], *, as_json: bool) -> None:
         there = f"; {each['equal']:,} are equal already" if each["equal"] else ""
         there += f"; {each['conflicts']:,} keys have another object here" if each["conflicts"] else ""
         click.echo(f"{shown(each['name'])}: {each['objects']:,} objects to copy, {human_bytes(each['bytes'])}{there}")
-    _print_list("not supported by this cluster:", [text for each in planned for text in each["not_supported"]])
+    left_out = [text for each in planned for text in each["not_supported"]]
+    _print_list("not supported by this cluster, or not shown by the source:", left_out)
 
 
 # ---- the report

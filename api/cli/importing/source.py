@@ -28,17 +28,13 @@ class Place(NamedTuple):
 
 
 class SourceClient(S3Client):
-    """Calls the source. Clients that share `places` share what they have found out about buckets.
-
-    `server` is the Server header of the last successful response.
-    """
+    """Calls the source. Clients that share `places` share what they have found out about buckets."""
 
     retry_after_s_max = 600.0
 
     def __init__(self, access: Access, region: str = DEFAULT_REGION, places: dict[str, Place] | None = None) -> None:
         """Raises Refused (BadProxy)."""
         super().__init__(access, region=region)
-        self.server = ""
         self._home = self._place = Place(access.endpoint, region)
         self._places = {} if places is None else places
         self._proxy = proxy_for(access.endpoint)
@@ -49,16 +45,13 @@ class SourceClient(S3Client):
         for moves in range(_MOVES_MAX + 1):
             self._move(self._places.get(bucket, self._home))
             try:
-                response = super().call(method, path, **options)
+                return super().call(method, path, **options)
             except TrilithError as error:
                 error.detail = {**(error.detail or {}), "store": "source"}
                 place = self._named_place(bucket, error.detail) if isinstance(error, Refused) else self._place
                 if place == self._place or moves == _MOVES_MAX:
                     raise
                 self._places[bucket] = place
-            else:
-                self.server = response.headers.get("Server", "")
-                return response
         raise AssertionError("the last attempt returns or raises")
 
     def attempts_for(self, error: TrilithError) -> int:

@@ -10,7 +10,6 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.cli.importing.source import SourceClient
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.protocol import xml
@@ -109,7 +108,7 @@ def read_quota(client: S3Client, bucket: str) -> int:
 
     A proxy may replace the Server header, so every store but Amazon S3 gets the request. Raises MinIO's errors.
     """
-    server = client.server if isinstance(client, SourceClient) else ""
+    server = client.server
     if server == "AmazonS3":
         return 0
     try:

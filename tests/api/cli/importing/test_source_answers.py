@@ -117,6 +117,27 @@ def test_a_copy_is_deleted_only_when_head_says_that_the_object_is_gone(here, mon
 
 
 @with_cluster
+def test_versions_that_a_listing_skips_between_pages_are_found_by_their_keys(here, monkeypatch):
+    monkeypatch.setattr("api.cli.importing.listing.PAGE_KEYS", 2)
+    versions = [("a/", "1"), ("a/x", "2"), ("a/x", "1"), ("b", "1")]
+    hidden = [("a/x", "1"), ("b", "1")]
+
+    def entry(key, version_id):
+        fields = {"Key": key, "VersionId": version_id, "LastModified": "2026", "ETag": md5(b"1"), "Size": 1}
+        return xml.group("Version", *(xml.element(name, value) for name, value in fields.items()))
+
+    def instead(asked):
+        if "versioning" in asked.query:
+            return 200, xml.document("VersioningConfiguration", [xml.element("Status", "Enabled")]), {}
+        shown = [entry(*each) for each in versions if "prefix" in asked.query or each not in hidden]
+        return (200, xml.document("ListVersionsResult", shown), {}) if "versions" in asked.query else None
+
+    with odd_source({key: stored(b"1") for key in ("b", "a/", "a/x")}, instead=instead) as source:
+        assert imported(source, here)["copied"] == 4
+        assert "the source may have more versions" in followed(source, here, monkeypatch)
+
+
+@with_cluster
 def test_equal_is_said_only_if_the_final_count_shows_it(here, monkeypatch):
     objects = {"a": stored(b"1")}
     with odd_source(objects) as source:
@@ -141,7 +162,7 @@ def test_a_key_that_may_only_list_and_read_copies_the_objects(here, monkeypatch)
         named = "\n".join(imported(source, here)["not_copied"])
         assert all(what in named for what in ("versioning", "older versions", "the policy", "tags of objects"))
         assert bodies(here) == {"a": b"1"}
-        assert followed(source, here, monkeypatch).startswith("all current objects copied, but no older versions")
+        assert followed(source, here, monkeypatch).startswith("all listed objects copied, but the source may have more")
 
 
 @with_cluster
@@ -169,6 +190,18 @@ def test_an_error_for_a_setting_an_object_or_a_bucket_ends_nothing_else(here):
         assert bodies(here, "zzz") == {"good": b"1"}
         planned = imported(source, here, *buckets, "--plan", exit_code=8)["buckets"]
         assert tuple(each["name"] for each in planned if "error" in each) == buckets
+
+
+@with_cluster
+def test_one_of_the_two_listings_is_enough(here):
+    for number, failing in enumerate(("versions", "list-type"), 1):
+
+        def instead(asked, failing=failing):
+            return refusal(500, "InternalError", AT_ONCE) if failing in asked.query else None
+
+        with odd_source({failing: stored(b"1")}, instead=instead) as source:
+            assert ("ListObjectsV2" in str(imported(source, here)["not_copied"])) == (failing == "list-type")
+        assert len(bodies(here)) == number
 
 
 @with_cluster
