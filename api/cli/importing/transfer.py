@@ -132,10 +132,13 @@ class Transfer:
     def _get(self, part: _Part | None = None) -> Response:
         query, headers = ({}, {}) if part is None else (part.query, part.headers)
         etag = self._version.etag
-        condition = {"If-Match": f'"{etag}"'} if etag else {}
+        # SeaweedFS compares If-Match with the current version, even if the request names another.
+        condition = {"If-Match": f'"{etag}"'} if etag and not self._which else {}
         response = self._stores.source.call("GET", self._path, query=self._which | query, headers=condition | headers)
+        shown = _etag(response)
+        is_of_part = "x-amz-mp-parts-count" in response.headers and not _IN_PARTS.fullmatch(shown)
         is_other_size = part is None and _length(response) not in (-1, self._version.size)
-        if is_other_size or (not query and _etag(response) not in ("", etag)):
+        if is_other_size or (shown not in ("", etag) and not is_of_part):
             raise Refused("PreconditionFailed", f"GET {self._path} has another ETag or size than was listed")
         return response
 

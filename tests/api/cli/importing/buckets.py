@@ -21,7 +21,9 @@ def put_parts(client: S3Client, bucket: str, key: str, *parts: bytes, **headers:
     elements = []
     for number, part in enumerate(parts, 1):
         query = {"partNumber": str(number), "uploadId": upload}
-        etag = client.send("PUT", path, part, query).headers["ETag"]
+        response = client.send("PUT", path, part, query)
+        response.body()
+        etag = response.headers["ETag"]
         elements.append(xml.group("Part", xml.element("PartNumber", number), xml.element("ETag", etag)))
     client.send("POST", path, xml.document("CompleteMultipartUpload", elements), {"uploadId": upload}).body()
 
