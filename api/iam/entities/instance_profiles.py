@@ -7,6 +7,7 @@ each role by default, and reads it back.
 from functools import partial
 
 from api.iam.entities import shown
+from api.iam.entities.absent import list_nothing
 from api.iam.entities.users import delete
 from api.iam.protocol.arns import check_path, new_id
 from api.iam.protocol.request import IamRequest, Operations, more, operation
@@ -60,7 +61,9 @@ async def list_profiles(request: IamRequest) -> str:
 
 
 async def list_profiles_for_role(request: IamRequest) -> str:
-    """ListInstanceProfilesForRole."""
+    """ListInstanceProfilesForRole. Released versions accept it without a role, and with parameters of other lists."""
+    if "RoleName" not in request.given:
+        return await list_nothing("InstanceProfiles", request)
     entity = request.entity("role")
     await request.authorize(entity)
     found = await request.read(GetEntity(entity))
@@ -90,7 +93,9 @@ OPERATIONS: Operations = {
     "CreateInstanceProfile": operation(create_profile, "InstanceProfileName Path Tags"),
     "GetInstanceProfile": operation(get_profile, "InstanceProfileName"),
     "ListInstanceProfiles": operation(list_profiles, "PathPrefix Marker MaxItems"),
-    "ListInstanceProfilesForRole": operation(list_profiles_for_role, "RoleName Marker MaxItems"),
+    "ListInstanceProfilesForRole": operation(
+        list_profiles_for_role, "RoleName Marker MaxItems UserName ServiceName AssignmentStatus"
+    ),
     "AddRoleToInstanceProfile": operation(add_role, "InstanceProfileName RoleName"),
     "RemoveRoleFromInstanceProfile": operation(remove_role, "InstanceProfileName RoleName"),
     "DeleteInstanceProfile": operation(partial(delete, "profile"), "InstanceProfileName"),
