@@ -102,6 +102,34 @@ async def test_keys_that_every_request_to_amazon_has_are_present(key: str, value
             assert (await on.bob("GET", "/anns/k")).status == await rest(on.bob, "GET", "k") == status
 
 
+async def test_a_tag_in_another_letter_case_does_not_hide_one_from_a_deny() -> None:
+    both = {"x-amz-tagging": "Class=secret&class=open"}
+    async with two_users() as on:
+        assert (await on.ann("PUT", "/anns/k", b"x", both)).status == 200
+        await deny(on, {"StringEquals": {"s3:ExistingObjectTag/Class": "secret"}})
+        assert (await on.bob("GET", "/anns/k")).status == 403
+        await deny(on, {"StringEquals": {"s3:RequestObjectTag/Class": "secret"}})
+        assert (await on.bob("PUT", "/anns/new", b"x", both)).status == 403
+
+
+async def test_a_change_of_the_tags_of_a_bucket_counts_from_the_next_request_on() -> None:
+    async with two_users() as on:
+        await deny(on, {"StringEquals": {"aws:ResourceTag/state": "closed"}})
+        for state, status in (("open", 200), ("closed", 403), ("open", 200)):
+            tags = f"<Tagging><TagSet><Tag><Key>state</Key><Value>{state}</Value></Tag></TagSet></Tagging>".encode()
+            assert (await on.ann("PUT", "/anns?tagging", tags, {"content-md5": md5(tags)})).status in (200, 204)
+            assert (await on.bob("GET", "/anns/k")).status == await rest(on.bob, "GET", "k") == status
+
+
+@pytest.mark.parametrize("key", ["aws:PrincipalAccount", "aws:userid"])
+async def test_a_request_without_credentials_is_from_anonymous_and_a_grant_to_it_is_public(key: str) -> None:
+    granted = statement("*", "s3:GetObject", "/*", Condition={"StringEquals": {key: "anonymous"}})
+    async with two_users() as on:
+        await set_policy(on, granted)
+        assert ((await on.anonymous("GET", "/anns/k")).status, (await on.bob("GET", "/anns/k")).status) == (200, 403)
+        assert b"<IsPublic>true" in (await on.ann("GET", "/anns?policyStatus")).body
+
+
 async def test_links_and_forms_have_the_age_of_their_signature() -> None:
     async with two_users() as on:
         for most_ms, statuses in ((-1, (403, 403)), (600_000, (200, 204))):

@@ -3,6 +3,7 @@
 import base64
 import hmac
 import json
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -11,9 +12,13 @@ from typing import Any
 
 import pytest
 import trio
+from cryptography.hazmat.primitives.asymmetric.padding import PKCS1v15
+from cryptography.hazmat.primitives.hashes import SHA256
 from joserfc import jwt
 from joserfc.jwk import ECKey, KeySet, RSAKey
 
+from api.access.policies.decision import decide
+from api.access.policies.document import parse
 from api.iam.sts.web_identity import KEYS_S, NEW_KEYS_S, Issuers, fetch
 from cluster.config import OidcConfig
 from cluster.errors import Refused
@@ -120,6 +125,77 @@ async def test_a_token_of_the_issuer_is_exchanged_for_the_role() -> None:
 async def test_s17_tokens_that_no_trusted_issuer_has_signed_are_refused(text: Callable[[], str], code: str) -> None:
     iam, role = await account(Provider(RSA, EC))
     assert (await assume(iam, role, text())).code == code
+
+
+@pytest.mark.parametrize(("algorithm", "curve"), [("RS384", ""), ("RS512", ""), ("ES384", "P-384"), ("ES512", "P-521")])
+async def test_each_algorithm_of_aws_is_accepted(algorithm: str, curve: str) -> None:
+    key = ECKey.generate_key(curve, {"kid": "1"}) if curve else RSA
+    iam, role = await account(Provider(key))
+    assert (await assume(iam, role, token(key, algorithm))).status == 200
+
+
+@pytest.mark.parametrize(
+    ("named", "audience"),
+    [
+        ({"aud": "account", "azp": "photos"}, "photos"),
+        ({"aud": None, "azp": "photos"}, "photos"),
+        ({"aud": "photos", "azp": "frontend"}, "photos"),
+        ({"aud": "photos", "azp": "other"}, "other"),
+        ({"aud": "account", "azp": "frontend"}, None),
+    ],
+)
+async def test_the_audience_is_a_configured_azp_or_else_aud(named: dict, audience: str | None) -> None:
+    verifying = Issuers((CONFIG,), Provider(RSA)).verify(token(**named), time.time())
+    if audience is None:
+        with pytest.raises(Refused, match="another audience"):
+            await verifying
+    else:
+        assert dict((await verifying).claims)["aud"] == audience
+
+
+@pytest.mark.parametrize(
+    ("more", "code"),
+    [
+        ({"nonce": "x", "ver": 2}, ""),
+        ({"x5c": ["A" * 2000]}, ""),
+        ({"nonce": "x", "crit": ["nonce"]}, "InvalidIdentityToken"),
+        ({"crit": 5}, "InvalidIdentityToken"),
+    ],
+)
+async def test_unknown_header_parameters_are_ignored_unless_they_are_critical(more: dict, code: str) -> None:
+    text = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1", **more}, claims()))
+    signature = RSA.private_key.sign(text.encode(), PKCS1v15(), SHA256())
+    iam, role = await account(Provider(RSA))
+    assert (await assume(iam, role, f"{text}.{encoded(signature)}")).code == code
+
+
+async def test_no_other_claim_stands_in_for_one_that_policies_test() -> None:
+    text = token(email="ann@example.com", EMAIL="root@example.com", oaud="x", verified=True, place={"a": 1})
+    found = dict((await Issuers((CONFIG,), Provider(RSA)).verify(text, time.time())).claims)
+    assert (found["email"], found["oaud"], found["verified"]) == ("ann@example.com", "photos", "true")
+    assert "place" not in found
+
+
+@pytest.mark.parametrize(
+    "issuer",
+    ["https://login.example.com:8443/a", "https://Login.example.com/", "http://keycloak", "https://sso:1/a,b'c@d%20/"],
+)
+async def test_each_user_of_any_issuer_gets_a_directory(issuer: str) -> None:
+    provider = issuer.partition("://")[2]
+    iam = LocalIam((OidcConfig(issuer=issuer, jwks_url=CONFIG.jwks_url, audiences=("photos",)),), Provider(RSA))
+    start = f"arn:aws:iam::{(await iam('GetCallerIdentity')).value('GetCallerIdentityResult', 'Account')}"
+    condition = {"StringEquals": {f"{provider}:aud": "photos"}}
+    trusted = trust(
+        f"{start}:oidc-provider/{provider}", kind="Federated", action="sts:AssumeRole*", Condition=condition
+    )
+    await iam.done("CreateRole", RoleName="web", AssumeRolePolicyDocument=trusted)
+    home = f"arn:aws:s3:::bucket/home/${{{provider}:sub}}/*"
+    await iam.done("PutRolePolicy", RoleName="web", PolicyName="p", PolicyDocument=document("s3:*", resource=home))
+    parse(document("s3:*", resource=home, Principal="*", Condition=condition), "bucket", "bucket")
+    keys = (await assume(iam, f"{start}:role/web", token(iss=issuer))).signer
+    caller = (await iam.keyring.open_session(keys.access_key, keys.token, deadline=math.inf)).principal.caller
+    for name, allowed in (("ann", True), ("ben", False)):
+        assert decide(caller, "s3:PutObject", f"arn:aws:s3:::bucket/home/{name}/a", {}).allowed is allowed
 
 
 async def test_new_keys_of_the_issuer_are_found_and_missing_ones_asked_for_rarely(autojump_clock: Any) -> None:
