@@ -211,8 +211,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     scheme: Scheme
     versioning: Versioning = "off"
     region: str = ""
+    lifecycle: int = 0
+    """The revision at which its lifecycle rules were set, or 0 if it has none."""
 
-    added: ClassVar = {"region": 2}
+    added: ClassVar = {"region": 2, "lifecycle": 3}
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):
@@ -290,6 +292,34 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     crowded: int = 0
 
     added: ClassVar = {"crowded": 3}
+
+
+class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
+    """The latest scan of a bucket for what its lifecycle rules end.
+
+    The scan began at `began_ms`, and continues at `cursor`, which is None once it is complete. It is the `first` if the
+    rules were set after the scan before it. It has examined `rows`, and its expiries count as `expired` or `skipped`.
+    """
+
+    began_ms: int
+    cursor: bytes | None
+    first: bool = False
+    rows: int = 0
+    expired: int = 0
+    skipped: int = 0
+
+    def is_due(self, passed_ms: int, day_ms: int) -> bool:
+        """Whether this scan is incomplete, or began on another day."""
+        return self.cursor is not None or self.began_ms // day_ms != passed_ms // day_ms
+
+
+class LifecycleTotals(msgspec.Struct, frozen=True, array_like=True):
+    """The sums over all scans in a space, and when a scan last advanced."""
+
+    changed_ms: int = 0
+    rows: int = 0
+    expired: int = 0
+    skipped: int = 0
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):

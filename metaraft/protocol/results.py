@@ -4,7 +4,7 @@ Results are stored in rows, under their command's idempotency key. So a new fiel
 named in the struct's `added` (`metaraft.protocol.levels`).
 """
 
-from typing import Literal
+from typing import ClassVar, Literal
 
 import msgspec
 
@@ -21,7 +21,7 @@ class ObjectDone(msgspec.Struct, frozen=True, tag="object_done"):
 
     `existed`: the key had a current version before. `null`: the version's id is `null`. `delete_marker`: the created
     version, or the version that was deleted by its id, is a delete marker. `size` and `checksums` are those of the
-    version.
+    version. If a new version's bucket has lifecycle rules, `lifecycle` names them and `tags` are those of the version.
     """
 
     revision: int
@@ -33,6 +33,10 @@ class ObjectDone(msgspec.Struct, frozen=True, tag="object_done"):
     size: int = 0
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     versioning: Versioning = "off"
+    lifecycle: int = 0
+    tags: dict[str, str] = {}
+
+    added: ClassVar = {"lifecycle": 3, "tags": 3}
 
 
 class UploadDone(msgspec.Struct, frozen=True, tag="upload_done"):
@@ -59,6 +63,13 @@ class Converted(msgspec.Struct, frozen=True, tag="converted"):
 
     references: int
     more: bool
+
+
+class Expired(msgspec.Struct, frozen=True, tag="expired"):
+    """How many expiries took place, and how many were skipped."""
+
+    expired: int
+    skipped: int
 
 
 class GarbageChunk(msgspec.Struct, frozen=True, array_like=True):
@@ -125,6 +136,7 @@ type Result = (
     | PartDone
     | Dereferenced
     | Converted
+    | Expired
     | GarbageMarked
     | LeaseGranted
     | Failed

@@ -15,7 +15,7 @@ from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.results import Failed, refused
-from metaraft.query import chunks, entities, identities, list_uploads, objects, users
+from metaraft.query import chunks, entities, identities, lifecycle, list_uploads, objects, users
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
@@ -226,6 +226,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.uploads.ListParts: _in_bucket(list_uploads.list_parts),
     queries.uploads.ListUploads: _in_bucket(list_uploads.list_uploads),
     queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
+    queries.lifecycle.GetLifecycle: _in_bucket(lifecycle.get_lifecycle),
+    queries.lifecycle.ListScans: lifecycle.list_scans,
     queries.users.GetAccessKey: users.get_access_key,
     queries.users.GetUser: users.get_user,
     queries.users.ListUsers: users.list_users,

@@ -5,10 +5,12 @@ Each row that is read is an entry or stands for a common prefix, so a page reads
 position in the listing order: the version that it names need not exist.
 """
 
+import msgspec
+
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.model import Bucket
+from metaraft.protocol.model import Bucket, Version
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions, VersionsFound
-from metaraft.query.key_ranges import scan_groups, span_after
+from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_groups, span_after
 from metaraft.query.list_objects import decode_head
 from metaraft.query.objects import newest_version, null_version
 from metaraft.rows.schema import (
@@ -22,6 +24,8 @@ from metaraft.rows.schema import (
     versions_stop,
 )
 
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+
 
 def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: int) -> VersionsFound:
     """The page that `query` requests, from at most `rows_max` rows."""
@@ -34,10 +38,10 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
         return VersionsFound(bucket, (), (), None)
     versions: list[ListedVersion] = []
     prefixes: list[str] = []
-    last = b""
+    last, bytes_left = b"", PAGE_BYTES_MAX
     after: tuple[str, int | None] | None = None
     for row_key, key, value, group in scan_groups(rows, span, base, VERSION_TAIL_BYTES, prefix, delimiter):
-        if len(versions) + len(prefixes) == limit:
+        if len(versions) + len(prefixes) == limit or bytes_left <= 0:
             return VersionsFound(bucket, tuple(versions), tuple(prefixes), after)
         if group is not None:
             prefixes.append(group.decode())
@@ -49,7 +53,9 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
             assert newest is not None, "the key has at least this version"
             latest = newest[0] == row_key
         last = key
-        versions.append(_listed(key.decode(), value, latest=latest))
+        versions.append(_listed(key.decode(), value, latest=latest, with_tags=query.with_tags))
+        if query.with_tags:
+            bytes_left -= len(value)
         after = (versions[-1].key, versions[-1].revision)
     return VersionsFound(bucket, tuple(versions), tuple(prefixes), None)
 
@@ -67,7 +73,7 @@ def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions
     return version_key(versions, min(max(query.after_revision, 0), REVISION_MAX)) + b"\x00"
 
 
-def _listed(key: str, value: bytes, *, latest: bool) -> ListedVersion:
+def _listed(key: str, value: bytes, *, latest: bool, with_tags: bool) -> ListedVersion:
     head = decode_head(value)
     return ListedVersion(
         key=key,
@@ -80,4 +86,5 @@ def _listed(key: str, value: bytes, *, latest: bool) -> ListedVersion:
         etag=head.etag,
         owner=head.owner,
         checksums=head.checksums,
+        tags=_decode_version(value).tags if with_tags else {},
     )

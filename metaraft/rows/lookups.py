@@ -9,7 +9,17 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from metaraft.protocol.iam.changes import AccessChanges, Subjects
-from metaraft.protocol.model import Bucket, Chunk, ChunkRef, Disk, Part, PartHead, Scheme
+from metaraft.protocol.model import (
+    Bucket,
+    Chunk,
+    ChunkRef,
+    Disk,
+    LifecycleScan,
+    LifecycleTotals,
+    Part,
+    PartHead,
+    Scheme,
+)
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.schema import (
     ACCESS_CHANGES_KEY,
@@ -38,6 +48,8 @@ decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
 _decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_subjects = functools.lru_cache(1)(msgspec.msgpack.Decoder(tuple[int, ...]).decode)
 _decode_disk = msgspec.msgpack.Decoder(Disk).decode
+decode_scan = msgspec.msgpack.Decoder(LifecycleScan).decode
+_decode_totals = msgspec.msgpack.Decoder(LifecycleTotals).decode
 decode_part_head = msgspec.msgpack.Decoder(PartHead).decode
 decode_part_chunks = msgspec.msgpack.Decoder(tuple[ChunkRef, ...]).decode
 
@@ -108,6 +120,19 @@ def is_converting(rows: Reader, bucket: Bucket) -> bool:
     """Whether versions or uploads of a bucket may have another scheme than the bucket."""
     start = bucket_key(bucket.space, bucket.bucket_id, Kind.CONVERSION)
     return rows.first(start, successor(start)) is not None
+
+
+def lifecycle_scan(rows: Reader, bucket: Bucket) -> LifecycleScan:
+    """The latest scan of a bucket that has lifecycle rules."""
+    row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_SCAN))
+    assert row is not None, "a bucket with rules has a scan"
+    return decode_scan(row)
+
+
+def lifecycle_totals(rows: Reader, space: int) -> LifecycleTotals:
+    """The sums over all lifecycle scans."""
+    row = rows.get(space_key(space, Kind.LIFECYCLE_TOTALS))
+    return LifecycleTotals() if row is None else _decode_totals(row)
 
 
 def disks_of(rows: Reader) -> Iterator[Disk]:

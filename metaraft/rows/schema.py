@@ -38,6 +38,9 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | PART_CHUNKS | space, upload id, number | that part's `ChunkRef`s, which a completion need not read |
 | ASSEMBLY | space, upload id | `Assembly`: how many versions reference these parts, and what the first one was |
 | CONVERSION | space, bucket id, number | `Conversion`: rows that may have another scheme than their bucket |
+| LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
+| LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
+| LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
 | TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |
 | ZERO | space, zero_since, scheme, chunk id | empty: the chunks without references, oldest first |
@@ -118,6 +121,9 @@ class Kind(enum.IntEnum):
     PART_CHUNKS = 0x25
     ASSEMBLY = 0x26
     CONVERSION = 0x27
+    LIFECYCLE_RULES = 0x2C
+    LIFECYCLE_SCAN = 0x2D
+    LIFECYCLE_TOTALS = 0x2E
     CHUNK = 0x30
     ZERO = 0x31
     ACCESS_CHANGES = 0x40

@@ -11,6 +11,7 @@ from metaraft.protocol.results import BucketDone, Failed, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX, Conversion, Kind, bucket_key, conversion_key, setting_key, successor
 from metaraft.state.counters import Counters
+from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.parts import open_uploads
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
@@ -100,6 +101,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
         end_upload(counters, upload)
     for row_key in _settings(counters, bucket):
         counters.rows.delete(row_key)
+    drop_lifecycle(counters, bucket)
     counters.drop_bucket(bucket)
     return Done(counters.revise(space))
 

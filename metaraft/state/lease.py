@@ -14,6 +14,7 @@ from collections.abc import Callable
 import msgspec
 
 from metaraft.protocol.commands.chunks import Convert, Dereference, DropHolder, MarkGarbage
+from metaraft.protocol.commands.lifecycle import Expire
 from metaraft.protocol.commands.steward import AcquireLease, CountUnderReplicated
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.model import STEWARD_LEASE_MS
@@ -25,7 +26,7 @@ from metaraft.state.counters import Counters
 HOLDER_BYTES_MAX = 255
 """Limit of a holder's name in UTF-8 (chosen): far longer than the name of a node."""
 
-type _Fenced = Convert | Dereference | MarkGarbage | DropHolder | AbortUpload | CountUnderReplicated
+type _Fenced = Convert | Dereference | MarkGarbage | DropHolder | AbortUpload | Expire | CountUnderReplicated
 
 _decode = msgspec.msgpack.Decoder(LeaseRow).decode
 

@@ -51,7 +51,7 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
-from metaraft.state import buckets, chunks, conversion, disks, lease, objects, parts, trash, uploads
+from metaraft.state import buckets, chunks, conversion, disks, lease, lifecycle, objects, parts, trash, uploads
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
@@ -137,6 +137,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.uploads.CopyPart: _in_bucket(parts.copy_part),
     commands.uploads.CompleteUpload: _in_bucket(uploads.complete_upload),
     commands.uploads.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
+    commands.lifecycle.SetLifecycle: _in_bucket(lifecycle.set_lifecycle),
+    commands.lifecycle.Expire: fenced(_in_bucket(lifecycle.expire)),
     access.AddUser: users.add_user,
     access.RemoveUser: users.remove_user,
     access.CreateUser: users.create_user,

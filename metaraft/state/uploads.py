@@ -28,9 +28,9 @@ from metaraft.state.versions import (
     destination,
     makes_null,
     newest_version,
-    object_done,
     place_of,
     present,
+    version_added,
     version_at,
 )
 
@@ -119,7 +119,7 @@ def _completed_before(counters: Counters, bucket: Bucket, command: CompleteUploa
     found = version_at(counters, place, assembly.revision)  # no other key has a version of that revision
     if found is None or found.version.etag != command.etag:
         return None
-    return object_done(found.version, assembly.versioning, existed=assembly.existed)
+    return version_added(bucket, found.version, assembly.versioning, existed=assembly.existed)
 
 
 def abort_upload(counters: Counters, bucket: Bucket, command: AbortUpload) -> Result:
@@ -130,6 +130,8 @@ def abort_upload(counters: Counters, bucket: Bucket, command: AbortUpload) -> Re
     created_ms = found.upload.created_ms
     if command.made_before_ms is not None and created_ms >= command.made_before_ms:
         return refused("NotStale", f"the upload was begun at {created_ms}, not before {command.made_before_ms}")
+    if command.made_before_ms is not None and command.lifecycle != bucket.lifecycle:
+        return refused("NotStale", "the lifecycle rules of the bucket have been changed meanwhile")
     return Done(end_upload(counters, found))
 
 

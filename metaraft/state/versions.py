@@ -213,7 +213,7 @@ def add_version(
     revision = 0 if replaced is None else replaced.version.revision
     trash = Trash(place.bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)
     add_trash(counters, place.bucket.space, version.revision, trash)
-    return object_done(version, place.bucket.versioning, existed=present(newest) is not None)
+    return version_added(place.bucket, version, place.bucket.versioning, existed=present(newest) is not None)
 
 
 def remove_version(counters: Counters, place: Place, newest: Found, found: Found, revision: int) -> None:
@@ -256,3 +256,9 @@ def object_done(version: Version, versioning: Versioning, *, existed: bool) -> O
         checksums=version.checksums,
         versioning=versioning,
     )
+
+
+def version_added(bucket: Bucket, version: Version, versioning: Versioning, *, existed: bool) -> ObjectDone:
+    """The result for a new version, with what the API needs to name the date of its expiry."""
+    done = object_done(version, versioning, existed=existed)
+    return msgspec.structs.replace(done, lifecycle=bucket.lifecycle, tags=version.tags) if bucket.lifecycle else done

@@ -15,11 +15,19 @@ steward has acquired the lease since. The epoch 0 marks a command that does not 
 from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
 from metaraft.protocol.commands.disks import DiskCommand
+from metaraft.protocol.commands.lifecycle import LifecycleCommand
 from metaraft.protocol.commands.objects import ObjectCommand
 from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.uploads import UploadCommand
 from metaraft.protocol.iam.commands import AccessCommand
 
 type AnyCommand = (
-    BucketCommand | ObjectCommand | UploadCommand | DiskCommand | ChunkCommand | StewardCommand | AccessCommand
+    BucketCommand
+    | ObjectCommand
+    | UploadCommand
+    | DiskCommand
+    | ChunkCommand
+    | StewardCommand
+    | AccessCommand
+    | LifecycleCommand
 )

@@ -98,14 +98,17 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
 
 class AbortUpload(Command[Done], frozen=True, tag="abort_upload"):
     """Abort an upload and discard its parts. With `made_before_ms`, an upload that was not created before that state
-    time is refused (NotStale). Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward."""
+    time is refused (NotStale), and so is any upload if the bucket's `lifecycle` differs, because its rules take
+    precedence. Refused: NoSuchBucket, NoSuchUpload, NotStale; StaleSteward."""
 
     bucket: str
     key: str
     upload_id: bytes
     made_before_ms: int | None = None
     epoch: int = 0
+    lifecycle: int = 0
 
+    added: ClassVar = {"lifecycle": 3}
     level_min, heavy, grows = 1, False, False
 
 

@@ -9,13 +9,16 @@ import msgspec
 from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
+from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
 from metaraft.protocol.results import Failed
 
-type AnyQuery = BucketQuery | ObjectQuery | UploadQuery | ChunkQuery | UserQuery | AccessQuery
-type QueryResult = BucketResult | ObjectResult | UploadResult | ChunkResult | UserResult | AccessQueryResult | Failed
+type AnyQuery = BucketQuery | ObjectQuery | UploadQuery | ChunkQuery | UserQuery | AccessQuery | LifecycleQuery
+type QueryResult = (
+    BucketResult | ObjectResult | UploadResult | ChunkResult | UserResult | AccessQueryResult | LifecycleResult | Failed
+)
 
 
 class QueryRequest(msgspec.Struct, frozen=True, array_like=True):

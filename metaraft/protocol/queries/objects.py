@@ -26,7 +26,7 @@ class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
 
 
 class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A version or delete marker in a listing. `latest`: the newest of its key."""
+    """A version or delete marker in a listing. `latest`: the newest of its key. `tags` are empty unless requested."""
 
     key: str
     revision: int
@@ -38,6 +38,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     etag: str
     owner: str
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
+    tags: dict[str, str] = {}
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
@@ -109,7 +110,8 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
 
     The page starts after the version `after_revision` of `after_key`, or after all versions of that key if
     `after_revision` is None. With `after_null` it starts after the key's null version, or before all versions of the
-    key if the null version is gone. Common prefixes work as in `ListObjects`. Refused: NoSuchBucket.
+    key if the null version is gone. Common prefixes work as in `ListObjects`. Members below level 3 ignore
+    `with_tags`. Refused: NoSuchBucket.
     """
 
     bucket: str
@@ -119,6 +121,7 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     after_revision: int | None = None
     after_null: bool = False
     limit: int = 1000
+    with_tags: bool = False
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):

@@ -25,6 +25,8 @@ PutPart               1  light  always     none
 CopyPart              1  heavy  always     all
 CompleteUpload        1  heavy  always     all
 AbortUpload           1  light  never      all
+SetLifecycle          3  light  sometimes  all
+Expire                3  heavy  never      expiries
 RegisterDisk          1  light  never      all
 ReplaceDisk           2  light  never      all
 ChangeDisk            2  light  never      all
@@ -70,6 +72,7 @@ ReplaceSealedSecrets  2  heavy  never      all
 
 GROWS_IF = {
     "SetBucketSetting": lambda command: command.value is not None,
+    "SetLifecycle": lambda command: command.rules is not None,
     "SetInlinePolicy": lambda command: command.document is not None,
     "SetAcl": lambda command: command.acl not in (None, ()),
     "AttachPolicy": lambda command: command.attached,
@@ -81,6 +84,7 @@ CHANGED_KEYS = {
     "none": lambda _: (),
     "one": lambda command: (command.key,),
     "listed": lambda command: tuple(deletion.key for deletion in command.deletions if deletion),
+    "expiries": lambda command: tuple(expiry.key for expiry in command.expiries),
     "all": lambda _: None,
 }
 

@@ -128,6 +128,11 @@ FIELDS_OF_3 = {
     "SetProfileRole": ["profile", "role", "member"],
     "InstanceProfile": ["profile_id", "account", "name", "path", "created_ms", "role", "tags"],
     "ConfirmClock": ["wall_ms"],
+    "SetLifecycle": ["bucket", "rules", "replaces"],
+    "Expire": ["bucket", "lifecycle", "expiries", "step", "epoch"],
+    "Expiry": ["action", "key", "due_ms", "revision", "tags", "successor", "newer", "upload_id"],
+    "ScanStep": ["began_ms", "rows", "cursor"],
+    "AbortUpload": ["lifecycle"],
 }
 
 CRC, NEW = {"CRC32": Checksum(b"1234")}, {"XXHASH64": Checksum(b"12345678")}

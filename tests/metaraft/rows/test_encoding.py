@@ -15,6 +15,8 @@ from metaraft.protocol.model import (
     ChunkRef,
     Disk,
     Inline,
+    LifecycleScan,
+    LifecycleTotals,
     PartHead,
     RepairProgress,
     UnderReplicated,
@@ -22,7 +24,7 @@ from metaraft.protocol.model import (
     Usage,
     Version,
 )
-from metaraft.protocol.results import BucketDone, Result, UploadDone
+from metaraft.protocol.results import BucketDone, ObjectDone, Result, UploadDone
 from metaraft.raft.membership import Membership
 from metaraft.rows.access import AccountCounts
 from metaraft.rows.encoding import encode_row
@@ -33,6 +35,7 @@ STORED = (
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk),
+    *(LifecycleScan, LifecycleTotals),
 )
 """The types of the values of all rows."""
 
@@ -42,7 +45,7 @@ Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 Ga
 Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
-DeletionDone=4 ObjectsDeleted=3 Clock=2
+DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
 """
 """How many fields each stored struct had when it was first released."""
 
@@ -76,6 +79,9 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             while used > least and fields[used - 1] == defaults[used - 1]:
                 used -= 1
             return encode(fields[:used])
+        case ObjectDone():
+            released = zip(value.__struct_fields__, released_fields(value), strict=False)
+            return encode({"type": "object_done", **dict(released)})
         case BucketDone(bucket):
             return encode({"type": "bucket_done", "bucket": msgspec.Raw(encoded_by_bb3c8c7(bucket))})
         case UploadDone(upload):

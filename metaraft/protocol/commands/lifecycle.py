@@ -1,0 +1,91 @@
+"""Commands of lifecycle: set the rules of a bucket, and expire what the steward has found due under them."""
+
+from typing import Literal
+
+import msgspec
+
+from cluster.limits import KIB
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.results import Expired
+
+RULES_BYTES_MAX = 960 * KIB
+"""The encoded rules of a bucket. They fit into one command, and leave 980 bytes for each of S3's 1,000 rules."""
+
+EXPIRIES_MAX = 250
+"""Expiries in one command, which bounds the time to apply it (chosen)."""
+
+NEWER_VERSIONS_MAX = 100
+"""The most noncurrent versions that a rule may keep (S3: NewerNoncurrentVersions). Apply counts them for an expiry."""
+
+type Action = Literal["current", "noncurrent", "marker", "upload"]
+
+
+class SetLifecycle(Command[Done], frozen=True, tag="set_lifecycle"):
+    """Replace the lifecycle rules of a bucket (their encoding is defined by the API), or remove them (None).
+
+    A scan of the bucket is due at once. Unless `replaces` is None, it must equal `Bucket.lifecycle`. Refused:
+    NoSuchBucket, BadSetting (over `RULES_BYTES_MAX`), RulesChanged.
+    """
+
+    bucket: str
+    rules: bytes | None
+    replaces: int | None = None
+
+    level_min, heavy = 3, False
+
+    @property
+    def grows(self) -> bool:
+        return self.rules is not None
+
+
+class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One thing that a rule ends at `due_ms`, with the facts that this depends on.
+
+    * `current`: the version `revision` is deleted as by a client that names no version, if it is still current.
+    * `noncurrent`: the version is removed, if the newer version `successor` still exists, from whose creation its age
+      was counted, and if at least `newer` noncurrent versions are newer.
+    * `marker`: the delete marker `revision` is removed, if its key has no other version.
+    * `upload`: the upload `upload_id` is aborted.
+
+    A version must still have the `tags`.
+    """
+
+    action: Action
+    key: str
+    due_ms: int
+    revision: int = 0
+    tags: dict[str, str] = {}
+    successor: int = 0
+    newer: int = 0
+    upload_id: bytes = b""
+
+
+class ScanStep(msgspec.Struct, frozen=True, array_like=True):
+    """The scan that began at `began_ms` has examined `rows` more rows. It continues at `cursor`, or is complete."""
+
+    began_ms: int
+    rows: int
+    cursor: bytes | None
+
+
+class Expire(Command[Expired], frozen=True, tag="expire"):
+    """Apply up to `EXPIRIES_MAX` expiries in order, and store the `step` of the scan that found them.
+
+    An expiry is skipped if its time has not certainly come, if one of its facts has changed, or if its version is
+    locked. `lifecycle` names the rules, as in `Bucket`. Refused: NoSuchBucket, RulesChanged, BadCommand; StaleSteward.
+    """
+
+    bucket: str
+    lifecycle: int
+    expiries: tuple[Expiry, ...]
+    step: ScanStep | None = None
+    epoch: int = 0
+
+    level_min, heavy, grows = 3, True, False
+
+    @property
+    def changed_keys(self) -> tuple[str, ...]:
+        return tuple(expiry.key for expiry in self.expiries)
+
+
+type LifecycleCommand = SetLifecycle | Expire

@@ -1,0 +1,47 @@
+"""Queries on lifecycle rules and their scans, and the results of these queries. Members below level 3 lack them."""
+
+import msgspec
+
+from metaraft.protocol.base import Query
+from metaraft.protocol.model import Bucket, LifecycleScan, LifecycleTotals
+
+
+class LifecycleFound(msgspec.Struct, frozen=True, tag="lifecycle_found"):
+    """The encoded rules of a bucket and the state of its scan; None if it has no rules."""
+
+    bucket: Bucket
+    rules: bytes | None
+    scan: LifecycleScan | None
+
+
+class ScansFound(msgspec.Struct, frozen=True, tag="scans_found"):
+    """One page of the buckets that have a scan to begin or to finish.
+
+    `buckets` counts all buckets with rules that the page covers. `cursor` is where to continue, None at the end.
+    `passed_ms` is the latest time that has certainly come.
+    """
+
+    due: tuple[tuple[Bucket, LifecycleScan], ...]
+    buckets: int
+    totals: LifecycleTotals
+    passed_ms: int
+    cursor: int | None
+
+
+class GetLifecycle(Query[LifecycleFound], frozen=True, tag="get_lifecycle"):
+    """Refused: NoSuchBucket."""
+
+    bucket: str
+
+
+class ListScans(Query[ScansFound], frozen=True, tag="list_scans"):
+    """The scans that are due if a day has `day_ms`, in buckets whose id is at least `cursor`."""
+
+    day_ms: int
+    cursor: int = 0
+
+
+type LifecycleQuery = GetLifecycle | ListScans
+
+
+type LifecycleResult = LifecycleFound | ScansFound

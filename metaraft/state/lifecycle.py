@@ -1,0 +1,164 @@
+"""Commands of lifecycle: store a bucket's rules, and expire what is due. Pure: see `metaraft.state.machine`.
+
+Rules:
+* Late is allowed, early never. The steward evaluates the rules (`api.lifecycle`), which are opaque here, so that no
+  feature level freezes their meaning. Each expiry names the facts that it depends on, and apply checks them again.
+* A bucket has a LIFECYCLE_RULES row and a LIFECYCLE_SCAN row if and only if its `lifecycle` is not 0.
+* A version leaves through `delete_object`, so whatever refuses a client's delete also stops its expiry.
+"""
+
+from itertools import islice
+
+from msgspec.structs import replace
+
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.lifecycle import (
+    EXPIRIES_MAX,
+    NEWER_VERSIONS_MAX,
+    RULES_BYTES_MAX,
+    Expire,
+    Expiry,
+    ScanStep,
+    SetLifecycle,
+)
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.model import Bucket, LifecycleScan, LifecycleTotals, Which
+from metaraft.protocol.results import Expired, Failed, Result, refused
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lookups import lifecycle_scan, lifecycle_totals
+from metaraft.rows.schema import REVISION_MAX, Kind, bucket_key, space_key, version_key, versions_stop
+from metaraft.state.counters import Counters
+from metaraft.state.objects import delete_object
+from metaraft.state.parts import find_upload
+from metaraft.state.uploads import end_upload
+from metaraft.state.versions import Found, Place, place_of, version_at
+
+_RULES_CHANGED = refused("RulesChanged", "the lifecycle rules of the bucket have been changed meanwhile")
+
+
+def set_lifecycle(counters: Counters, bucket: Bucket, command: SetLifecycle) -> Result:
+    """Replace or remove the rules. Equal rules let a scan in progress continue, so that a tool which sets them again
+    and again cannot keep the scan from reaching its end."""
+    rows, rules = counters.rows, command.rules
+    if rules is not None and len(rules) > RULES_BYTES_MAX:
+        return refused("BadSetting", f"lifecycle rules have at most {RULES_BYTES_MAX} bytes, not {len(rules)}")
+    if command.replaces not in (None, bucket.lifecycle):
+        return _RULES_CHANGED
+    rules_key = bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_RULES)
+    if rows.get(rules_key) == rules and (rules is None or lifecycle_scan(rows, bucket).cursor is not None):
+        return Done(counters.revision(bucket.space))
+    revision = counters.revise(bucket.space)
+    if rules is None:
+        drop_lifecycle(counters, bucket)
+    else:
+        rows.put(rules_key, rules)
+        _put_scan(counters, bucket, LifecycleScan(counters.state.passed_ms, b"", first=True))
+    counters.put_bucket(replace(bucket, lifecycle=0 if rules is None else revision))
+    return Done(revision)
+
+
+def drop_lifecycle(counters: Counters, bucket: Bucket) -> None:
+    """Delete the rows of a bucket's rules, if it has some."""
+    if bucket.lifecycle:
+        for kind in (Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN):
+            counters.rows.delete(bucket_key(bucket.space, bucket.bucket_id, kind))
+
+
+def expire(counters: Counters, bucket: Bucket, command: Expire) -> Result:
+    """Apply the expiries whose facts still hold, and count them."""
+    if len(command.expiries) > EXPIRIES_MAX:
+        return refused("BadCommand", f"one command has at most {EXPIRIES_MAX} expiries, not {len(command.expiries)}")
+    if not _has_rules(bucket, command.lifecycle):
+        return _RULES_CHANGED
+    expired = sum(_is_due(counters, one) and _apply(counters, bucket, one) for one in command.expiries)
+    done = Expired(expired, len(command.expiries) - expired)
+    _note_progress(counters, bucket, done, command.step)
+    return done
+
+
+def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
+    """Whether the expiry took place."""
+    if expiry.action == "upload":
+        upload = find_upload(counters, bucket, expiry.key, expiry.upload_id)
+        if not isinstance(upload, Failed):
+            end_upload(counters, upload)
+        return not isinstance(upload, Failed)
+    place = place_of(bucket, expiry.key)
+    if isinstance(place, Failed) or not 0 < expiry.revision <= REVISION_MAX:
+        return False
+    found = version_at(counters, place, expiry.revision)
+    if found is None or not _has_tags(found, expiry):
+        return False
+    which: Which | None = Which(None if found.version.null else expiry.revision)
+    match expiry.action:
+        case "current":
+            holds, which = _is_current(counters, place, found) and not found.is_marker, None
+        case "noncurrent":
+            holds = _has_successor(counters, place, expiry) and _has_newer(counters, place, found, expiry.newer)
+        case "marker":
+            holds = found.is_marker and _is_alone(counters, place)
+    command = DeleteObject(bucket.name, expiry.key, which=which, owner=bucket.owner)
+    return holds and not isinstance(delete_object(counters, bucket, command), Failed)
+
+
+# ---- the checks
+
+
+def _has_rules(bucket: Bucket, lifecycle: int) -> bool:
+    return bucket.lifecycle == lifecycle != 0
+
+
+def _is_due(counters: Counters, expiry: Expiry) -> bool:
+    return expiry.due_ms <= counters.state.passed_ms
+
+
+def _has_tags(found: Found, expiry: Expiry) -> bool:
+    return expiry.tags.items() <= found.version.tags.items()
+
+
+def _is_current(counters: Counters, place: Place, found: Found) -> bool:
+    return counters.rows.first(place.versions, found.row_key) is None
+
+
+def _has_successor(counters: Counters, place: Place, expiry: Expiry) -> bool:
+    """No version is ever added between two others, so the older one has been noncurrent since the successor came."""
+    is_newer = expiry.revision < expiry.successor <= REVISION_MAX
+    return is_newer and counters.rows.get(version_key(place.versions, expiry.successor)) is not None
+
+
+def _has_newer(counters: Counters, place: Place, found: Found, newer: int) -> bool:
+    """Whether the current version and `newer` noncurrent versions come before a version."""
+    if not 0 < newer <= NEWER_VERSIONS_MAX:
+        return newer == 0
+    return _count(counters, place.versions, found.row_key, newer + 1) > newer
+
+
+def _is_alone(counters: Counters, place: Place) -> bool:
+    return _count(counters, place.versions, versions_stop(place.versions), 2) == 1
+
+
+def _count(counters: Counters, start: bytes, stop: bytes, most: int) -> int:
+    return sum(1 for _ in islice(counters.rows.scan(start, stop), most))
+
+
+# ---- progress
+
+
+def _note_progress(counters: Counters, bucket: Bucket, done: Expired, step: ScanStep | None) -> None:
+    scan, totals = lifecycle_scan(counters.rows, bucket), lifecycle_totals(counters.rows, bucket.space)
+    if scan.cursor is None:  # this is the first command of the next scan
+        scan = LifecycleScan(counters.state.passed_ms, b"")
+    if step is not None:
+        scan = replace(scan, began_ms=step.began_ms, cursor=step.cursor, rows=scan.rows + step.rows)
+    _put_scan(counters, bucket, replace(scan, expired=scan.expired + done.expired, skipped=scan.skipped + done.skipped))
+    totals = LifecycleTotals(
+        changed_ms=counters.state.passed_ms,
+        rows=totals.rows + (0 if step is None else step.rows),
+        expired=totals.expired + done.expired,
+        skipped=totals.skipped + done.skipped,
+    )
+    counters.rows.put(space_key(bucket.space, Kind.LIFECYCLE_TOTALS), encode_row(totals))
+
+
+def _put_scan(counters: Counters, bucket: Bucket, scan: LifecycleScan) -> None:
+    counters.rows.put(bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_SCAN), encode_row(scan))
