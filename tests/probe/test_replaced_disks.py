@@ -140,7 +140,8 @@ def test_a_disk_with_the_last_valid_replicas_is_not_replaced(site: Site) -> None
         assert (back.returncode, "runs again, on the disk that it had" in back.stdout) == (0, True), back
         site.check()
         assert run_proposed(refused.stderr).returncode == 0
-        site.wait_for("ok")
+        block_until(lambda: site.status()["reasons"], lambda reasons: reasons == ["steward-1 is down"])
+    site.wait_for("ok")
 
 
 def test_a_returned_old_disk_is_used_only_after_the_operator_accepts_it(site: Site) -> None:

@@ -131,7 +131,7 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
     if facts.capacity is not None and facts.capacity.file_systems:
         yield describe_space(facts.capacity)
     if facts.protection is not None:
-        yield "layout:" if facts.state == "ok" else "layout, when the state is ok again:"
+        yield "layout:" if facts.state == "ok" else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)
 
 

@@ -118,7 +118,7 @@ const Layout = ({ status: { state, capacity, protection } }) => html`
   <section class="card">
     <h2>Layout</h2>
     ${capacity?.file_systems > 0 && html`<p>${size(capacity.bytes_free)} free of ${size(capacity.bytes_total)} on ${plural(capacity.file_systems, "file system")}.</p>`}
-    ${protection && state !== "ok" && html`<p class="soft">When everything works again:</p>`}
+    ${protection && state !== "ok" && html`<p class="soft">Once all nodes are up and all chunks have their replicas:</p>`}
     ${protection?.summary.map((line) => html`<p>${sentence(line)}</p>`)}
   </section>
 `;

@@ -74,7 +74,7 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         for name in ("meta-3", "chunk-3"):
             await w.cluster.stop(name)
         texts = ("meta-3 does not respond", "chunk-3 is down", "2 chunks have too few replicas")
-        await w.shows("degraded", 8, *texts, "layout, when the state is ok again:\n")
+        await w.shows("degraded", 8, *texts, "layout, once all nodes are up and all chunks have their replicas:\n")
 
 
 @state("A member is corrupt, or its disk is lost")
