@@ -16,7 +16,7 @@ from tests.seeded import random_bytes
 async def test_a_stopped_disk_without_chunks_costs_no_replica() -> None:
     async with watched() as w:
         await w.cluster.stop("chunk-1")
-        assert "replicas" not in await w.shows("degraded", 0, "chunk-1 is down")
+        assert "too few" not in await w.shows("degraded", 0, "chunk-1 is down")
 
 
 async def test_a_status_reads_no_chunks_while_all_is_well_and_one_page_otherwise(
