@@ -44,7 +44,7 @@ _decode = msgspec.json.Decoder(Version).decode_lines
 class Inventory:
     """The keys of one bucket with their versions. Thread-safe. All methods may raise Refused (CannotRecord).
 
-    `state` is the bucket's versioning. `versioned` means that its versions are read by their ids. `notes` names what
+    `state` is the versioning to copy. `versioned` means that its versions are read by their ids. `notes` names what
     the source did not show. `hides_versions` means that the bucket may have versions that are not in the inventory.
     """
 
@@ -128,6 +128,10 @@ class Inventory:
             self.hides_versions = bool(state) or (state is None and status_of(error) == "403")
         if self.hides_versions:
             self.notes.append(f"{self.bucket}: older versions, if there are any: the source refuses to list them")
+        if self.hides_versions and state:
+            # With versioning here, deleting a copy would bring back the copy that it replaced.
+            self.notes.append(f"{self.bucket}: versioning: it is {state} at the source; enable it after the move")
+            state = ""
         self.state: Versioning = state or ("Enabled" if self._has_ids else "")
         self.versioned = bool(self.state) and self._list is list_versions
         has_pages = self._count >= listing.PAGE_KEYS

@@ -166,6 +166,23 @@ def test_a_key_that_may_only_list_and_read_copies_the_objects(here, monkeypatch)
 
 
 @with_cluster
+def test_a_deleted_object_does_not_come_back_if_versions_may_not_be_listed(here, monkeypatch):
+    def instead(asked):
+        if "versioning" in asked.query:
+            return 200, xml.document("VersioningConfiguration", [xml.element("Status", "Enabled")]), {}
+        return refusal(403, "AccessDenied") if "versions" in asked.query else None
+
+    objects = {"a": stored(b"1"), "b": stored(b"1")}
+    with odd_source(objects, instead=instead) as source:
+        assert "versioning: it is Enabled" in str(imported(source, here)["not_copied"])
+        objects["a"] = stored(b"2")
+        followed(source, here, monkeypatch)
+        del objects["a"]
+        followed(source, here, monkeypatch)
+    assert bodies(here) == {"b": b"1"}
+
+
+@with_cluster
 def test_an_error_for_a_setting_an_object_or_a_bucket_ends_nothing_else(here):
     answers = {
         "denied": refusal(403, "AccessDenied"),
