@@ -56,7 +56,10 @@ def post_audit_lines(url):
 
 
 def export_a_span(url):
-    program = "from cluster.tracing.exporter import *; SpanExporter({}, 1).part('a', '1', 0, ''); input()"
+    program = (
+        "from cluster.tracing.exporter import SpanExporter; exporter = SpanExporter({}, 1, joins=False); "
+        "exporter.end(exporter.begin('01', 'GET', ()), '01', '', 200, ''); input()"
+    )
     environment = os.environ | {"OTEL_EXPORTER_OTLP_ENDPOINT": url, "OTEL_BSP_SCHEDULE_DELAY": "10"}
     root = Path(__file__).parents[2]
     return subprocess.Popen([sys.executable, "-c", program], env=environment, stdin=subprocess.PIPE, cwd=root)
