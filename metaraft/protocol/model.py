@@ -11,6 +11,7 @@ import msgspec
 
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import BucketLock, Lock
 
 DEFAULT_SPACE = 1
 """The only space that exists so far."""
@@ -145,8 +146,9 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     null: bool = True
     tags: dict[str, str] = {}
     acl: Acl | None = None
+    lock: Lock | None = None
 
-    added: ClassVar = {"acl": 2}
+    added: ClassVar = {"acl": 2, "lock": 3}
 
 
 class Which(msgspec.Struct, frozen=True, array_like=True):
@@ -172,8 +174,9 @@ class Upload(msgspec.Struct, frozen=True, array_like=True):
     checksum: tuple[ChecksumAlgorithm, ChecksumType] | None = None
     acl: Acl | None = None
     initiator: str = ""
+    lock: Lock | None = None
 
-    added: ClassVar = {"acl": 2, "initiator": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3}
 
 
 class PartHead(msgspec.Struct, frozen=True, array_like=True):
@@ -213,8 +216,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     region: str = ""
     lifecycle: int = 0
     """The revision at which its lifecycle rules were set, or 0 if it has none."""
+    lock: BucketLock | None = None
+    """None if object lock is not enabled."""
 
-    added: ClassVar = {"region": 2, "lifecycle": 3}
+    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3}
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):

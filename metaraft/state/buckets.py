@@ -5,6 +5,7 @@ import msgspec
 from cluster.limits import KIB
 from metaraft.protocol.base import Done
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetScheme, SetVersioning
+from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
@@ -12,6 +13,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import REVISION_MAX, Conversion, Kind, bucket_key, conversion_key, setting_key, successor
 from metaraft.state.counters import Counters
 from metaraft.state.lifecycle import drop_lifecycle
+from metaraft.state.locks import invalid_default
 from metaraft.state.parts import open_uploads
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
@@ -44,7 +46,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
     if not 0 < size <= BUCKET_NAME_BYTES_MAX or "\x00" in command.name:
         message = f"a bucket name has 1 to {BUCKET_NAME_BYTES_MAX} bytes without NUL, {command.name!r} has {size}"
         return refused("InvalidBucketName", message)
-    failed = invalid_owner(command.owner)
+    failed = invalid_owner(command.owner) or invalid_default(command.lock)
     if failed is not None:
         return failed
     reason = _invalid_scheme(command.scheme)
@@ -68,7 +70,9 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
         created_ms=state.date_ms,
         owner=command.owner,
         scheme=command.scheme,
+        versioning="off" if command.lock is None else "enabled",
         region=command.region,
+        lock=command.lock,
     )
     counters.add_bucket(bucket)
     for name, value in command.settings.items():
@@ -110,7 +114,23 @@ def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -
     """Enable or suspend versioning. The type of the command has no `off`."""
     if bucket.versioning == command.versioning:
         return Done(counters.revision(bucket.space))
+    if bucket.lock is not None:
+        return refused("InvalidBucketState", f"the bucket {bucket.name!r} has object lock, so its versioning stays on")
     counters.put_bucket(msgspec.structs.replace(bucket, versioning=command.versioning))
+    return Done(counters.revise(bucket.space))
+
+
+def set_bucket_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) -> Result:
+    """Enable object lock, and replace the default retention."""
+    failed = invalid_default(command.lock)
+    if failed is not None:
+        return failed
+    if bucket.versioning != "enabled":
+        return refused("InvalidBucketState", f"object lock needs versioning; enable it on the bucket {bucket.name!r}")
+    if bucket.lock == command.lock:
+        return Done(counters.revision(bucket.space))
+    counters.put_bucket(msgspec.structs.replace(bucket, lock=command.lock))
+    counters.revise_access()  # API processes keep the bucket with its access rules, and decide by its lock
     return Done(counters.revise(bucket.space))
 
 
@@ -121,6 +141,10 @@ def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result
         return refused("InvalidScheme", reason)
     if bucket.scheme == command.scheme:
         return Done(counters.revision(bucket.space))
+    if bucket.lock is not None and command.scheme.disks == 1:
+        return refused(
+            "InvalidBucketState", f"the bucket {bucket.name!r} has object lock, so it keeps 2 copies or more"
+        )
     counters.put_bucket(msgspec.structs.replace(bucket, scheme=command.scheme))
     for number, kind in ((REVISION_MAX - 1, Kind.VERSION), (REVISION_MAX, Kind.UPLOAD)):
         start = bucket_key(bucket.space, bucket.bucket_id, kind)

@@ -1,4 +1,4 @@
-"""Commands on objects: put, copy, delete, set tags or ACL. Pure: see `metaraft.state.machine`;
+"""Commands on objects: put, copy, delete, set tags, ACL or lock. Pure: see `metaraft.state.machine`;
 `metaraft.state.versions` decides which version a new one replaces.
 
 Rules:
@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import (
     DELETIONS_MAX,
     CopyObject,
@@ -24,12 +25,14 @@ from metaraft.protocol.commands.objects import (
 )
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.envelope import ObjectName, access_of
+from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
 from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
 from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters
+from metaraft.state.locks import invalid_lock, new_lock, weakening
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
     Found,
@@ -80,6 +83,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         null=makes_null(place.bucket),
         tags=command.tags,
         acl=command.acl,
+        lock=new_lock(counters.state, place.bucket, command.lock),
     )
     write_references(counters, space, changes)
     return add_version(counters, place, newest, version)
@@ -152,6 +156,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         null=makes_null(place.bucket),
         tags=source.tags if command.replace_tags is None else command.replace_tags,
         acl=command.acl,
+        lock=new_lock(counters.state, place.bucket, command.lock),
     )
     write_references(counters, space, changes)
     if isinstance(source.body, Assembled):
@@ -200,8 +205,9 @@ def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> 
         return ObjectDone(
             counters.revision(bucket.space), now, "", existed=False, null=null, versioning=bucket.versioning
         )
-    revision = counters.revise(bucket.space)
-    remove_version(counters, place, newest, found, revision)
+    revision = remove_version(counters, place, newest, found, bypass=command.bypass)
+    if isinstance(revision, Failed):
+        return revision
     return ObjectDone(
         revision,
         now,
@@ -226,7 +232,7 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
             left_out.add(one.key)
             continue
         result = delete_object(
-            counters, bucket, DeleteObject(bucket.name, one.key, one.condition, one.which, command.owner)
+            counters, bucket, DeleteObject(bucket.name, one.key, one.condition, one.which, command.owner, one.bypass)
         )
         if isinstance(result, Failed):
             deleted.refused[number] = result
@@ -263,6 +269,27 @@ def set_acl(counters: Counters, bucket: Bucket, command: SetAcl) -> Result:
     if isinstance(found, Failed):
         return found
     return _change(counters, bucket, found, msgspec.structs.replace(found.version, acl=command.acl))
+
+
+def set_retention(counters: Counters, bucket: Bucket, command: SetRetention) -> Result:
+    """Replace the retention of a version. It keeps its revision."""
+    failed = invalid_lock(bucket, Lock(command.retention))
+    found = failed or readable_version(counters, bucket, command.key, command.which)
+    if isinstance(found, Failed):
+        return found
+    old = found.version.lock or Lock()
+    failed = weakening(counters.state, old.retention, command.retention, bypass=command.bypass)
+    version = msgspec.structs.replace(found.version, lock=Lock(command.retention, old.hold))
+    return failed or _change(counters, bucket, found, version)
+
+
+def set_legal_hold(counters: Counters, bucket: Bucket, command: SetLegalHold) -> Result:
+    """Set or lift the legal hold of a version. It keeps its revision."""
+    found = invalid_lock(bucket, Lock()) or readable_version(counters, bucket, command.key, command.which)
+    if isinstance(found, Failed):
+        return found
+    lock = Lock((found.version.lock or Lock()).retention, command.hold)
+    return _change(counters, bucket, found, msgspec.structs.replace(found.version, lock=lock))
 
 
 def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:

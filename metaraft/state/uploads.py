@@ -20,6 +20,7 @@ from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, re
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
 from metaraft.state.counters import Counters
+from metaraft.state.locks import new_lock
 from metaraft.state.parts import OpenUpload, find_upload, part_heads
 from metaraft.state.trash import add_trash, find_assembly
 from metaraft.state.versions import (
@@ -59,6 +60,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         checksum=command.checksum,
         acl=command.acl,
         initiator=command.initiator,
+        lock=command.lock,
     )
     row_key = upload_key(space, place.bucket.bucket_id, command.key.encode(), upload.upload_id)
     counters.rows.insert(row_key, encode_row(upload))
@@ -100,6 +102,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         null=makes_null(bucket),
         tags=upload.tags,
         acl=upload.acl,
+        lock=new_lock(counters.state, bucket, upload.lock),
     )
     assembly = Assembly(1, version.revision, present(newest) is not None, bucket.versioning)
     counters.rows.delete(found.row_key)

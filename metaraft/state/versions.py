@@ -10,6 +10,7 @@ Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning
   added to the existing versions. Versioning cannot be turned off again, so in a bucket with versioning off a key has
   only a null version.
 * A new version whose chunks have another scheme than its bucket gets a CONVERSION row (`metaraft.state.conversion`).
+* A version is never removed while object lock protects it (`metaraft.state.locks`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
 
@@ -37,6 +38,7 @@ from metaraft.rows.schema import (
     versions_stop,
 )
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
+from metaraft.state.locks import invalid_lock, protection
 from metaraft.state.trash import Released, add_trash, release_body
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -97,10 +99,12 @@ def invalid_acl(acl: Acl | None) -> Failed | None:
 def destination(
     counters: Counters, space: int, command: PutObject | CopyObject | CreateUpload, bucket_id: int | None = None
 ) -> Place | Failed:
-    """Where a command writes an object. Refused: NoSuchBucket, InvalidKey, InvalidOwner, BadAcl."""
+    """Where a command writes an object. Refused: NoSuchBucket, InvalidKey, InvalidOwner, BadAcl, an invalid lock."""
     bucket = counters.bucket_of(space, command.bucket, bucket_id)
     place = bucket if isinstance(bucket, Failed) else place_of(bucket, command.key)
-    return place if isinstance(place, Failed) else invalid_owner(command.owner) or invalid_acl(command.acl) or place
+    if isinstance(place, Failed):
+        return place
+    return invalid_owner(command.owner) or invalid_acl(command.acl) or invalid_lock(place.bucket, command.lock) or place
 
 
 def newest_version(counters: Counters, place: Place) -> Found | None:
@@ -197,6 +201,7 @@ def add_version(
     replaced = _null_version(counters, place, newest) if version.null else None
     released = Released()
     if replaced is not None:
+        assert replaced.version.lock is None, "a bucket with object lock makes no null versions"
         released = _remove(counters, place, replaced)
         if replaced is not newest:
             rows.delete(place.null_row)
@@ -216,9 +221,13 @@ def add_version(
     return version_added(place.bucket, version, place.bucket.versioning, existed=present(newest) is not None)
 
 
-def remove_version(counters: Counters, place: Place, newest: Found, found: Found, revision: int) -> None:
-    """Delete the version `found` permanently, by the mutation `revision`; `newest` is the newest of the key."""
-    rows = counters.rows
+def remove_version(counters: Counters, place: Place, newest: Found, found: Found, *, bypass: bool) -> int | Failed:
+    """Delete the version `found` permanently, and return the revision of this mutation. `newest` is the newest version
+    of the key. Refused: ObjectLocked."""
+    failed = protection(counters.state, found.version.lock, bypass=bypass)
+    if failed is not None:
+        return failed
+    rows, revision = counters.rows, counters.revise(place.bucket.space)
     released = _remove(counters, place, found)
     if found.row_key != newest.row_key:
         if found.version.null:
@@ -229,6 +238,7 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
             rows.delete(place.null_row)
     trash = Trash(place.bucket.bucket_id, place.key, found.version.revision, released.parts, released.rows)
     add_trash(counters, place.bucket.space, revision, trash)
+    return revision
 
 
 def _remove(counters: Counters, place: Place, found: Found) -> Released:

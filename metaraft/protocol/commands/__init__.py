@@ -16,6 +16,7 @@ from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
 from metaraft.protocol.commands.disks import DiskCommand
 from metaraft.protocol.commands.lifecycle import LifecycleCommand
+from metaraft.protocol.commands.locks import LockCommand
 from metaraft.protocol.commands.objects import ObjectCommand
 from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.uploads import UploadCommand
@@ -30,4 +31,5 @@ type AnyCommand = (
     | StewardCommand
     | AccessCommand
     | LifecycleCommand
+    | LockCommand
 )

@@ -3,6 +3,7 @@
 from typing import ClassVar, Literal
 
 from metaraft.protocol.base import Command, Done
+from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import BucketDone
 
@@ -10,15 +11,16 @@ from metaraft.protocol.results import BucketDone
 class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
     """Create a bucket. `region` is the region that its owner chose, or empty. `settings` are those that the
     bucket starts with. Refused: BucketAlreadyExists, InvalidBucketName, InvalidOwner, InvalidScheme, InvalidRegion,
-    BadSetting, TooManyBuckets."""
+    BadSetting, InvalidRetentionPeriod, TooManyBuckets. A bucket with `lock` starts with versioning enabled."""
 
     name: str
     owner: str
     scheme: Scheme
     region: str = ""
     settings: dict[str, bytes] = {}
+    lock: BucketLock | None = None
 
-    added: ClassVar = {"region": 2, "settings": 3}
+    added: ClassVar = {"region": 2, "settings": 3, "lock": 3}
     level_min, heavy, grows = 1, False, True
 
 
@@ -35,7 +37,8 @@ class DeleteBucket(Command[Done], frozen=True, tag="delete_bucket"):
 
 
 class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
-    """Enable or suspend versioning of a bucket; it never returns to `off`. Refused: NoSuchBucket."""
+    """Enable or suspend versioning of a bucket; it never returns to `off`. Refused: NoSuchBucket;
+    InvalidBucketState for suspending it under object lock."""
 
     bucket: str
     versioning: Literal["enabled", "suspended"]
@@ -45,7 +48,7 @@ class SetVersioning(Command[Done], frozen=True, tag="set_versioning"):
 
 class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
     """Change how a bucket stores new chunks. `Convert` then converts the chunks that the bucket already has.
-    Refused: NoSuchBucket, InvalidScheme."""
+    Refused: NoSuchBucket, InvalidScheme; InvalidBucketState for lowering a bucket with object lock to one copy."""
 
     bucket: str
     scheme: Scheme

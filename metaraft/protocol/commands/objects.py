@@ -7,6 +7,7 @@ import msgspec
 from metaraft.protocol.base import Command
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, Which
 from metaraft.protocol.results import ObjectDone, ObjectsDeleted
 
@@ -37,6 +38,7 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     """Create a new current version of a key.
 
     If versioning is enabled, the version is added to the older ones. Otherwise it replaces the key's null version.
+    It gets the bucket's default retention, unless `lock` has a retention. A `lock` may be refused as in SetRetention.
 
     Refused: NoSuchBucket (also if the bucket of that name has another id than `bucket_id`), PreconditionFailed,
     InvalidKey, InvalidOwner, BadAcl, BadBody (sizes or acknowledgements do not match the references). Unavailable:
@@ -58,8 +60,9 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     condition: Condition = Condition()
     tags: dict[str, str] = {}
     acl: Acl | None = None
+    lock: Lock | None = None
 
-    added: ClassVar = {"acl": 2}
+    added: ClassVar = {"acl": 2, "lock": 3}
     level_min, heavy, grows = 1, False, True
 
     @property
@@ -73,6 +76,7 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     `source_which` names the source version; None means the current version. `source_condition` applies to the source,
     and `condition` to the target. If `replace` is None, the copy keeps the source's content type, headers and user
     metadata. If `replace_tags` is None, it keeps the source's tags. `checksums` are added to those of the source.
+    `lock` is as in PutObject; the source's lock is never copied.
 
     `source_revision` is the revision of the source that the caller has read. If the source has another revision at the
     commit, the copy fails with SourceChanged (unavailable). Refused: NoSuchBucket, NoSuchKey, NoSuchVersion,
@@ -93,8 +97,9 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     replace_tags: dict[str, str] | None = None
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     acl: Acl | None = None
+    lock: Lock | None = None
 
-    added: ClassVar = {"acl": 2}
+    added: ClassVar = {"acl": 2, "lock": 3}
     level_min, heavy, grows = 1, True, True
 
 
@@ -106,7 +111,7 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     delete marker replaces the null version.
 
     The result has an empty ETag. If nothing changed, the result has the newest revision of the space. Refused:
-    NoSuchBucket, InvalidOwner, PreconditionFailed.
+    NoSuchBucket, InvalidOwner, PreconditionFailed, ObjectLocked. `bypass` overrides a retention of the mode GOVERNANCE.
     """
 
     bucket: str
@@ -114,7 +119,9 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     condition: Condition = Condition()
     which: Which | None = None
     owner: str = ""
+    bypass: bool = False
 
+    added: ClassVar = {"bypass": 3}
     level_min, heavy, grows = 1, False, False
 
     @property
@@ -131,6 +138,7 @@ class Deletion(msgspec.Struct, frozen=True, array_like=True):
     which: Which | None = None
     checks_access: bool = False
     access: ObjectAccess = None
+    bypass: bool = False
 
 
 class DeleteObjects(Command[ObjectsDeleted], frozen=True, tag="delete_objects"):

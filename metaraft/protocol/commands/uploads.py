@@ -6,13 +6,14 @@ from metaraft.protocol.base import Command, Done
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, Which
 from metaraft.protocol.results import ObjectDone, PartDone, UploadDone
 
 
 class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
     """Start a multipart upload. `nonce`: 8 random bytes, the unguessable half of its id. Refused: NoSuchBucket,
-    InvalidKey, InvalidOwner, BadCommand."""
+    InvalidKey, InvalidOwner, BadCommand. `lock` is as in PutObject; the default retention is that of the completion."""
 
     bucket: str
     key: str
@@ -25,8 +26,9 @@ class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
     owner: str = ""
     acl: Acl | None = None
     initiator: str = ""
+    lock: Lock | None = None
 
-    added: ClassVar = {"acl": 2, "initiator": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3}
     level_min, heavy, grows = 1, False, True
 
 

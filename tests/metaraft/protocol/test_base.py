@@ -27,6 +27,9 @@ CompleteUpload        1  heavy  always     all
 AbortUpload           1  light  never      all
 SetLifecycle          3  light  sometimes  all
 Expire                3  heavy  never      expiries
+SetBucketLock         3  light  never      all
+SetRetention          3  light  never      one
+SetLegalHold          3  light  never      one
 RegisterDisk          1  light  never      all
 ReplaceDisk           2  light  never      all
 ChangeDisk            2  light  never      all

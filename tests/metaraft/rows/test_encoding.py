@@ -46,6 +46,7 @@ Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
+BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 """
 """How many fields each stored struct had when it was first released."""
 
@@ -121,7 +122,7 @@ def test_a_field_that_is_added_after_the_acl_is_stored_only_when_it_is_used() ->
     for _ in range(300):
         later = drawn(LaterVersion, draw)
         assert decode(encode_row(later), type=LaterVersion) == later
-        old = astuple(later)[:-2]
+        old = astuple(later)[: Version.__struct_fields__.index("acl") + 1]
         assert encode_row(LaterVersion(*old)) == encoded_by_bb3c8c7(Version(*old))
     retained = LaterVersion(1, 2, 0, "etag", "text/plain", Inline(b""), retain_until_ms=7)
     assert decode(encode_row(retained))[-2:] == [None, 7]

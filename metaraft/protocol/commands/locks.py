@@ -1,0 +1,55 @@
+"""Commands of object lock."""
+
+from metaraft.protocol.base import Command, Done
+from metaraft.protocol.locks import BucketLock, Retention
+from metaraft.protocol.model import Which
+from metaraft.protocol.results import ObjectDone
+
+
+class SetBucketLock(Command[Done], frozen=True, tag="set_bucket_lock"):
+    """Enable object lock on a bucket for good, and replace its default retention. Existing versions do not change.
+    Refused: NoSuchBucket, InvalidBucketState (versioning is not enabled), InvalidRetentionPeriod."""
+
+    bucket: str
+    lock: BucketLock
+
+    level_min, heavy, grows = 3, False, False
+
+
+class SetRetention(Command[ObjectDone], frozen=True, tag="set_retention"):
+    """Replace or remove (None) the retention of the current version, or of the version `which`.
+
+    A retention that has not ended may only be extended, unless `bypass` overrides its mode GOVERNANCE. The result and
+    the refusals are those of SetTags, plus NoObjectLock, InvalidRetentionPeriod and ObjectLocked.
+    """
+
+    bucket: str
+    key: str
+    retention: Retention | None
+    which: Which | None = None
+    bypass: bool = False
+
+    level_min, heavy, grows = 3, False, False  # a full disk must not keep a client from extending a retention
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
+
+class SetLegalHold(Command[ObjectDone], frozen=True, tag="set_legal_hold"):
+    """Set or lift the legal hold of the current version, or of the version `which`. The result and the refusals are
+    those of SetTags, plus NoObjectLock."""
+
+    bucket: str
+    key: str
+    hold: bool
+    which: Which | None = None
+
+    level_min, heavy, grows = 3, False, False
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
+
+type LockCommand = SetBucketLock | SetRetention | SetLegalHold

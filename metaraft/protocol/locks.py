@@ -1,0 +1,69 @@
+"""The values of object lock (S3 User Guide, 'Locking objects with Object Lock'). `metaraft.state.locks` has the rules.
+
+Times are in milliseconds since the epoch (UTC).
+"""
+
+from datetime import UTC, datetime, timedelta
+from typing import Literal
+
+import msgspec
+
+type Mode = Literal["GOVERNANCE", "COMPLIANCE"]
+
+DAY_MS = 86_400_000
+
+DAYS_MAX = 36_500
+YEARS_MAX = 100
+"""S3's longest default retention."""
+
+UNTIL_MS_MAX = 253_402_300_799_999
+"""The end of the year 9999, which is the last time that ISO 8601 can write with four digits."""
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+class Retention(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Protects a version until `until_ms`. A bypass overrides the mode GOVERNANCE, and nothing overrides COMPLIANCE."""
+
+    mode: Mode
+    until_ms: int
+
+    def __str__(self) -> str:
+        until = _EPOCH + timedelta(milliseconds=self.until_ms)
+        return f"{self.mode.lower()} retention until {until:%Y-%m-%dT%H:%M:%SZ}"
+
+
+class Lock(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The retention and the legal hold of a version. `hold` is None if no hold was ever set or lifted."""
+
+    retention: Retention | None = None
+    hold: bool | None = None
+
+
+class DefaultRetention(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The retention of a new version that asks for none. Either `days` or `years` is 0."""
+
+    mode: Mode
+    days: int = 0
+    years: int = 0
+
+    def invalid(self) -> str | None:
+        """Why S3 does not allow this period, or None."""
+        if (0 < self.days <= DAYS_MAX and not self.years) or (0 < self.years <= YEARS_MAX and not self.days):
+            return None
+        return f"a default retention has 1 to {DAYS_MAX} days, or 1 to {YEARS_MAX} years"
+
+    def starting(self, start_ms: int) -> Retention:
+        """The retention of a version that is created then. Years are calendar years, so leap days count."""
+        days = self.days
+        if self.years:
+            start = _EPOCH + timedelta(milliseconds=min(start_ms, UNTIL_MS_MAX - (YEARS_MAX + 1) * 366 * DAY_MS))
+            month = start.replace(day=1)  # February 29 has its anniversary on March 1
+            days = (month.replace(year=month.year + self.years) - month).days
+        return Retention(self.mode, min(start_ms + days * DAY_MS, UNTIL_MS_MAX))
+
+
+class BucketLock(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The lock configuration of a bucket that has object lock."""
+
+    default: DefaultRetention | None = None

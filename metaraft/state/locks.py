@@ -1,0 +1,65 @@
+"""The rules of object lock (S3 User Guide, 'Object Lock considerations'). Pure.
+
+* **No command removes a protected version.** A version is protected while it has a legal hold, or a retention whose end
+  has not certainly come (`metaraft.protocol.clock`). `metaraft.state.versions` asks `protection` before each removal.
+* The API decides who may bypass the mode GOVERNANCE. A bypass lifts neither COMPLIANCE nor a hold.
+* Only a bucket with object lock has locked versions. Such a bucket keeps its object lock, and its versioning stays
+  enabled. So no write and no delete marker ever replaces one of its versions.
+* A delete marker is never locked.
+"""
+
+from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.schema import State
+
+
+def protection(state: State, lock: Lock | None, *, bypass: bool) -> Failed | None:
+    """The refusal ObjectLocked if a version with this lock must not be removed, or None."""
+    if lock is None:
+        return None
+    reasons = ["a legal hold"] if lock.hold else []
+    if _binds(state, lock.retention, bypass=bypass):
+        reasons.append(str(lock.retention))
+    return refused("ObjectLocked", f"the version is under {' and '.join(reasons)}") if reasons else None
+
+
+def weakening(state: State, old: Retention | None, new: Retention | None, *, bypass: bool) -> Failed | None:
+    """The refusal ObjectLocked if the retention `new` must not replace `old`, or None."""
+    if old is None or not _binds(state, old, bypass=bypass) or _extends(old, new):
+        return None
+    return refused("ObjectLocked", f"the version is under {old}, which can only be extended")
+
+
+def _binds(state: State, retention: Retention | None, *, bypass: bool) -> bool:
+    if retention is None or retention.until_ms <= state.passed_ms:
+        return False
+    return retention.mode == "COMPLIANCE" or not bypass
+
+
+def _extends(old: Retention, new: Retention | None) -> bool:
+    return new is not None and new.mode == old.mode and new.until_ms >= old.until_ms
+
+
+def new_lock(state: State, bucket: Bucket, asked: Lock | None) -> Lock | None:
+    """The lock of a version that is created now: `asked`, with the bucket's default if that has no retention."""
+    if bucket.lock is None or bucket.lock.default is None or (asked is not None and asked.retention is not None):
+        return asked
+    return Lock(bucket.lock.default.starting(state.date_ms), None if asked is None else asked.hold)
+
+
+def invalid_lock(bucket: Bucket, lock: Lock | None) -> Failed | None:
+    """The refusal NoObjectLock or InvalidRetentionPeriod if a version in the bucket cannot have this lock, or None."""
+    if lock is None:
+        return None
+    if bucket.lock is None:
+        return refused("NoObjectLock", f"the bucket {bucket.name!r} does not have object lock enabled")
+    if lock.retention is not None and not 0 <= lock.retention.until_ms <= UNTIL_MS_MAX:
+        return refused("InvalidRetentionPeriod", "a retention ends in the years 1970 to 9999")
+    return None
+
+
+def invalid_default(lock: BucketLock | None) -> Failed | None:
+    """The refusal InvalidRetentionPeriod if a bucket cannot have this default retention, or None."""
+    reason = None if lock is None or lock.default is None else lock.default.invalid()
+    return None if reason is None else refused("InvalidRetentionPeriod", reason)
