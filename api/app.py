@@ -45,6 +45,7 @@ from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
 from api.operator.process import Process
+from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
 from api.operator.users import users_blueprint
 from api.router import Router
@@ -194,6 +195,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     blueprints = [
         access_blueprint(parts.access, meta, config.oidc),
         metrics_blueprint(metrics),
+        quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
         users_blueprint(Users(meta, keyring, parts.sealer, root.access_key), meta, config.limits),
     ]

@@ -43,6 +43,10 @@ class S3Client(Client):
         """The key that signs the requests."""
         return self._access.access_key
 
+    def rest(self) -> Client:
+        """A client of the REST API with the same keys. The endpoint must be Trilith, because it gets the secret key."""
+        return Client(self._access)
+
     def call(self, method: str, path: str, **options: Any) -> Response:
         """As `Client.call`."""
         response = super().call(method, path, **options)

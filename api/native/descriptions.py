@@ -16,6 +16,7 @@ from api.native.schema import (
     ObjectMetadata,
     ObjectStored,
     PartEntry,
+    QuotaEntry,
     UploadEntry,
     UploadMetadata,
     VersionEntry,
@@ -34,6 +35,7 @@ from metaraft.protocol.model import (
 from metaraft.protocol.queries.buckets import BucketFound
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, ObjectFound
 from metaraft.protocol.queries.uploads import PartsListed
+from metaraft.protocol.quotas import Quota
 
 
 def hex_of(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:
@@ -130,6 +132,12 @@ def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
         converting=found.converting,
         disks=disks,
     )
+
+
+def quota_entry(quota: Quota) -> QuotaEntry:
+    """A quota with its usage."""
+    used, limit = quota.used, quota.limit
+    return QuotaEntry(quota.kind, quota.name, used.bytes, limit.bytes or None, used.objects, limit.objects or None)
 
 
 def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:

@@ -25,6 +25,7 @@ from api.native.headers import (
 )
 from api.native.listings import ListingHandlers
 from api.native.objects import ObjectHandlers
+from api.native.quotas import QuotaHandlers
 from api.native.request import NativeRequest
 from api.native.routes import PREFIXES, Target, match_path
 from api.native.uploads import UploadHandlers
@@ -170,6 +171,7 @@ def compose_native(
     listings = ListingHandlers(operations.listing, cursors)
     objects = ObjectHandlers(operations.objects, access.authorizer, limits)
     uploads = UploadHandlers(operations, cursors, limits)
+    quotas = QuotaHandlers(operations, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,
@@ -191,6 +193,7 @@ def compose_native(
                 "GET": ("s3:GetBucketPolicy", buckets.get_access, ()),
                 "PUT": ("s3:PutBucketPolicy", buckets.put_access, ()),
             },
+            "quota": {"GET": ("s3:ListBucket", quotas.get, ()), "PUT": ("s3:PutBucketPolicy", quotas.put, ())},
             "copies": {
                 "GET": ("s3:ListBucket", buckets.get_copies, ()),
                 "PUT": ("s3:PutReplicationConfiguration", buckets.put_copies, ()),

@@ -14,6 +14,7 @@ STATUS: dict[str, int] = {
     "BadDigest": 400,
     "BucketAlreadyExists": 409,
     "BucketNotEmpty": 409,
+    "QuotaExceeded": 403,
     "DeleteConflict": 409,
     "EntityTooLarge": 413,
     "ExpectationFailed": 417,

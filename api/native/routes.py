@@ -13,6 +13,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/policy                        its policy
     /buckets/{bucket}/access                        its access mode
     /buckets/{bucket}/copies                        its number of replicas
+    /buckets/{bucket}/quota                         its quota
     /buckets/{bucket}/uploads                       list its multipart uploads, create one
     /buckets/{bucket}/uploads/{id}?key=             an upload
     /buckets/{bucket}/uploads/{id}/parts/{n}?key=   a part of it
@@ -31,6 +32,7 @@ type Target = Literal[
     "object",
     "part",
     "policy",
+    "quota",
     "upload",
     "uploads",
     "versioning",
@@ -83,6 +85,8 @@ def _in_bucket(bucket: bytes, rest: bytes) -> Route | None:
             return Route("access", bucket)
         case [b"copies"]:
             return Route("copies", bucket)
+        case [b"quota"]:
+            return Route("quota", bucket)
         case [b"uploads"]:
             return Route("uploads", bucket)
         case [b"uploads", upload]:

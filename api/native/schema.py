@@ -4,6 +4,8 @@ Clients depend on the fields, so fields may be added but never changed. A new fi
 also decodes the responses of older servers. The command must start quickly, so this module imports only msgspec.
 """
 
+from typing import Annotated
+
 import msgspec
 
 
@@ -108,6 +110,33 @@ class BucketMetadata(BucketEntry, kw_only=True):
     bytes: int
     converting: bool
     disks: int
+
+
+class QuotaEntry(msgspec.Struct):
+    """The quota of the `bucket` or `user` with that name, and what counts against it. A limit of None is no limit."""
+
+    kind: str
+    name: str
+    bytes: int
+    bytes_max: int | None
+    objects: int
+    objects_max: int | None
+
+
+class QuotaList(msgspec.Struct):
+    """The response to each request on quotas."""
+
+    quotas: list[QuotaEntry]
+
+
+type _Limit = Annotated[int, msgspec.Meta(gt=0, le=2**63 - 1)]
+
+
+class QuotaChange(msgspec.Struct, forbid_unknown_fields=True):
+    """The body that changes a quota. A limit of None is removed, and one that is left out stays."""
+
+    bytes_max: _Limit | msgspec.UnsetType | None = msgspec.UNSET
+    objects_max: _Limit | msgspec.UnsetType | None = msgspec.UNSET
 
 
 class BucketCopies(msgspec.Struct):

@@ -172,6 +172,10 @@ class Buckets:
         """Remove a row that may be out of date from the cache."""
         self._cache.pop(name, None)
 
+    def forget_all(self) -> None:
+        """Empty the cache."""
+        self._cache.clear()
+
 
 class _Deletion:
     """Deletes a bucket and its multipart uploads in progress. As in S3, only versions and delete markers prevent that.

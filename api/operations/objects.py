@@ -21,6 +21,7 @@ from api.http.version_ids import version_id, which_id
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.object_reads import Reads
+from api.operations.quotas import check_room
 from api.operations.values import Changes, Deleted, Description, NewObject, Source, Written, done_version, shown_version
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
@@ -74,10 +75,11 @@ class Objects(Reads):
     ) -> Written:
         """Store a body as the current version of the key.
 
-        Raises Refused (NoSuchBucket, PreconditionFailed, BadDigest, IncompleteBody, EntityTooLarge) or Unavailable;
-        after these errors nothing is visible. May also raise OutcomeUnknown.
+        Raises Refused (NoSuchBucket, PreconditionFailed, QuotaExceeded, BadDigest, IncompleteBody, EntityTooLarge) or
+        Unavailable; after these errors nothing is visible. May also raise OutcomeUnknown.
         """
         row = await self._admit(bucket, key, condition, call)
+        await check_room(self._meta, row, key, size, call)
         async with self._writer.store(
             aiter(body), bucket=row, size=size, expected=expected, trace_id=call.trace_id
         ) as stored:

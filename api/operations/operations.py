@@ -9,6 +9,7 @@ from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.listings import Listing
 from api.operations.objects import Objects
+from api.operations.quotas import Quotas
 from api.operations.upload_parts import UploadParts
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
@@ -27,6 +28,7 @@ class Operations:
     upload_parts: UploadParts
     upload_reads: UploadReads
     listing: Listing
+    quotas: Quotas
 
     @classmethod
     def over(
@@ -48,5 +50,7 @@ class Operations:
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits)
         reads = UploadReads(meta)
-        parts = UploadParts(reads, objects, writer, commits, limits)
-        return cls(buckets, objects, Uploads(reads, commits, limits), parts, reads, Listing(meta, clock))
+        parts = UploadParts(meta, reads, objects, writer, commits, limits)
+        return cls(
+            buckets, objects, Uploads(reads, commits, limits), parts, reads, Listing(meta, clock), Quotas(meta, buckets)
+        )

@@ -17,10 +17,12 @@ from api.http.ranges import Span
 from api.operations.commits import Commits
 from api.operations.multipart_completion import check_number, part_algorithms
 from api.operations.object_reads import Reads
+from api.operations.quotas import check_room
 from api.operations.upload_reads import UploadReads
 from api.operations.values import PartStored, Source, shown_version
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Limits
+from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.queries.objects import ObjectFound
@@ -30,7 +32,10 @@ from metaraft.protocol.queries.uploads import UploadFound
 class UploadParts:
     """Operations that write parts."""
 
-    def __init__(self, uploads: UploadReads, objects: Reads, writer: Writer, commits: Commits, limits: Limits) -> None:
+    def __init__(
+        self, meta: Metadata, uploads: UploadReads, objects: Reads, writer: Writer, commits: Commits, limits: Limits
+    ) -> None:
+        self._meta = meta
         self._uploads = uploads
         self._objects = objects
         self._writer = writer
@@ -58,6 +63,7 @@ class UploadParts:
         check_number(number)
         found = await self._uploads.upload(bucket, key, upload_id, call)
         algorithms = part_algorithms(found.upload, expected.algorithms)
+        await check_room(self._meta, found.bucket, key, size, call, (upload_id, number))
         return await self._put(found, number, body, size, replace(expected, algorithms=algorithms), call)
 
     async def _put(

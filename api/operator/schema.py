@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from api.access.rights import Grant, Right
+from api.native.schema import QuotaEntry
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 
@@ -283,6 +284,7 @@ class DetailedUserEntry(UserEntry):
     rights: tuple[str, ...] | None = None
     keys: tuple[KeyDetails, ...] = ()
     grants: tuple[Grant, ...] = ()
+    quota: QuotaEntry | None = None
 
 
 class UserPage[T: UserEntry](msgspec.Struct):

@@ -26,7 +26,9 @@ from api.access.rights import Grant, Rights, rights_of
 from api.http.messages import parse_query
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.native.bodies import read_whole
+from api.native.descriptions import quota_entry
 from api.native.headers import idempotency_key, page_limit
+from api.operations.quotas import all_quotas
 from api.operations.users import NewKey, NewUser, Users
 from api.operator.adapter import NO_STORE, request
 from api.operator.schema import (
@@ -53,12 +55,12 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
 
     @blueprint.get("/users")
     async def list_users() -> ResponseReturnValue:
-        call = _begin("iam:ListUsers", "limit", "after", "details")
+        call = begin("iam:ListUsers", "limit", "after", "details")
         return jsonify(await _page(users, meta, parse_query(request.query_string), call)), NO_STORE
 
     @blueprint.post("/users")
     async def add_user() -> ResponseReturnValue:
-        call, body = _begin("iam:CreateUser"), await _body(UserBody, limits)
+        call, body = begin("iam:CreateUser"), await read_body(UserBody, limits)
         call.notes.resource = f"/users/{body.name}"
         rights = _rights(body)
         new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights)
@@ -68,18 +70,18 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
 
     @blueprint.put("/users/<name:name>")
     async def change_user(name: str) -> ResponseReturnValue:
-        call, body = _begin("iam:PutUserPolicy"), await _body(UserChange, limits)
+        call, body = begin("iam:PutUserPolicy"), await read_body(UserChange, limits)
         others = await users.set_rights(name, rights_of(*_grants(body)), call)
         return "", 204, {"x-warning": f"{name} keeps the rights of {', '.join(others)}"} if others else {}
 
     @blueprint.delete("/users/<name:name>")
     async def remove_user(name: str) -> ResponseReturnValue:
-        await users.remove(name, _begin("iam:DeleteUser"))
+        await users.remove(name, begin("iam:DeleteUser"))
         return "", 204
 
     @blueprint.post("/users/<name:name>/keys")
     async def add_key(name: str) -> ResponseReturnValue:
-        call, body = _begin("iam:CreateAccessKey"), await _body(KeyBody, limits)
+        call, body = begin("iam:CreateAccessKey"), await read_body(KeyBody, limits)
         rights = _rights(body)
         new = _new_key(body, rights)
         key = await users.add_key(name, new, call)
@@ -89,20 +91,20 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
 
     @blueprint.put("/keys/<name:access_key>")
     async def change_key(access_key: str) -> ResponseReturnValue:
-        call, change = _begin("iam:UpdateAccessKey"), await _body(KeyChange, limits)
+        call, change = begin("iam:UpdateAccessKey"), await read_body(KeyChange, limits)
         expires_ms = None if change.expires is msgspec.UNSET else _expires_ms(change.expires)
         await users.change_key(access_key, call, active=change.active, expires_ms=expires_ms)
         return "", 204
 
     @blueprint.delete("/keys/<name:access_key>")
     async def remove_key(access_key: str) -> ResponseReturnValue:
-        await users.remove_key(access_key, _begin("iam:DeleteAccessKey"))
+        await users.remove_key(access_key, begin("iam:DeleteAccessKey"))
         return "", 204
 
     return blueprint
 
 
-def _begin(action: str, *parameters: str) -> Call:
+def begin(action: str, *parameters: str) -> Call:
     """Note the request's action for the audit log, refuse query parameters other than these, and return its call."""
     request.message.notes.action = action
     call = request.call(idempotency_key(request.message.headers))
@@ -110,7 +112,7 @@ def _begin(action: str, *parameters: str) -> Call:
     return call
 
 
-async def _body[T: msgspec.Struct](shape: type[T], limits: Limits) -> T:
+async def read_body[T: msgspec.Struct](shape: type[T], limits: Limits) -> T:
     """The request's body. Raises Refused (EntityTooLarge, MalformedJSON)."""
     raw = await read_whole(request.message, limits.json_body_bytes_max)
     try:
@@ -126,6 +128,8 @@ async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call:
     found = await users.list(query.get("after", ""), page_limit(query, LIST_LIMIT_MAX), call)
     detailed, more, keys = query.get("details") == "true", found.more, 0
     entries: list[UserEntry] = []
+    limits = await all_quotas(meta, call.deadline) if detailed else []
+    quotas = {quota.name: quota_entry(quota) for quota in limits if quota.kind == "user"}
     for user, access_keys in found.users:
         created = iso_time(user.created_ms)
         facts = (user.name, user.canonical_id, user.display_name, user.email, created, access_keys, user_arn(user))
@@ -136,7 +140,8 @@ async def _page(users: Users, meta: AccessMetadata, query: dict[str, str], call:
         if entries and keys > KEYS_MAX:
             more = True
             break
-        entries.append(DetailedUserEntry(*facts, *await read_details(meta, user, access_keys, call)))
+        details = await read_details(meta, user, access_keys, call)
+        entries.append(DetailedUserEntry(*facts, *details, quotas.get(user.name)))
     return UserPage(entries, entries[-1].name if more and entries else None)
 
 

@@ -30,6 +30,7 @@ KEYS = 5
 COLLECTED_S_MAX = 300.0
 """How long garbage collection may take at the end: several times the horizon of the site."""
 
+_QUOTA = b'{"bytes_max": 1000000000000000}'
 _BUCKET = "shared"
 _PAUSE_S = 0.05
 _MIX = {"put": 0.35, "copy": 0.1, "delete": 0.35, "get": 0.2}
@@ -67,6 +68,8 @@ class SharedContents:
     async def run(self, interval_s: float) -> None:
         """Create the bucket, and run all clients until cancelled; each begins one request in `interval_s` at most."""
         await _repeat(self._succeeds, self._owners[0].connection, "PUT", bucket_path(_BUCKET))
+        # This quota is never reached. The final check verifies its count.
+        await _repeat(self._succeeds, self._owners[0].connection, "PUT", f"{bucket_path(_BUCKET)}/quota", _QUOTA)
         async with trio.open_nursery() as nursery:
             for owner in self._owners:
                 for _ in range(KEYS):
@@ -154,10 +157,10 @@ class SharedContents:
         except ConnectionFailed:
             return None
 
-    async def _succeeds(self, connection: Connection, method: str, path: str) -> bool:
+    async def _succeeds(self, connection: Connection, method: str, path: str, body: bytes = b"") -> bool:
         """Whether a request succeeds, or was not necessary."""
         try:
-            return (await connection.request(method, path)).status in (200, 201, 204, 404, 409)
+            return (await connection.request(method, path, body=body)).status in (200, 201, 204, 404, 409)
         except ConnectionFailed:
             return False
 

@@ -218,8 +218,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     """The revision at which its lifecycle rules were set, or 0 if it has none."""
     lock: BucketLock | None = None
     """None if object lock is not enabled."""
+    limited: bool = False
+    """Whether a quota may apply to it: its own, or its owner's."""
 
-    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3}
+    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3, "limited": 3}
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):

@@ -14,8 +14,9 @@ from metaraft.protocol.iam import queries as access
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.results import Failed, refused
-from metaraft.query import chunks, entities, identities, lifecycle, list_uploads, objects, users
+from metaraft.query import chunks, entities, identities, lifecycle, list_uploads, objects, quotas, users
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
@@ -233,6 +234,9 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.users.ListUsers: users.list_users,
     queries.chunks.GetSpace: _get_space,
     queries.buckets.GetBucketAccess: _in_bucket(identities.get_bucket_access),
+    GetQuotas: _in_bucket(quotas.get_quotas),
+    CheckRoom: _in_bucket(quotas.check_room),
+    ListQuotas: quotas.list_quotas,
     access.GetIdentity: identities.get_identity,
     access.GetRoleIdentity: identities.get_role_identity,
     access.GetEntity: entities.get_entity,

@@ -79,7 +79,7 @@ def get_object(rows: Reader, _space: int, query: GetObject, _rows_max: int) -> S
     if invalid_key(query.key, key) is None:
         newest = found = newest_version(rows, bucket, key)
         if query.which is not None and newest is not None:
-            found = _named(rows, bucket, key, query.which, newest)
+            found = named_version(rows, bucket, key, query.which, newest)
     if found is None:
         if query.which is not None:
             return refused("NoSuchVersion", f"there is no such version of {query.key!r} in {query.bucket!r}")
@@ -111,7 +111,7 @@ def newest_version(rows: Reader, bucket: Bucket, key: bytes) -> _Row | None:
     return rows.first(versions, versions_stop(versions))
 
 
-def _named(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest: _Row) -> _Row | None:
+def named_version(rows: Reader, bucket: Bucket, key: bytes, which: Which, newest: _Row) -> _Row | None:
     """The row of the version that `which` names. Returns the `newest` object itself if that is the named version. A
     null version cannot be named by its revision."""
     revision = which.revision

@@ -31,6 +31,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | REPAIR | space | `RepairProgress`, as last reported by a steward |
 | BUCKET_USAGE | space, bucket id | `Usage` |
 | OWNER_USAGE | space, owner | `Usage` |
+| QUOTA | space, `b` and bucket name, or `u` and account | `Quota` |
 | VERSION | space, bucket id, key, `0x00`, ~revision | `Version`; the newest of a key comes first |
 | NULL | space, bucket id, key, `0x00` | revision of the key's null version, if that is not the newest version |
 | UPLOAD | space, bucket id, key, `0x00`, upload id | `Upload` |
@@ -112,6 +113,7 @@ class Kind(enum.IntEnum):
     POLICY_USE = 0x19
     INLINE_POLICY = 0x1A
     POLICY_DOCUMENT = 0x1B
+    QUOTA = 0x1D
     PROFILE = 0x1F
     VERSION = 0x20
     TRASH = 0x21

@@ -18,6 +18,7 @@ import msgspec
 
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Scheme, Usage, Version
 from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_part_chunks, decode_part_head
+from metaraft.rows.quotas import wrong_quotas
 from metaraft.rows.schema import (
     SCHEME_BYTES,
     VERSION_HEAD_BYTES,
@@ -68,12 +69,13 @@ class UsageCount(msgspec.Struct, frozen=True):
 
 class WrongCounters(msgspec.Struct):
     """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
-    first of these chunks. `access` describes wrong rows of access control."""
+    first of these chunks. `access` describes wrong rows of access control, and `quotas` wrong quotas."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
     usage: list[UsageCount] = []
     access: list[str] = []
+    quotas: list[str] = []
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
@@ -88,6 +90,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
         chunks += 1
     wrong = sorted(group for group, total in sums.items() if total)
     found = WrongCounters(0, [], list(usage.differences(rows, space)), list(wrong_access_rows(rows)))
+    found.quotas += wrong_quotas(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):
             found.wrong_chunks += 1

@@ -10,6 +10,7 @@ from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import REVISION_MAX, Conversion, Kind, bucket_key, conversion_key, setting_key, successor
 from metaraft.state.counters import Counters
 from metaraft.state.lifecycle import drop_lifecycle
@@ -73,6 +74,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
         versioning="off" if command.lock is None else "enabled",
         region=command.region,
         lock=command.lock,
+        limited=counters.rows.get(account_quota_key(space, command.owner)) is not None,
     )
     counters.add_bucket(bucket)
     for name, value in command.settings.items():

@@ -12,6 +12,7 @@ from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import Zones
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import access_changes, bucket_row, decode_bucket, disks_of
+from metaraft.rows.quotas import bucket_quota_key, quotas_of
 from metaraft.rows.schema import (
     ACCESS_CHANGES_KEY,
     DISK_ID_BYTES,
@@ -129,7 +130,9 @@ class Counters:
         self._buckets.pop(bucket.name, None)
 
     def drop_bucket(self, bucket: Bucket) -> None:
-        """Delete a bucket and its name."""
+        """Delete a bucket, its name and its quota."""
+        if self.rows.get(bucket_quota_key(bucket)) is not None:
+            self.rows.delete(bucket_quota_key(bucket))
         self.rows.delete(name_key(bucket.name))
         self.rows.delete(bucket_key(bucket.space, bucket.bucket_id))
         self.state.buckets -= 1
@@ -153,6 +156,13 @@ class Counters:
         counted = self._usage.setdefault((bucket.space, bucket.bucket_id, owner), [0, 0])
         counted[0] += size
         counted[1] += objects
+        self.charge(bucket, size, objects)
+
+    def charge(self, bucket: Bucket, size: int, objects: int = 0) -> None:
+        """Add bytes and objects, which may be negative, to the counts of a bucket's quotas."""
+        for key, quota in quotas_of(self.rows, bucket):
+            used = Usage(quota.used.bytes + size, quota.used.objects + objects)
+            self.rows.put(key, encode_row(msgspec.structs.replace(quota, used=used)))
 
     def flush(self) -> None:
         """Write the counters that changed since the last flush."""

@@ -33,6 +33,7 @@ from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
+from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
@@ -51,7 +52,7 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
-from metaraft.state import buckets, chunks, conversion, disks, lease, lifecycle, objects, parts, trash, uploads
+from metaraft.state import buckets, chunks, conversion, disks, lease, lifecycle, objects, parts, quotas, trash, uploads
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
@@ -126,6 +127,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.SetVersioning: _in_bucket(buckets.set_versioning),
     commands.buckets.SetScheme: _in_bucket(buckets.set_scheme),
     commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
+    SetQuota: quotas.set_quota,
     commands.objects.PutObject: objects.put_object,
     commands.objects.CopyObject: objects.copy_object,
     commands.objects.DeleteObject: _in_bucket(objects.delete_object),

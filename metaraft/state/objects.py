@@ -44,6 +44,7 @@ from metaraft.state.versions import (
     makes_null,
     named_version,
     newest_version,
+    no_room,
     object_done,
     place_of,
     present,
@@ -61,7 +62,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     if reason is not None:
         return refused("BadBody", reason)
     newest = newest_version(counters, place)
-    failed = unmet(command.condition, present(newest), command.key)
+    failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, command.size)
     if failed is not None:
         return failed
     changes: list[ChunkChange] | Failed = []
@@ -134,7 +135,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
     if failed is not None:
         return failed
     newest = newest_version(counters, place)
-    failed = unmet(command.condition, present(newest), command.key)
+    failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, source.size)
     failed = failed or check_shared(counters, place.bucket, _parts_of(counters, space, source.body))
     if failed is not None:
         return failed

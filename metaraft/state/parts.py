@@ -33,6 +33,7 @@ from metaraft.protocol.model import (
 from metaraft.protocol.results import Failed, PartDone, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_head, find_part
+from metaraft.rows.quotas import over_quota
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
@@ -203,12 +204,16 @@ def _clipped(chunks: tuple[ChunkRef, ...], start: int, stop: int) -> Iterator[Ch
 
 def _store(
     counters: Counters, into: OpenUpload, number: int, etag: str, part: Part, changes: list[ChunkChange]
-) -> PartDone:
-    """Write the rows of a part, over those of the part that it replaces."""
+) -> PartDone | Failed:
+    """Write the rows of a part, over those of the part that it replaces. Refused: QuotaExceeded."""
     rows, space, upload = counters.rows, into.bucket.space, into.upload
+    replaced = find_part(rows, space, upload.upload_id, number)
+    more = part.size - (0 if replaced is None else replaced.size)
+    if failed := over_quota(rows, into.bucket, more, 0):
+        return failed
+    counters.charge(into.bucket, more)
     revision = counters.revise(space)
     write_references(counters, space, changes)
-    replaced = find_part(counters.rows, space, upload.upload_id, number)
     if replaced is not None:
         add_trash(counters, space, revision, Trash(into.bucket.bucket_id, upload.key, 0, (replaced,)))
     head = PartHead(

@@ -5,7 +5,7 @@ Rules:
 * A command checks everything before it writes the first row.
 * An upload id consists of the revision that created the upload and a nonce. So ids are unique, and sort by creation.
 * Completing leaves the parts in their rows and adds a version that names them: O(parts), without reading their
-  references. Aborting is O(1). Unused parts go to a trash row.
+  references. Aborting is O(1), and O(parts) under a quota. Unused parts go to a trash row.
 * Completing is idempotent while the version exists, because a client that lost the response repeats the request. The
   ASSEMBLY row has the values that are needed to return the first result again.
 """
@@ -29,6 +29,7 @@ from metaraft.state.versions import (
     destination,
     makes_null,
     newest_version,
+    no_room,
     place_of,
     present,
     version_added,
@@ -85,7 +86,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     place = place_of(bucket, command.key)
     assert isinstance(place, Place), "create_upload checked the key"
     newest = newest_version(counters, place)
-    failed = unmet(command.condition, present(newest), command.key)
+    failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, 0)
     if failed is not None:
         return failed
     version = Version(
@@ -106,6 +107,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     )
     assembly = Assembly(1, version.revision, present(newest) is not None, bucket.versioning)
     counters.rows.delete(found.row_key)
+    _release_parts(counters, found)
     counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
     unlisted = tuple(sorted(heads.keys() - command.parts))
     rows = (PartRows(upload.upload_id, unlisted),) if unlisted else ()
@@ -143,8 +145,16 @@ def end_upload(counters: Counters, found: OpenUpload) -> int:
     bucket, upload = found.bucket, found.upload
     revision = counters.revise(bucket.space)
     counters.rows.delete(found.row_key)
+    _release_parts(counters, found)
     heads = parts_key(bucket.space, upload.upload_id)
     if counters.rows.first(heads, successor(heads)) is not None:
         trash = Trash(bucket.bucket_id, upload.key, 0, (), (PartRows(upload.upload_id),))
         add_trash(counters, bucket.space, revision, trash)
     return revision
+
+
+def _release_parts(counters: Counters, found: OpenUpload) -> None:
+    """Stop counting the parts of an upload that ends against the quotas of its bucket."""
+    if found.bucket.limited:
+        heads = part_heads(counters, found.bucket.space, found.upload.upload_id)
+        counters.charge(found.bucket, -sum(head.size for head in heads.values()))

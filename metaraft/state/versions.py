@@ -25,6 +25,7 @@ from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.quotas import over_quota
 from metaraft.rows.schema import (
     REVISION_MAX,
     Conversion,
@@ -179,6 +180,15 @@ def present(found: Found | None) -> Present | None:
 def makes_null(bucket: Bucket) -> bool:
     """Whether a new version in this bucket is a null version."""
     return bucket.versioning != "enabled"
+
+
+def no_room(counters: Counters, place: Place, newest: Found | None, size: int) -> Failed | None:
+    """The refusal QuotaExceeded if a new version does not fit, or None. `size` is what its content adds."""
+    if not place.bucket.limited:
+        return None
+    replaced = present(_null_version(counters, place, newest)) if makes_null(place.bucket) else None
+    change = (size, 1) if replaced is None else (size - replaced.size, 0)
+    return over_quota(counters.rows, place.bucket, *change)
 
 
 def add_version(

@@ -192,13 +192,14 @@ def test_a_key_that_may_only_list_and_read_is_enough(move, monkeypatch):
 
 
 @pytest.mark.parametrize("rights", ["download", "public"])
-def test_minios_quota_is_named_and_its_public_bucket_is_shown_as_public(move, monkeypatch, rights):
+def test_minios_quota_is_copied_and_its_public_bucket_is_shown_as_public(move, monkeypatch, rights):
     if move.other.name != "minio":
         pytest.skip("these are MinIO's settings")
     mc(move.other, "quota", "set", f"old/{move.bucket}", "--size", "1GiB")
     mc(move.other, "anonymous", "set", rights, f"old/{move.bucket}")
-    assert move.run()["not_copied"] == [f"{move.bucket}: the quota: 1.0 GiB"]
+    assert move.run()["not_copied"] == []
     shown = CliRunner().invoke(show_bucket, [move.bucket, "--endpoint", move.here._access.endpoint]).output
+    assert " of 1.0 GiB (0 %)\n" in shown
     assert "  access public-read\n" in shown
     assert ("also public" in shown) == (rights == "public")
 

@@ -294,6 +294,10 @@ CAUSES = {
     "TrilithMemberDown": {'trilith_member_up{member="meta-1"}': "0"},
     "TrilithMemberUnhealthy": {'trilith_member_healthy{member="meta-1"}': "0"},
     "TrilithLeaderChanges": {"trilith_leader_term": "3+1x{minutes}"},
+    "TrilithQuotaNearlyFull": {
+        'trilith_quota_used_bytes{kind="bucket",name="b"}': "95",
+        'trilith_quota_bytes{kind="bucket",name="b"}': "100",
+    },
     "TrilithClocksDiffer": {'trilith_member_clock_skew_seconds{member="meta-1"}': "5"},
     "TrilithClockUnconfirmed": {"trilith_clock_unconfirmed_seconds": "86400"},
     "TrilithDiskDown": {'trilith_disk_state{disk="chunk-1",state="down"}': "1"},

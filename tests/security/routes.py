@@ -15,6 +15,8 @@ OPERATOR_ROUTES = [
     ("POST", "/users/ann/keys"),
     ("PUT", "/keys/ANNKEY"),
     ("DELETE", "/keys/ANNKEY"),
+    ("GET", "/users/ann/quota"),
+    ("PUT", "/users/ann/quota"),
     ("POST", "/access/check"),
     ("POST", "/access/explain"),
 ]

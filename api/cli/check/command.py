@@ -175,6 +175,7 @@ def _summary(report: Report) -> str:
         "orphans": sum(orphans.replicas for orphans in report.orphans),
         "wrong usage counters": len(report.counters.usage),
         "wrong rows of users and policies": len(report.counters.access),
+        "wrong counts of quotas": len(report.counters.quotas),
     }
     found = ", ".join(f"{count} {what}" for what, count in counts.items() if count)
     return f"{report.chunks} chunks: {found}; {report.objects_affected} objects and uploads are affected"
@@ -233,6 +234,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
             f"there are {usage.found.objects} with {usage.found.bytes}"
         )
     yield from counters.access[:_SHOWN_MAX]
+    yield from counters.quotas[:_SHOWN_MAX]
 
 
 def _some(names: list[str], count: int) -> str:

@@ -8,6 +8,7 @@
 Settings are compared by their values (`_value`), because stores write the same document in different ways.
 """
 
+import io
 import json
 from collections.abc import Callable, Iterator
 from functools import cache
@@ -29,8 +30,10 @@ from api.cli.importing.source_settings import (
     read_settings,
 )
 from api.cli.output import human_bytes
-from api.client.http import status_of
+from api.client.http import decode, status_of
+from api.client.paths import bucket_path
 from api.client.s3 import S3Client, path_of, root_of
+from api.native.schema import QuotaList
 from api.s3.protocol import xml
 from api.s3.protocol.operations import OPERATIONS
 from cluster.errors import Refused
@@ -112,7 +115,29 @@ class Settings:
         if found.acl is not None:
             block = _value(BLOCK, found.documents.get(BLOCK, b""))
             yield from self._copy_acl(bucket, found.acl, block, foreign_key)
+        if "the quota" not in found.unreadable and (why := self._copy_quota(bucket, found.quota_bytes)):
+            yield f"{bucket}: the quota of {human_bytes(found.quota_bytes)}: {why}"
         yield from _left_out(bucket, found)
+
+    def _copy_quota(self, bucket: str, bytes_max: int) -> str:
+        """Set the limit of bytes, or remove one that an import has set (0). Returns why that was not done."""
+        wanted, path = str(bytes_max or ""), f"{bucket_path(bucket)}/quota"
+        if not wanted and self._record.setting(bucket, "quota") is None:
+            return ""
+        try:
+            with self._target.rest() as client:
+                quotas = decode(client.call("GET", path), QuotaList).quotas
+                present = "".join(str(quota.bytes_max or "") for quota in quotas if quota.kind == "bucket")
+                if self._is_current(bucket, "quota", wanted, present):
+                    return ""
+                if not self._is_replaceable(bucket, "quota", present):
+                    return _KEPT
+                body = json.dumps({"bytes_max": bytes_max or None}).encode()
+                client.call("PUT", path, body=lambda: io.BytesIO(body), size=len(body)).body()
+        except Refused as error:
+            return error.message
+        self._record.set_setting(bucket, "quota", CopiedSetting(wanted, wanted))
+        return ""
 
     def _document(self, bucket: str, name: str) -> bytes:
         """A setting in this cluster, empty if there is none. Raises Refused if it may not be read."""
@@ -243,8 +268,6 @@ class Settings:
 
 def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:
     """What is never copied. The ids of single users belong to the other store."""
-    if found.quota_bytes:
-        yield f"{bucket}: the quota: {human_bytes(found.quota_bytes)}"
     grants = () if found.acl is None else found.acl.grants
     if to_users := [f"{permission} for {who}" for who, permission in grants if not who.startswith(GROUPS)]:
         yield f"{bucket}: grants to single users in its access control list: {', '.join(to_users)}"

@@ -64,6 +64,15 @@ groups:
         annotations:
           summary: Retention and expiry are {{ $value }} seconds late. Check the date with `trilith clock`, and confirm it.
           runbook_url: docs/operating.md#the-clock
+      - alert: TrilithQuotaNearlyFull
+        expr: >-
+          max without (instance) (trilith_quota_used_bytes / trilith_quota_bytes) >= 0.9
+          or max without (instance) (trilith_quota_used_objects / trilith_quota_objects) >= 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The quota of {{ $labels.kind }} {{ $labels.name }} is nearly full. Raise it, or delete objects.
+          runbook_url: docs/quotas.md#when-a-quota-is-reached
       - alert: TrilithDiskDown
         expr: max without (instance) (trilith_disk_state{state=~"down|failed|read_only|new_disk"}) == 1
         for: 5m

@@ -8,13 +8,14 @@ import msgspec
 
 from api.cli.options import BUCKET, client_of, reaches_cluster
 from api.cli.output import command, human_bytes, print_json
+from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
 from api.client import objects as store
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.schema import ObjectEntry, VersionEntry
+from api.native.schema import ObjectEntry, QuotaEntry, VersionEntry
 from cluster.errors import Refused
 
 _STATES = {"enable": "enabled", "suspend": "suspended"}
@@ -22,7 +23,7 @@ _MODES = ("private", "public-read", "authenticated-read")
 _COPIES = click.IntRange(min=1)
 
 
-def _put(client: Client, path: str, **fields: str | int) -> Response:
+def _put(client: Client, path: str, **fields: str | int | None) -> Response:
     """PUT a JSON object."""
     data = msgspec.json.encode(fields)
     headers = {"Content-Type": "application/json"}
@@ -154,9 +155,14 @@ def bucket() -> None:
 @reaches_cluster
 @command
 def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Show the usage, the number of copies and the access mode of bucket NAME."""
+    """Show the usage, the quota, the number of copies and the access mode of bucket NAME."""
     with client_of(directory, endpoint) as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
+        try:
+            found |= decode(client.call("GET", f"{bucket_path(name)}/quota"), dict[str, Any])
+        except Refused as error:
+            if error.code != "NoSuchPath":  # an older release has no quotas
+                raise
         try:
             found |= decode(client.call("GET", f"{bucket_path(name)}/access"), dict[str, Any])
         except Refused as error:
@@ -166,6 +172,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
         print_json(found)
         return
     click.echo(f"{shown(name)}  {found['objects']} objects  {human_bytes(found['bytes'])}")
+    _print_quotas(found)
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
     if "access" in found:
@@ -176,20 +183,31 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
+@takes_quota
 @reaches_cluster
 @command
 def set_bucket(
-    name: str, copies: int | None, access: str | None, directory: str | None, endpoint: str | None, as_json: bool
+    name: str,
+    copies: int | None,
+    access: str | None,
+    quota: int | None,
+    quota_objects: int | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
 ) -> None:
-    """Change the number of copies of bucket NAME, or who may read it, while it is in use.
+    """Change the number of copies of bucket NAME, its quota, or who may read it, while it is in use.
 
     public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
     stay; the output names those that keep the bucket public.
     """
-    if copies is None and access is None:
-        raise click.UsageError("nothing to change; give --copies or --access")
+    limits = quota_body(quota, quota_objects)
+    if copies is None and access is None and not limits:
+        raise click.UsageError("nothing to change; give --copies, --access, --quota or --quota-objects")
     found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
+        if limits:
+            found |= decode(_put(client, f"{bucket_path(name)}/quota", **limits), dict[str, Any])
         if access is not None:
             found |= decode(_put(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
         if copies is not None:
@@ -198,10 +216,18 @@ def set_bucket(
         print_json({"bucket": name, **found})
         return
     click.echo(shown(name))
+    if limits and not found["quotas"]:
+        click.echo("  no quota")
+    _print_quotas(found)
     if access is not None:
         _print_access(found)
     if copies is not None:
         _print_copies(found)
+
+
+def _print_quotas(found: dict[str, Any]) -> None:
+    for quota in msgspec.convert(found.get("quotas", []), list[QuotaEntry]):
+        click.echo(f"  {describe_quota(quota)}")
 
 
 def _print_access(found: dict[str, Any]) -> None:

@@ -9,6 +9,7 @@ import click
 
 from api.cli.options import TEXT, Aliases, operator_client, reaches_operator
 from api.cli.output import command, print_json, say
+from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.users.keys import (
     key,
     key_body,
@@ -21,6 +22,7 @@ from api.cli.users.keys import (
 )
 from api.client.http import Client, decode
 from api.client.progress import shown
+from api.native.schema import QuotaList
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 
 
@@ -66,30 +68,43 @@ def add(
 @user.command("set")
 @click.argument("name", type=TEXT)
 @takes_rights
+@takes_quota
 @reaches_operator
 @command
 def change(
     name: str,
     buckets: tuple[str, ...],
     rights: tuple[list[str], ...],
+    quota: int | None,
+    quota_objects: int | None,
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Replace the rights of user NAME, who was added with --bucket and --rights.
+    """Change the rights or the quota of user NAME.
 
-    Policies and groups that were given to the user through IAM stay in force, and a warning names them.
+    --bucket and --rights replace the rights of a user that was added with them. Policies and groups that it got through
+    IAM stay in force, and a warning names them. A quota is for all buckets of a user with an account of its own.
     """
-    body = rights_body(buckets, rights)
-    if not body:
-        raise click.UsageError("nothing to change; give --bucket and --rights")
+    body, limits = rights_body(buckets, rights), quota_body(quota, quota_objects)
+    if bool(body) == bool(limits):
+        raise click.UsageError("give --bucket and --rights, or else --quota or --quota-objects")
+    path = f"/users/{quote(name, safe='')}"
     with operator_client(directory, endpoint) as client:
-        response = send(client, "PUT", f"/users/{quote(name, safe='')}", body)
-        response.body()
-    if warning := response.headers.get("x-warning"):
-        body["warning"] = warning
-        say(f"warning: {shown(warning)}")
-    print_json({"name": name, **body}) if as_json else click.echo(f"changed {shown(name)}")
+        if limits:
+            body["quotas"] = decode(send(client, "PUT", f"{path}/quota", limits), QuotaList).quotas
+        else:
+            response = send(client, "PUT", path, body)
+            response.body()
+            if warning := response.headers.get("x-warning"):
+                body["warning"] = warning
+                say(f"warning: {shown(warning)}")
+    if as_json:
+        print_json({"name": name, **body})
+        return
+    click.echo(f"changed {shown(name)}")
+    for each in body.get("quotas", ()):
+        click.echo(f"  {describe_quota(each)}")
 
 
 @user.command()
@@ -106,6 +121,8 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
             shown_name = "" if each.display_name == each.name else f" ({each.display_name})"
             rights = "; ".join(each.rights or ()) or "no rights"
             click.echo(shown(f"{each.name}{shown_name}  {rights if each.keys else 'no key'}  {each.arn}".rstrip()))
+            if each.quota is not None:
+                click.echo(f"  {describe_quota(each.quota)}")
             for access_key in each.keys:
                 click.echo(shown(f"  {'  '.join(_facts(access_key))}"))
 

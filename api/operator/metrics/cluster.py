@@ -11,6 +11,7 @@ from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 from metaraft.protocol.messages import Role
 from metaraft.protocol.queries.buckets import UsageFound
+from metaraft.protocol.quotas import Quota
 
 
 def _leader_term(facts: StatusFacts) -> int | None:
@@ -129,6 +130,18 @@ _BUCKET_USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_bucket_objects", "Objects of a bucket named in [metrics].", lambda found: found.usage.objects),
     ("trilith_bucket_object_bytes", "Bytes of these objects.", lambda found: found.usage.bytes),
 )
+
+_QUOTAS: tuple[Row[Quota], ...] = (
+    ("trilith_quota_bytes", "Most bytes of a bucket, or of a user's buckets.", lambda one: one.limit.bytes or None),
+    ("trilith_quota_objects", "Most objects, with all versions.", lambda one: one.limit.objects or None),
+    ("trilith_quota_used_bytes", "Bytes that count against a quota.", lambda one: one.used.bytes),
+    ("trilith_quota_used_objects", "Objects that count against a quota.", lambda one: one.used.objects),
+)
+
+
+def of_quotas(quotas: list[Quota]) -> Iterator[Metric]:
+    """The limits and the usage of each quota."""
+    return gauges(("kind", "name"), _QUOTAS, [((quota.kind, quota.name), quota) for quota in quotas])
 
 
 def of_cluster(facts: StatusFacts) -> Iterator[Metric]:

@@ -17,6 +17,7 @@ from quart import Blueprint, ResponseReturnValue
 
 from api.access.bearer import pair
 from api.http.messages import Request
+from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
 from api.operator.metrics.siblings import Siblings
@@ -29,6 +30,7 @@ from cluster.identity import read_token
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.buckets import GetUsage, UsageFound
+from metaraft.protocol.quotas import Quota
 
 _log = get_logger("metrics")
 
@@ -95,6 +97,11 @@ class Metrics:
         """The metrics in the format that the request accepts, and the content type of that format."""
         processes: dict[str, ProcessMetrics | None] = {}
         usage: dict[str, UsageFound] = {}
+        quotas: list[Quota] = []
+
+        async def ask_quotas() -> None:
+            with contextlib.suppress(TrilithError):  # no leader
+                quotas.extend(await all_quotas(self._meta, message.deadline))
 
         async def ask_siblings() -> None:
             processes.update(await self._siblings.all())
@@ -106,14 +113,20 @@ class Metrics:
 
         async with trio.open_nursery() as nursery:
             nursery.start_soon(ask_siblings)
+            nursery.start_soon(ask_quotas)
             for bucket in ("", *self._config.metrics.buckets):
                 nursery.start_soon(ask_usage, bucket)
             facts = await self._status.read()
         accept = message.headers.get("accept", "")
-        return await trio.to_thread.run_sync(self._rendered, accept, processes, facts, usage)
+        return await trio.to_thread.run_sync(self._rendered, accept, processes, facts, usage, quotas)
 
     def _rendered(
-        self, accept: str, processes: dict[str, ProcessMetrics | None], facts: StatusFacts, usage: dict[str, UsageFound]
+        self,
+        accept: str,
+        processes: dict[str, ProcessMetrics | None],
+        facts: StatusFacts,
+        usage: dict[str, UsageFound],
+        quotas: list[Quota],
     ) -> tuple[bytes, str]:
         # Imported at the first scrape, because the import takes a third as long as the start of this process.
         from prometheus_client.core import Metric
@@ -128,6 +141,7 @@ class Metrics:
                 yield from families.of_host(host.processes(self._config, self._name), host.certificates(self._config))
                 yield from cluster.of_cluster(facts)
                 yield from cluster.of_usage(usage)
+                yield from cluster.of_quotas(quotas)
 
         encode, content_type = choose_encoder(accept)
         return encode(Found()), content_type

@@ -12,6 +12,7 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.data.layout import Layout, Site, capacity_of, host_of, name_order
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, is_absent
+from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
@@ -30,6 +31,9 @@ from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
 
 _SERVING = ("ok", "starting", "full", "read_only")
 """The states of a disk whose replicas count."""
+
+NEARLY_FULL = 0.9
+QUOTAS_NAMED = 5
 
 
 def status_blueprint(status: "Status") -> Blueprint:
@@ -75,9 +79,22 @@ class Status:
             if space.clock is not None and space.clock.unconfirmed_ms:
                 facts.clock_unconfirmed_s = space.clock.unconfirmed_ms // 1000
                 facts.notes.append(space.clock.advice)
+            facts.notes += await self._full_quotas()
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
+
+    async def _full_quotas(self) -> list[str]:
+        """A note for each of the fullest quotas, from the share NEARLY_FULL on."""
+        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
+        try:
+            full = [quota for quota in await all_quotas(self._meta, deadline) if quota.share >= NEARLY_FULL]
+        except TrilithError:
+            return []
+        full.sort(key=lambda quota: -quota.share)
+        notes = [f"the quota of {one.kind} {one.name} is {int(100 * one.share)} % full" for one in full[:QUOTAS_NAMED]]
+        more = len(full) - len(notes)
+        return [*notes, f"{more} more quotas are nearly full"] if more else notes
 
     def _node_states(self, space: SpaceInfo | None) -> list[NodeState]:
         """The daemons by name. A disk in use whose daemon this process does not know counts as down."""

@@ -25,6 +25,7 @@ from metaraft.protocol.model import Chunk, ChunkRef, DeleteMarker, Part, Parts, 
 from metaraft.protocol.model import Disk as DiskRow
 from metaraft.rows.lookups import decode_chunk, decode_part_chunks, decode_part_head, disks_of
 from metaraft.rows.memory import MemoryRows
+from metaraft.rows.quotas import wrong_quotas
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     SCHEME_BYTES,
@@ -171,6 +172,8 @@ class InvariantChecker:
                 counted = _decode_usage(value)
                 if (counted.bytes, counted.objects) != (usage[key[1:]], objects[key[1:]]):
                     self._world.fail("usage", f"{counted}, but there are {objects[key[1:]]} objects")
+        for fault in wrong_quotas(rows, 1):
+            self._world.fail("usage", fault)
 
     def unsettled(self, rows: MemoryRows) -> str | None:
         """What is not yet as it should be, or None."""

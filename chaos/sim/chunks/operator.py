@@ -20,6 +20,7 @@ from metaraft.protocol.commands.buckets import CreateBucket, SetScheme
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.quotas import SetQuota
 
 ACTIVE_MIN = 4
 """Disks that take chunks, at least: one more than a bucket has copies."""
@@ -46,6 +47,7 @@ class Operator:
             await self._nodes.wait_registered()
             for name, copies in BUCKETS.items():
                 await self._commit(CreateBucket(name, "root", Replicated(copies)))
+                await self._commit(SetQuota("bucket", name, 1 << 60))  # never reached; the checker verifies its count
             task_status.started()
 
     async def change_nodes(self) -> None:

@@ -21,6 +21,7 @@ from metaraft.protocol.commands.objects import ObjectCommand
 from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.uploads import UploadCommand
 from metaraft.protocol.iam.commands import AccessCommand
+from metaraft.protocol.quotas import SetQuota
 
 type AnyCommand = (
     BucketCommand
@@ -32,4 +33,5 @@ type AnyCommand = (
     | AccessCommand
     | LifecycleCommand
     | LockCommand
+    | SetQuota
 )

@@ -13,11 +13,22 @@ from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
+from metaraft.protocol.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.results import Failed
 
-type AnyQuery = BucketQuery | ObjectQuery | UploadQuery | ChunkQuery | UserQuery | AccessQuery | LifecycleQuery
+type AnyQuery = (
+    BucketQuery | ObjectQuery | UploadQuery | ChunkQuery | UserQuery | AccessQuery | QuotaQuery | LifecycleQuery
+)
 type QueryResult = (
-    BucketResult | ObjectResult | UploadResult | ChunkResult | UserResult | AccessQueryResult | LifecycleResult | Failed
+    BucketResult
+    | ObjectResult
+    | UploadResult
+    | ChunkResult
+    | UserResult
+    | AccessQueryResult
+    | LifecycleResult
+    | QuotasFound
+    | Failed
 )
 
 

@@ -19,6 +19,7 @@ from metaraft.rows.access import (
     name_key,
 )
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import user_email_key, user_id_key, user_key
 from metaraft.state.iam.access_keys import drop_keys, insert_key, invalid_key, move_keys, taken_key
 from metaraft.state.iam.policies import release_policies
@@ -129,6 +130,8 @@ def remove_user(writer: Writer, space: int, command: RemoveUser) -> Result:
         writer.rows.delete(members_key(group_id) + user.canonical_id.encode())
     release_policies(writer, user)
     drop_user(writer, user)
+    if writer.rows.get(quota := account_quota_key(space, user.canonical_id)) is not None:
+        writer.rows.delete(quota)
     return changed(writer, space)
 
 

@@ -45,6 +45,7 @@ AcquireLease          1  light  never      all
 ReportRepair          2  light  never      all
 CountUnderReplicated  2  light  never      all
 RaiseLevel            1  light  never      all
+SetQuota              3  heavy  never      all
 ConfirmClock          3  light  never      all
 Touch                 1  light  never      all
 AddUser               1  light  always     all

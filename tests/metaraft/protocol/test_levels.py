@@ -137,6 +137,7 @@ FIELDS_OF_3 = {
     "CreateProfile": ["profile"],
     "SetProfileRole": ["profile", "role", "member"],
     "InstanceProfile": ["profile_id", "account", "name", "path", "created_ms", "role", "tags"],
+    "SetQuota": ["kind", "name", "bytes_max", "objects_max"],
     "ConfirmClock": ["wall_ms"],
     "SetLifecycle": ["bucket", "rules", "replaces"],
     "Expire": ["bucket", "lifecycle", "expiries", "step", "epoch"],

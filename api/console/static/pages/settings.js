@@ -9,6 +9,7 @@ import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
 import { go, to } from "../parts/route.js";
+import { Quota } from "./quota.js";
 
 const ACCESS = [
   ["private", "Private", "Only those with rights to this bucket"],
@@ -211,6 +212,7 @@ export function Settings({ route, session }) {
       <${Access} bucket=${bucket} round=${round} onChange=${change} />
       <${Versions} bucket=${bucket} />
       <${Copies} bucket=${bucket} />
+      <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
       <${Policy} bucket=${bucket} session=${session} round=${round} onChange=${change} />
       <${Websites} bucket=${bucket} />
       <${Section} title="Delete the bucket">

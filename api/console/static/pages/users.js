@@ -9,6 +9,7 @@ import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { go, to } from "../parts/route.js";
 import { Rows } from "../parts/rows.js";
+import { Quota } from "./quota.js";
 
 const RIGHTS = [
   ["read", "Read"],
@@ -118,6 +119,7 @@ function User({ user, onChange, onClose }) {
         <h3>May do ${user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("rights")}>Change</button>`}</h3>
         ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="soft">Nothing yet: <a href="#/policies">give it a policy</a>.</p>`}
       </section>
+      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" isRoot /></section>`}
       <section>
         <h3>Access keys <button class="link" onClick=${() => setDialog("key")}>New key</button></h3>
         <ul class="keys">${user.keys.map((entry) => html`

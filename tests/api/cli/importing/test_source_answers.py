@@ -283,7 +283,7 @@ def test_parts_under_5_mib_are_joined_and_verified_by_the_etag(here):
 
 
 @with_cluster
-def test_a_quota_and_grants_to_other_users_are_named(here):
+def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
     grants = [
         xml.group("Grant", xml.group("Grantee", xml.element("ID", who)), xml.element("Permission", "FULL_CONTROL"))
         for who in ("owner", "bob")
@@ -297,7 +297,9 @@ def test_a_quota_and_grants_to_other_users_are_named(here):
             return 200, b"<ListBucketResult><Name>odd</Name></ListBucketResult>", {}
         return (200, xml.document("AccessControlPolicy", inner), {}) if "acl" in asked.query else None
 
-    named = ["odd: the quota: 1.0 GiB", "odd: grants to single users in its access control list: FULL_CONTROL for bob"]
+    named = ["odd: grants to single users in its access control list: FULL_CONTROL for bob"]
     with odd_source({"a": stored(b"1")}, instead=instead) as source:
         assert imported(source, here, "--plan")["buckets"][0]["not_supported"] == named
         assert imported(source, here)["not_copied"] == [*named, "access control lists of objects (1 objects)"]
+    with here.rest() as rest:
+        assert b'"bytes":1,"bytes_max":1073741824' in rest.call("GET", "/buckets/odd/quota").body()

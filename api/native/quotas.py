@@ -1,0 +1,45 @@
+"""Handlers for the quota of a bucket."""
+
+from msgspec import UNSET, UnsetType
+
+from api.http.messages import Response
+from api.native import descriptions, schema
+from api.native.bodies import json_response, read_json
+from api.native.request import NativeRequest
+from api.operations.operations import Operations
+from cluster.errors import Refused
+from cluster.limits import Limits
+from metaraft.protocol.quotas import UNLIMITED, QuotaKind, SetQuota
+
+
+class QuotaHandlers:
+    """Requests on the quota of a bucket."""
+
+    def __init__(self, operations: Operations, limits: Limits) -> None:
+        self._buckets = operations.buckets
+        self._quotas = operations.quotas
+        self._limits = limits
+
+    async def get(self, request: NativeRequest) -> Response:
+        """The quota of the bucket, and that of its owner."""
+        found = await self._buckets.find(request.bucket, request.call)
+        quotas = await self._quotas.of(found.bucket, request.call)
+        return json_response(200, schema.QuotaList(list(map(descriptions.quota_entry, quotas))))
+
+    async def put(self, request: NativeRequest) -> Response:
+        """Change the limits that the body names."""
+        what = "a quota, whose bytes_max and objects_max are numbers above 0, or null"
+        body = await read_json(request.http, schema.QuotaChange, self._limits.json_body_bytes_max, what=what)
+        if body is None:
+            raise Refused("MalformedJSON", 'the body is empty; it must be like {"bytes_max": 1073741824}')
+        await self._quotas.set(quota_command("bucket", request.bucket, body), request.call)
+        return await self.get(request)
+
+
+def quota_command(kind: QuotaKind, name: str, change: schema.QuotaChange) -> SetQuota:
+    """The command for the body of a request."""
+    return SetQuota(kind, name, _limit(change.bytes_max), _limit(change.objects_max))
+
+
+def _limit(value: int | UnsetType | None) -> int | None:
+    return None if value is UNSET else value or UNLIMITED

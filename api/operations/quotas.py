@@ -1,0 +1,56 @@
+"""Quotas: set and read them, and refuse a write that certainly does not fit. Otherwise its commit decides."""
+
+from api.access.call import Call
+from api.operations.buckets import Buckets
+from api.operations.commits import commit, read
+from cluster.errors import Refused
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas, Quota, SetQuota
+
+
+class Quotas:
+    """Operations on quotas."""
+
+    def __init__(self, meta: Metadata, buckets: Buckets) -> None:
+        self._meta = meta
+        self._buckets = buckets
+
+    async def set(self, change: SetQuota, call: Call) -> None:
+        """Raises Refused (AccessDenied, LevelTooLow, and the refusals of the command)."""
+        if call.principal.kind != "root":
+            raise Refused("AccessDenied", "only the root key may change a quota")
+        await commit(self._meta, change, call, call.commit_key("SetQuota", "", change.name, change))
+        self._buckets.forget_all()
+
+    async def of(self, bucket: Bucket, call: Call) -> tuple[Quota, ...]:
+        """The quotas that apply to a bucket."""
+        return (await read(self._meta, GetQuotas(bucket.name), call)).quotas if bucket.limited else ()
+
+    async def list(self, deadline: float) -> list[Quota]:
+        """All quotas. Raises Unavailable."""
+        return await all_quotas(self._meta, deadline)
+
+
+async def check_room(
+    meta: Metadata, bucket: Bucket, key: str, size: int | None, call: Call, part: tuple[bytes, int] | None = None
+) -> None:
+    """Raises Refused (QuotaExceeded) if a body of this size does not fit now. `part`: as in `CheckRoom`."""
+    if bucket.limited:
+        await read(meta, CheckRoom(bucket.name, key, size or 0, part, call.idempotency is not None), call)
+
+
+async def all_quotas(meta: Metadata, deadline: float) -> list[Quota]:
+    """All quotas. Raises Unavailable."""
+    quotas: list[Quota] = []
+    cursor: bytes | None = b""
+    while cursor is not None:
+        try:
+            found = await meta.read(ListQuotas(cursor), deadline=deadline)
+        except Refused as error:
+            if error.code != "BadQuery":  # a leader of an older release has no quotas
+                raise
+            break
+        quotas += found.quotas
+        cursor = found.cursor
+    return quotas

@@ -1,0 +1,36 @@
+"""The quotas of users on the operator port, as JSON. Needs the root key:
+
+GET /users/{name}/quota   the quota of a user
+PUT /users/{name}/quota   {bytes_max?, objects_max?}; null removes a limit
+"""
+
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.native.descriptions import quota_entry
+from api.native.quotas import quota_command
+from api.native.schema import QuotaChange, QuotaList
+from api.operations.quotas import Quotas
+from api.operator.adapter import NO_STORE
+from api.operator.users import begin, read_body
+from cluster.limits import Limits
+
+
+def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:
+    """The routes of quotas."""
+    blueprint = Blueprint("quotas", __name__)
+
+    @blueprint.get("/users/<name:name>/quota")
+    async def show_quota(name: str) -> ResponseReturnValue:
+        return await listed(name, begin("admin:GetQuota").deadline)
+
+    @blueprint.put("/users/<name:name>/quota")
+    async def change_quota(name: str) -> ResponseReturnValue:
+        call, body = begin("admin:SetQuota"), await read_body(QuotaChange, limits)
+        await quotas.set(quota_command("user", name, body), call)
+        return await listed(name, call.deadline)
+
+    async def listed(user: str, deadline: float) -> ResponseReturnValue:
+        found = [quota for quota in await quotas.list(deadline) if (quota.kind, quota.name) == ("user", user)]
+        return jsonify(QuotaList(list(map(quota_entry, found)))), NO_STORE
+
+    return blueprint

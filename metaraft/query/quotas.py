@@ -1,0 +1,59 @@
+"""Queries on quotas. Pure reads."""
+
+from itertools import islice
+
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
+from metaraft.protocol.model import Bucket, Which
+from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas, QuotasFound
+from metaraft.protocol.results import Failed, refused
+from metaraft.query.key_ranges import scan_after
+from metaraft.query.list_objects import decode_head
+from metaraft.query.objects import named_version, newest_version
+from metaraft.rows.lookups import decode_part_head
+from metaraft.rows.quotas import decode_quota, over_quota, quotas_of
+from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, invalid_key, part_key, space_key
+
+
+def get_quotas(rows: Reader, bucket: Bucket, _query: GetQuotas, _rows_max: int) -> QuotasFound:
+    """The quotas of a bucket."""
+    return QuotasFound(tuple(quota for _, quota in quotas_of(rows, bucket)))
+
+
+def list_quotas(rows: Reader, space: int, query: ListQuotas, rows_max: int) -> QuotasFound | Failed:
+    """A page of all quotas: first those of buckets, by name."""
+    if len(query.cursor) > KEY_BYTES_MAX:
+        return refused("BadQuery", "the cursor is not one that was given")
+    start, limit = space_key(space, Kind.QUOTA), min(rows_max, LIST_LIMIT_MAX)
+    found = list(islice(scan_after(rows, start, query.cursor), limit))
+    cursor = found[-1][0][len(start) :] if len(found) == limit else None
+    return QuotasFound(tuple(decode_quota(row) for _, row in found), cursor)
+
+
+def check_room(rows: Reader, bucket: Bucket, query: CheckRoom, _rows_max: int) -> QuotasFound | Failed:
+    """Refuse what the state machine would refuse at this moment."""
+    if query.part is None:
+        replaced = _replaced_version(rows, bucket, query)
+        change = (query.size, 1) if replaced is None else (query.size - replaced, 0)
+    else:
+        upload_id, number = query.part
+        is_valid = len(upload_id) == UPLOAD_ID_BYTES and 0 < number < 1 << 16
+        head = rows.get(part_key(bucket.space, upload_id, number)) if is_valid else None
+        change = (query.size - (0 if head is None else decode_part_head(head).size), 0)
+    return over_quota(rows, bucket, *change) or QuotasFound(())
+
+
+def _replaced_version(rows: Reader, bucket: Bucket, query: CheckRoom) -> int | None:
+    """The size of the object that the write would replace or repeat, if there is one."""
+    key = query.key.encode()
+    newest = None if invalid_key(query.key, key) else newest_version(rows, bucket, key)
+    if newest is None:
+        return None
+    if query.may_repeat and _object_size(newest[1]) == query.size:
+        return query.size
+    null = None if bucket.versioning == "enabled" else named_version(rows, bucket, key, Which(None), newest)
+    return None if null is None else _object_size(null[1])
+
+
+def _object_size(row: bytes) -> int | None:
+    head = decode_head(row)
+    return head.size if head.etag else None  # a delete marker has no ETag

@@ -1,0 +1,93 @@
+"""Finds the QUOTA rows, decides whether a change fits, and measures what they count. Pure reads."""
+
+from collections.abc import Iterable, Iterator
+
+import msgspec
+
+from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.quotas import Quota
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.lookups import decode_bucket, decode_part_head
+from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, bucket_key, parts_key, space_key, successor
+
+decode_quota = msgspec.msgpack.Decoder(Quota).decode
+_decode_usage = msgspec.msgpack.Decoder(Usage).decode
+
+
+def bucket_quota_key(bucket: Bucket) -> bytes:
+    """Key of the QUOTA row of a bucket."""
+    return space_key(bucket.space, Kind.QUOTA) + b"b" + bucket.name.encode()
+
+
+def account_quota_key(space: int, account: str) -> bytes:
+    """Key of the QUOTA row of an account."""
+    return space_key(space, Kind.QUOTA) + b"u" + account.encode()
+
+
+def quota_keys(bucket: Bucket) -> tuple[bytes, bytes]:
+    """Keys of the QUOTA rows that may apply to a bucket."""
+    return bucket_quota_key(bucket), account_quota_key(bucket.space, bucket.owner)
+
+
+def quotas_of(rows: Reader, bucket: Bucket) -> list[tuple[bytes, Quota]]:
+    """The quotas that apply to a bucket, with the keys of their rows."""
+    if not bucket.limited:
+        return []
+    return [(key, decode_quota(row)) for key in quota_keys(bucket) if (row := rows.get(key)) is not None]
+
+
+def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed | None:
+    """The refusal QuotaExceeded if a net change of so many bytes and objects does not fit, or None."""
+    for _, quota in quotas_of(rows, bucket):
+        for unit, more, used, limit in (
+            ("bytes", size, quota.used.bytes, quota.limit.bytes),
+            ("objects", objects, quota.used.objects, quota.limit.objects),
+        ):
+            if limit and more > 0 and used + more > limit:
+                whose = f"the bucket {bucket.name!r}" if quota.kind == "bucket" else "the bucket's owner"
+                figures = f"{used} are used, and the request adds {more}"
+                return refused("QuotaExceeded", f"the quota of {whose} is {limit} {unit}; {figures}")
+    return None
+
+
+def buckets_under(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:
+    """The buckets to which a QUOTA row applies. Reads all buckets."""
+    start = space_key(space, Kind.BUCKET)
+    buckets = (decode_bucket(row) for _, row in rows.scan(start, successor(start)))
+    return [bucket for bucket in buckets if quota_key in quota_keys(bucket)]
+
+
+def counted(rows: Reader, bucket: Bucket) -> Iterator[Usage]:
+    """What a bucket counts against a quota, with one item for each row that is read."""
+    row = rows.get(bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE))
+    yield Usage() if row is None else _decode_usage(row)
+    start = bucket_key(bucket.space, bucket.bucket_id, Kind.UPLOAD)
+    for upload_key, _ in rows.scan(start, successor(start)):
+        yield Usage()
+        heads = parts_key(bucket.space, upload_key[-UPLOAD_ID_BYTES:])
+        yield from (Usage(decode_part_head(head).size) for _, head in rows.scan(heads, successor(heads)))
+
+
+def total(items: Iterable[Usage]) -> Usage:
+    """The sum."""
+    size = objects = 0
+    for item in items:
+        size, objects = size + item.bytes, objects + item.objects
+    return Usage(size, objects)
+
+
+def wrong_quotas(rows: Reader, space: int) -> Iterator[str]:
+    """Describe each quota whose count differs from what its buckets have, or which one of its buckets escapes."""
+    start = space_key(space, Kind.QUOTA)
+    stored = {key: decode_quota(row) for key, row in rows.scan(start, successor(start))}
+    found = dict.fromkeys(stored, Usage())
+    start = space_key(space, Kind.BUCKET)
+    for _, row in rows.scan(start, successor(start)):
+        bucket = decode_bucket(row)
+        for key in stored.keys() & quota_keys(bucket):
+            found[key] = total((found[key], *counted(rows, bucket)))
+            if not bucket.limited:
+                yield f"the bucket {bucket.name!r} ignores the quota of {stored[key].kind} {stored[key].name!r}"
+    for key, quota in stored.items():
+        if quota.used != found[key]:
+            yield f"the quota of {quota.kind} {quota.name!r} counts {quota.used}, but there is {found[key]}"

@@ -1,0 +1,85 @@
+"""The command that sets a quota. Pure: see `metaraft.state.machine`.
+
+A QUOTA row exists only while it has a limit. It gets its count when it is created, and `Counters.charge` changes that
+count at once, so a decision never depends on when a member flushes. Buckets without a quota cost nothing.
+"""
+
+from itertools import chain, islice
+
+from msgspec.structs import replace
+
+from metaraft.protocol.base import Done
+from metaraft.protocol.iam.model import Entity, User
+from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.quotas import Quota, SetQuota
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.access import find_entity
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.quotas import (
+    account_quota_key,
+    bucket_quota_key,
+    buckets_under,
+    counted,
+    decode_quota,
+    quota_keys,
+    total,
+)
+from metaraft.state.counters import Counters
+
+COUNTED_ROWS_MAX = 200_000
+"""Uploads in progress and their parts that a new quota may count, which bounds the time to apply it (chosen)."""
+
+
+def set_quota(counters: Counters, space: int, command: SetQuota) -> Result:
+    """Create, change or remove a quota."""
+    if min(command.bytes_max or 0, command.objects_max or 0) < 0:
+        return refused("InvalidArgument", "a quota cannot be negative")
+    found = _subject(counters, space, command)
+    if isinstance(found, Failed):
+        return found
+    (key, name, buckets), rows = found, counters.rows
+    before = None if (row := rows.get(key)) is None else decode_quota(row)
+    former = Usage() if before is None else before.limit
+    limit = Usage(
+        former.bytes if command.bytes_max is None else command.bytes_max,
+        former.objects if command.objects_max is None else command.objects_max,
+    )
+    if limit == former:
+        return Done(counters.revision(space))
+    if limit == Usage():
+        rows.delete(key)
+    else:
+        used = _used(counters, buckets) if before is None else before.used
+        if isinstance(used, Failed):
+            return used
+        rows.put(key, encode_row(Quota(command.kind, name, limit, used)))
+    for bucket in buckets:
+        limited = any(rows.get(each) is not None for each in quota_keys(bucket))
+        if limited != bucket.limited:
+            counters.put_bucket(replace(bucket, limited=limited))
+    return Done(counters.revise(space))
+
+
+def _subject(counters: Counters, space: int, command: SetQuota) -> tuple[bytes, str, list[Bucket]] | Failed:
+    """The key of the quota's row, the name of its bucket or user, and the buckets that it limits."""
+    if command.kind == "bucket":
+        bucket = counters.bucket_of(space, command.name)
+        return bucket if isinstance(bucket, Failed) else (bucket_quota_key(bucket), bucket.name, [bucket])
+    user = find_entity(counters.rows, Entity("user", "", command.name), counters.state.level)
+    if not isinstance(user, User):
+        return refused("NoSuchUser", f"there is no user {command.name!r}")
+    if user.account:
+        message = f"{user.name!r} owns no buckets, because it belongs to another's account; set a quota on the bucket"
+        return refused("InvalidArgument", message)
+    key = account_quota_key(space, user.canonical_id)
+    return key, user.name, buckets_under(counters.rows, space, key)
+
+
+def _used(counters: Counters, buckets: list[Bucket]) -> Usage | Failed:
+    counters.flush()  # the usage rows lack the changes of this transaction
+    items = chain.from_iterable(counted(counters.rows, bucket) for bucket in buckets)
+    used = total(islice(items, COUNTED_ROWS_MAX))
+    if next(items, None) is not None:
+        message = f"over {COUNTED_ROWS_MAX} parts and uploads are in progress; complete or abort some, and try again"
+        return refused("InvalidArgument", message)
+    return used
