@@ -33,9 +33,9 @@ def write(http, number):
         key, body = f"/default/{number}-{attempt}", draw.randbytes(draw.choice((100, 9_000, 70_000)))
         target = key
         if in_parts := draw.random() < 0.5:
-            created = xml.parse(send(http, "POST", f"{key}?uploads").body, "InitiateMultipartUploadResult")
+            created = xml.parse(send(http, "POST", f"{key}?uploads=").body, "InitiateMultipartUploadResult")
             target = f"{key}?uploadId={created.value('UploadId')}"
-        stored = send(http, "PUT", f"{target}&partNumber=1" if in_parts else key, body)
+        stored = send(http, "PUT", target.replace("?", "?partNumber=1&"), body)
         if stored.status == 403:
             refused += 1
             continue
