@@ -1,7 +1,7 @@
 """What a writer reports after a commit: late acknowledgements, and chunks that have too few replicas.
 
-A commit waits only for the write quorum. `LateAcks` adds the replicas that arrive later to the metadata. `ShortReports`
-names the chunks that still lack replicas or have several in one zone, so that the steward repairs them.
+A commit waits only until its chunks are durable. `LateAcks` adds the replicas that arrive later to the metadata.
+`ShortReports` names the chunks that still lack replicas or have several in one zone, so that the steward repairs them.
 """
 
 from collections import deque
