@@ -32,8 +32,8 @@ WRITERS = 3
 PAUSE_S = 0.3
 """How long the daemons of a slow host stand still at a time."""
 
-ALONE_S = 3.0
-"""How long a host takes writes while the daemons of the others stand still."""
+ALONE_WRITES = 15
+"""Writes that a host gets, one in each `PAUSE_S`, while the daemons of the others stand still."""
 
 
 @pytest.fixture(scope="module")
@@ -135,7 +135,8 @@ def test_the_steward_spreads_the_replicas_after_a_disk_was_put_into_the_zone_of_
         by_host = [set.union(*chunks(host)) for host in HOSTS]
         return set.union(*by_host) - set.intersection(*by_host)
 
-    hosts.run(2, "node", "set", "chunk-5", "--zone", "zone-5")
+    # The new weight stays, so the steward sees a change of the disks even if it has missed the wrong zone.
+    hosts.run(2, "node", "set", "chunk-5", "--zone", "zone-5", "--weight", "120")
     numbers = count()
 
     def write_and_count_on_host_2_twice():
@@ -161,9 +162,13 @@ def test_every_acknowledged_object_survives_a_host_that_is_cut_off_while_another
                 return min(map(len, acknowledged.values()))
 
             block_until(pause_slow_host, lambda fewest: fewest >= 40, timeout_s=OK_S)
-            with standing_still(hosts, slow, third):  # only the disks of one host can acknowledge
-                ended.wait(ALONE_S)
+            with ThreadPoolExecutor(ALONE_WRITES) as threads, standing_still(hosts, slow, third):
+                alone = []  # writes that only the two disks of one host can acknowledge
+                for number in range(ALONE_WRITES):
+                    ended.wait(PAUSE_S)
+                    alone.append(threads.submit(request, hosts, lost, "PUT", f"alone-{lost}-{number}", timeout_s=10))
                 ip("-n", name_of(0), "link", "set", f"port{lost}", "down")
+            assert all(write.exception() or write.result().status == 503 for write in alone)
             before = len(acknowledged[third])
             block_until(lambda: len(acknowledged[third]) >= before + 10, timeout_s=OK_S)
         for key in (key for keys in acknowledged.values() for key in keys):

@@ -1,7 +1,9 @@
 """The operator, who changes nodes and buckets while the cluster runs, with the product's commands."""
 
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 import trio
@@ -28,6 +30,9 @@ ACTIVE_MIN = 4
 NODES_MAX = 8
 
 RETRY_S = 5.0
+
+MISTAKE_S = 60.0
+"""The time until a mistaken drain is cancelled (chosen: the steward has moved replicas by then)."""
 
 
 class Operator:
@@ -66,6 +71,9 @@ class Operator:
             with suppress(TrilithError):
                 await change()
                 self._world.counts[f"operator: {change.__name__.strip('_').replace('_', ' ')}"] += 1
+        if self._world.chance(0.3):  # last, because it stops all writes
+            await self._insist(self._drain_too_much)
+            self._world.counts["operator: drain too much"] += 1
 
     async def change_copies(self) -> None:
         """Change the number of copies of a bucket now and then, while there are faults."""
@@ -115,6 +123,17 @@ class Operator:
         if disk is not None:
             change = ChangeDisk(disk.disk_id, zone=f"zone{self._world.random.randrange(ZONES)}")
             await self._insist(lambda: self._commit(change))
+
+    async def _drain_too_much(self) -> None:
+        """Drain all zones but the largest by force, and cancel these drains later."""
+        disks = disks_in_use(await self._space())
+        [(kept, _)] = Counter(disk.zone for disk in disks).most_common(1)
+        others = [disk.disk_id for disk in disks if disk.zone != kept and disk.state == "active"]
+        for disk_id in others:
+            await self._insist(partial(self._commit, ChangeDisk(disk_id, state="draining")))
+        await trio.sleep(MISTAKE_S)
+        for disk_id in others:
+            await self._insist(partial(self._commit, ChangeDisk(disk_id, state="active")))
 
     async def _dispensable(self, others_min: int) -> Disk | None:
         """A random disk that takes chunks, if enough other disks do so, and in more than one zone."""

@@ -48,7 +48,7 @@ def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds() -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("mutant", CHUNK_MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_rule_for_chunks_is_found(mutant: Mutant) -> None:
-    assert mutation_test.run(mutant, range(20)).invariant
+    assert mutation_test.run(mutant, range(mutation_test.SEEDS)).invariant
 
 
 @pytest.mark.exhaustive
