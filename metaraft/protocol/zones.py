@@ -47,9 +47,11 @@ class Zones:
         return per_zone.total() > largest_loss
 
     def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-        """Whether replicas share a zone although the cluster has a further zone for one of them."""
+        """Whether replicas share a zone although the cluster has a further zone for one of them. A missing replica is
+        expected in a further zone, because the last replicas of a new chunk arrive after its commit."""
         per_zone = self._per_zone(holders)
-        return len(per_zone) < min(per_zone.total(), scheme.disks, self.count)
+        missing = max(0, scheme.disks - per_zone.total())
+        return len(per_zone) + missing < min(scheme.disks, self.count)
 
     def _per_zone(self, holders: Iterable[bytes]) -> Counter[str]:
         return Counter(self.by_disk[disk_id] for disk_id in self.by_disk.keys() & holders)

@@ -74,6 +74,9 @@ def test_holders_survive_if_the_loss_of_each_zone_leaves_one(holders):
         (THREE, 5, "a1 a2 b1 b2 c1", False),
         (TWO, 3, "a1 a2 b1", False),
         (TWO, 2, "a1 a2", True),
+        (THREE, 3, "a1 a2", True),
+        (THREE, 5, "a1 a2 b1", False),  # the last replicas of a new chunk are on their way
+        (TWO, 3, "a1 a2", False),
     ],
 )
 def test_replicas_are_crowded_only_if_they_could_be_in_more_zones(cluster, copies, holders, crowded):
