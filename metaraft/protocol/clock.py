@@ -53,10 +53,9 @@ class Clock(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def date_ms(self, state_time_ms: int) -> int:
         """The date of what is written now.
 
-        That is the state time, unless a wrong wall clock has led it astray. A date must not be too early, because ages
-        are counted from it. And it must not stay in the future after the wall clock is corrected.
+        That is the state time, unless it is far from the later of the two clocks. Ages are counted from a date, so it
+        must not be too early, whichever clock turns out to be right. And it must not stay in the future after the wall
+        clock is corrected.
         """
         latest_ms = max(self.wall_ms, self.counted_ms)
-        if state_time_ms > latest_ms + TOLERANCE_MS:
-            return latest_ms
-        return self.counted_ms if state_time_ms < self.counted_ms - TOLERANCE_MS else state_time_ms
+        return latest_ms if abs(state_time_ms - latest_ms) > TOLERANCE_MS else state_time_ms

@@ -185,7 +185,7 @@ def create_profile(writer: Writer, space: int, command: CreateProfile) -> Result
     failed = _uncreatable(writer, profile) or invalid_tags(profile.tags)
     if failed is not None:
         return failed
-    _insert(writer, msgspec.structs.replace(profile, created_ms=writer.state.state_time_ms))
+    _insert(writer, msgspec.structs.replace(profile, created_ms=writer.state.date_ms))
     return changed(writer, space)
 
 

@@ -76,6 +76,15 @@ def test_a_short_restart_counts_and_a_long_one_when_it_is_confirmed():
     assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
 
 
+def test_what_is_written_after_a_pause_of_the_machine_does_not_age_by_the_confirmation():
+    leader = Leader()
+    leader.wrong_ms = 720 * HOUR_MS  # the wall clock is right, and the monotonic clock has missed 30 days
+    leader.run(1000)
+    written_ms = leader.date_ms()
+    leader.do(ConfirmClock(leader.clock.wall_ms))
+    assert leader.clock.passed_ms == written_ms
+
+
 def test_a_released_level_stores_no_clock():
     assert Leader(2).clock is None
 
