@@ -9,8 +9,8 @@ compares zones and replicas with the hardware.
 """
 
 import re
-from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Literal, Self
 
@@ -22,6 +22,7 @@ from cluster.local.hints import set_zone
 from cluster.ports import is_loopback
 from cluster.volumes import Capacity
 from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.zones import Zones
 
 type Shared = Literal["host", "drive"]
@@ -85,13 +86,18 @@ class Layout:
         """Whether any chunk can be crowded."""
         return bool(self._domains)
 
-    def crowding(self, scheme: Scheme, holders: Sequence[bytes]) -> tuple[Shared, tuple[str, ...]] | None:
+    def crowding(self, scheme: Scheme, holders: Collection[bytes]) -> tuple[Shared, tuple[str, ...]] | None:
         """What the replicas of a crowded chunk share, and the names of the disks that share it. Otherwise None."""
         for shared, domains in self._domains.items():
             if domains.is_crowded(scheme, holders):
                 groups = grouped([one for one in self._names if one in holders], domains.by_disk.__getitem__)
                 return shared, tuple(self._names[disk_id] for disk_id in max(groups.values(), key=len))
         return None
+
+    def count_crowded(self, chunks: Iterable[ListedChunk]) -> int:
+        """How many of the chunks are crowded. Many chunks have the same disks, so each set of disks is judged once."""
+        sets = Counter((chunk.scheme, frozenset(chunk.holders)) for chunk in chunks)
+        return sum(count for (scheme, holders), count in sets.items() if self.crowding(scheme, holders))
 
     def wrong_zones(self, copies: int) -> Iterator[WrongZone]:
         """The disks whose zones let chunks with so many replicas become crowded."""

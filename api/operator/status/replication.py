@@ -56,18 +56,20 @@ async def read_replication(
         for replica in (*status.bad, *status.missing):
             damaged[replica.chunk_id].add(disk_id)
     has_reports = any(status.short for status in statuses.values())
-    in_doubt = bool(away) or has_reports
     reported: list[ListedChunk] = []
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
     with suppress(TrilithError):  # the result then rests on the steward's count
         reported = await _rows(meta, tuple(islice(damaged, SAMPLE_MAX)), deadline)
-        if in_doubt or layout.may_crowd:
+        if away or has_reports or layout.may_crowd:
             page = await meta.read(ListChunks(limit=SAMPLE_MAX), deadline=deadline)
             sample, is_complete = page.chunks, page.cursor is None
 
-    # Without a reason for doubt, a row with few holders is that of a new chunk whose last replica is on its way.
-    suspects = {chunk.place: chunk for chunk in (*reported, *(sample if in_doubt else ()))}
+    def is_suspect(chunk: ListedChunk) -> bool:
+        """Any other row with few holders is that of a new chunk whose last replica is on its way."""
+        return has_reports or len(reachable) < chunk.scheme.disks or not reachable.keys() >= {*chunk.holders}
+
+    suspects = {chunk.place: chunk for chunk in (*reported, *filter(is_suspect, sample))}
     short, lost, unreachable = _count(suspects.values(), reachable.keys(), damaged)
     repair = space.repair
     counted_ms = 0 if repair is None or repair.step == "counting" else repair.changed_ms
@@ -78,7 +80,7 @@ async def read_replication(
     under_replicated = None
     if short or is_unknown:
         under_replicated = UnderReplicatedFacts(short or None, lost, unreachable, at_least=is_unknown)
-    crowded = sum(layout.crowding(chunk.scheme, chunk.holders) is not None for chunk in sample)
+    crowded = layout.count_crowded(sample)
     if layout.may_crowd and not is_complete and repair is not None:
         crowded = max(crowded, repair.crowded)
     return Replication(under_replicated, crowded, is_complete)

@@ -356,7 +356,7 @@ class Reconciler:
 
         async def check(page: ChunksFound) -> Work:
             found.garbage_bytes += page.garbage_bytes
-            found.crowded += sum(layout.crowding(chunk.scheme, chunk.holders) is not None for chunk in page.chunks)
+            found.crowded += layout.count_crowded(page.chunks)
             located = await self._replicas.locate(page.chunks)
             for one, plan in zip(located, self._replicas.plan(located, disks), strict=True):
                 found.add(one, plan, disks.absent)

@@ -60,6 +60,20 @@ async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported
         await w.shows("degraded", 8, "  1 chunks have too few replicas")
 
 
+@pytest.mark.parametrize(("chunkds", "code"), [(3, 8), (4, 0)])
+async def test_a_replica_may_be_on_its_way_while_a_disk_is_down_unless_no_disk_is_left_for_it(
+    chunkds: int, code: int
+) -> None:
+    async with watched(chunkds=chunkds) as w:
+        await w.cluster.stop("chunk-1")
+        await until(lambda: len(w.cluster.apps.nodes.up()) == chunkds - 1)
+        w.cluster.apps.writer._shared.short.add = lambda _chunk_id: None  # as if the steward had taken the report
+        await w.cluster.put("/objects/k", random_bytes(5000))
+        await w.cluster.wait_for_copies("k", chunkds - 1)
+        await w.commit(DropHolder(Replicated(3), bytes.fromhex(w.files()[0].name), disk_id(4)))
+        await w.shows("degraded", code, "chunk-1 is down")
+
+
 async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk() -> None:
     async with watched() as w:
         await w.cluster.put("/buckets/scratch", b'{"copies": 1}')
