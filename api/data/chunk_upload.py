@@ -128,14 +128,14 @@ class ChunkUpload:
             self._shared.late_acks.add(self._scheme, self._stored(disk_id))
         self._maybe_report_short()
 
-    def abandon(self) -> None:
+    def abandon(self, *, is_refused: bool) -> None:
         """Cancel the transfers, because the upload has failed.
 
-        A commit with an unknown outcome may still have taken effect. So the chunk is reported if that commit had fewer
-        than N acknowledgements.
+        Unless the upload was refused, its commit may still have taken effect. The chunk is then reported if that commit
+        had fewer than N acknowledgements.
         """
         self.drop()
-        if 0 < len(self._in_commit) < self._scheme.n:
+        if not is_refused and 0 < len(self._in_commit) < self._scheme.n:
             self._shared.short.add(self.chunk_id)
 
     def _maybe_report_short(self) -> None:

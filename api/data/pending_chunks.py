@@ -78,10 +78,10 @@ class PendingChunks:
         for chunk in self._chunks.values():
             chunk.committed()
 
-    def drop(self) -> None:
-        """Cancel all transfers, because the upload has failed."""
+    def drop(self, *, is_refused: bool) -> None:
+        """Cancel all transfers, because the upload has failed. If it was refused, nothing was committed."""
         for chunk in self._chunks.values():
-            chunk.abandon()
+            chunk.abandon(is_refused=is_refused)
 
     async def renew_forever(self) -> None:
         """Renew the chunks periodically.

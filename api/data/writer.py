@@ -156,6 +156,7 @@ class Writer:
         inline_max = self._config.limits.inline_bytes if inline else -1
         upload = BodyReceiver(self._shared, chunks, inline_max=inline_max, algorithms=expected.needed())
         stored: Stored | None = None
+        is_refused = False
         self._uploads[upload] = None
         try:
             received = await upload.receive(body, size)
@@ -164,11 +165,14 @@ class Writer:
                 received.digests.check(expected.late())
             stored = Stored(received, expected, scheme, chunks)
             yield stored
+        except Refused:
+            is_refused = True
+            raise
         finally:
             del self._uploads[upload]
             upload.close()
             if stored is None or not stored.is_committed:
-                chunks.drop()
+                chunks.drop(is_refused=is_refused)
 
     async def _trim_buffers(self) -> None:
         while True:

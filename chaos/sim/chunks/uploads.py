@@ -90,7 +90,7 @@ class Uploader:
         finally:
             renewal.cancel()
             if stored is None or not stored.is_committed:
-                pending.drop()
+                pending.drop(is_refused=False)
 
     async def _renew(self, pending: PendingChunks, scope: trio.CancelScope) -> None:
         with scope:

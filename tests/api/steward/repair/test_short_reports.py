@@ -13,7 +13,7 @@ from api.steward.jobs import run_jobs
 from api.steward.repair import reconciler
 from api.steward.repair.reconciler import Reconciler
 from chunkd.store import short_chunks
-from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
+from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.commands.steward import CountUnderReplicated
 from tests.api.local_operations import LocalOperations
 from tests.api.steward.local_steward import DATA_BYTES, replicas, rows, settled, steward, stop_daemon
@@ -100,6 +100,30 @@ async def test_a_commit_whose_outcome_is_unknown_is_reported_too(
         o.meta.after = None
         await settled(o)
         assert [*replicas(o).values()] == [3]
+
+
+async def test_a_commit_that_is_refused_is_not_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The status takes a report as a sign that replicas are missing."""
+    async with steward(tmp_path) as (o, _):
+        reported: list[bytes] = []
+
+        async def delete_bucket_and_hang(*_: Any, **__: Any) -> None:
+            await o.do.buckets.delete("bucket", o.call())
+            deleted.set()
+            await trio.sleep_forever()
+
+        async def put_later(*arguments: Any, **options: Any) -> None:
+            await deleted.wait()
+            await put(*arguments, **options)
+
+        deleted, put = trio.Event(), o.disks.clients[1].put
+        monkeypatch.setattr(late_acks.ShortReports, "add", lambda _self, chunk_id: reported.append(chunk_id))
+        monkeypatch.setattr(o.disks.clients[0], "put", delete_bucket_and_hang)
+        monkeypatch.setattr(o.disks.clients[1], "put", put_later)
+        with pytest.raises(Refused, match="bucket"):
+            await o.put("k", random_bytes(DATA_BYTES))
+        assert replicas(o).total() == 2
+        assert not reported
 
 
 @pytest.mark.parametrize("limit", [(late_acks, "_QUEUE_MAX"), (short_chunks, "SHORT_MAX")], ids=["writer", "daemon"])
