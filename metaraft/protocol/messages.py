@@ -225,6 +225,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """Leader only: the highest feature level that all members know; 0: not known."""
     drive: str = ""
     """The drive that holds the member's folder (`cluster.volumes`); empty: not known."""
+    is_learner: bool = False
+    """By its own log, the member has no vote."""
 
 
 encode = msgspec.msgpack.Encoder().encode

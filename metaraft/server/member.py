@@ -450,5 +450,6 @@ class Member:
                 walked_ms=self._scrubbed_ms,
                 level_max=self._reports.level_max if self.ready_loop.leads else 0,
                 drive=self._volume.drive,
+                is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),
             )
         )

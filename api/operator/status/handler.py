@@ -17,7 +17,7 @@ from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
-from api.operator.status.reasons import node_reasons, replica_reasons, too_few_disks
+from api.operator.status.reasons import learner_reasons, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
 from api.operator.status.services import services
 from chunkd.protocol.client import NodeStatus
@@ -69,7 +69,7 @@ class Status:
         nodes = self._node_states(space)
         facts = self._of_nodes(members, nodes, space)
         blocked, degraded = too_few_disks(facts.chunkds, space, self._config.copies)
-        degraded += node_reasons(facts)
+        degraded += (*node_reasons(facts), *learner_reasons(members))
         if space is None:
             blocked.insert(0, "no leader has a majority of the members")
         else:

@@ -1,11 +1,12 @@
 """The sentences that say why the state of the cluster is not `ok`. Pure."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from api.data.space import disks_in_use
 from api.operator.schema import ChunkdFacts, StatusFacts
 from api.operator.status.replication import Replication
 from cluster.local.hints import check
+from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
 
@@ -48,6 +49,13 @@ def node_reasons(facts: StatusFacts) -> Iterator[str]:
     for service in facts.services:
         if service.state == "down":
             yield f"{service.name} is down"
+
+
+def learner_reasons(members: Iterable[MemberStatus]) -> Iterator[str]:
+    """The members that respond, but do not count for the majority."""
+    for member in members:
+        if member.is_learner:
+            yield f"{member.name} does not vote yet; if the command that replaces or moves it has ended, run it again"
 
 
 def replica_reasons(found: Replication, folder: str) -> Iterator[str]:

@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -10,8 +11,13 @@ import trio
 from api.steward.repair import reconciler
 from chunkd import pollers
 from chunkd.protocol import failure_detector
+from cluster.errors import TrilithError
+from cluster.identity import NodeIdentity
 from cluster.limits import Limits
+from metaraft.members.operator import connected
 from metaraft.protocol.commands.disks import ChangeDisk, RemoveDisk
+from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
+from metaraft.storage.member_folder import prepare
 from tests.api.operator.status.watched import disk_id, spread, watched
 from tests.api.operator.test_metrics import scrape, value
 from tests.polling import PATIENCE_S, until
@@ -82,6 +88,27 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(1, members=3) as w:
         await w.cluster.stop("meta-2")
         assert "NotConnected" not in await w.shows("degraded", 0, "meta-2 does not respond: ", "meta-2     down")
+
+
+async def test_a_member_whose_replacement_was_interrupted_is_named_until_it_votes() -> None:
+    async with watched(members=3) as w:
+        config, successor = w.cluster.config, "ab" * 16
+        async with connected(config, NodeIdentity(config.cluster_id, "meta-1")) as operator:
+
+            async def is_done(change: Change, *, voter: bool) -> bool:
+                with suppress(TrilithError):
+                    await operator.change(change)
+                assigned = (await operator.leader(PATIENCE_S)).in_force.assignments[2]
+                return (assigned.incarnation, assigned.voter) == (successor, voter)
+
+            await w.cluster.stop("meta-2")
+            await until(lambda: is_done(ReplaceVoter(2, successor), voter=False))
+            shutil.rmtree(config.path("meta-2"))
+            prepare(config, config.member[1], incarnation=successor)
+            await w.cluster.start("meta-2")
+            await w.shows("degraded", 0, "meta-2 does not vote yet")
+            await until(lambda: is_done(PromoteLearner(2, successor), voter=True))
+            await w.shows("ok", 0)
 
 
 @state("The quorum is lost")
