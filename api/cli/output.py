@@ -175,21 +175,17 @@ def confirm(otherwise: str = "nothing was changed") -> None:
 
 
 @contextlib.contextmanager
-def meter(*, quiet: bool = False) -> Iterator[Meter]:
-    """A progress bar on standard error, if that is a terminal."""
+def meter(*, quiet: bool = False, in_bytes: bool = True) -> Iterator[Meter]:
+    """A progress bar on standard error, if that is a terminal. Without `in_bytes` it shows a plain number."""
     if quiet or sys.stderr is None or not sys.stderr.isatty():
         yield Meter(None)
         return
     from rich.console import Console
     from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeRemainingColumn, TransferSpeedColumn
 
-    columns = (
-        TextColumn("{task.description}", markup=False),
-        BarColumn(),
-        DownloadColumn(),
-        TransferSpeedColumn(),
-        TimeRemainingColumn(),
-    )
+    sizes = (DownloadColumn(), TransferSpeedColumn(), TimeRemainingColumn())
+    figures = sizes if in_bytes else (TextColumn("{task.completed:,.0f}"),)
+    columns = (TextColumn("{task.description}", markup=False), BarColumn(), *figures)
     # Not redirected: rich would print standard output on the terminal of standard error.
     with Progress(
         *columns, console=Console(stderr=True), transient=True, redirect_stdout=False, redirect_stderr=False

@@ -14,7 +14,7 @@ def shown(text: str) -> str:
 
 
 class Meter:
-    """Counts transferred bytes on a progress bar, if there is one."""
+    """Counts transferred bytes, or other things, on a progress bar, if there is one."""
 
     def __init__(self, progress: "Progress | None") -> None:
         self._progress = progress
@@ -31,6 +31,6 @@ class Meter:
             self._progress.reset(self._task, description=shown(name), total=total)
 
     def add(self, count: int) -> None:
-        """Add transferred bytes."""
+        """Add to the count."""
         if self._progress is not None and self._task is not None:
             self._progress.advance(self._task, count)

@@ -98,7 +98,7 @@ def _read(config: Config, scope: Name | None) -> Reading:
 
 def _compare(config: Config, reading: Reading | None, *, repair: bool) -> Comparison:
     counters = compare_counters(config)
-    with meter() as progress:
+    with meter(in_bytes=False) as progress:
         progress.start("chunks", None)
 
         async def act(meta: MetaClient, nodes: Nodes) -> Comparison:

@@ -30,7 +30,7 @@ def check_chunks(directory: str | None, repair: bool, as_json: bool) -> None:
     8 some do not.
     """
     config = config_of(directory)
-    with meter() as progress:
+    with meter(in_bytes=False) as progress:
         progress.start("chunks", None)
 
         async def act(meta: MetaClient, nodes: Nodes) -> Report:

@@ -200,7 +200,7 @@ def _describe_plan(config: Config, info: SpaceInfo | None, node: ChunkdConfig) -
     )
     if info is None:
         return f"{text}; no cluster runs here, so it would join at the next start"
-    with meter() as progress:
+    with meter(in_bytes=False) as progress:
         progress.start("chunks", None)
         after = [*info.disks, _disk(node)]
 

@@ -70,7 +70,7 @@ def change(
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
     config = config_of(directory)
-    with meter(quiet=not plan) as progress:
+    with meter(quiet=not plan, in_bytes=False) as progress:
 
         async def act(meta: MetaClient, nodes: Nodes) -> list[str]:
             info = await nodes.space.read(since=trio.current_time())
@@ -131,7 +131,7 @@ def drain(name: str, cancel: bool, force: bool, plan: bool, directory: str | Non
     left.
     """
     config = config_of(directory)
-    with meter(quiet=cancel) as progress:
+    with meter(quiet=cancel, in_bytes=False) as progress:
 
         async def act(meta: MetaClient, nodes: Nodes) -> str:
             disk = find_disk(await nodes.space.read(since=trio.current_time()), name, config)

@@ -57,7 +57,7 @@ def remove(name: str, lose_chunks: bool, plan: bool, directory: str | None) -> N
 def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan: bool = False) -> None:
     """Remove a chunk daemon. The arguments are those of `trilith node remove`."""
     node = next((node for node in config.chunkd if node.name == name), None)
-    with meter() as progress:
+    with meter(in_bytes=False) as progress:
 
         async def act(meta: MetaClient, nodes: Nodes) -> str:
             info = await nodes.space.read(since=trio.current_time())

@@ -79,7 +79,7 @@ def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: 
     if not isinstance(node, ChunkdConfig):
         raise Refused("WrongRole", f"{name} is not a chunk daemon; `trilith member replace` is for members")
     started = not plan_only and _start(config, node)
-    with meter() as progress:
+    with meter(in_bytes=False) as progress:
         progress.start("chunks", None)
 
         async def plan_replacement(meta: MetaClient, nodes: Nodes) -> Plan:

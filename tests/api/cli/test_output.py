@@ -141,6 +141,21 @@ def test_a_message_that_cannot_be_written_is_ignored(monkeypatch: pytest.MonkeyP
         say("message")
 
 
+@pytest.mark.parametrize(("in_bytes", "figure"), [(True, "12.3/? kB"), (False, "12,345")])
+def test_progress_has_a_unit_only_if_it_counts_bytes(
+    monkeypatch: pytest.MonkeyPatch, in_bytes: bool, figure: str
+) -> None:
+    screen = io.StringIO()
+    monkeypatch.setattr(screen, "isatty", lambda: True)
+    monkeypatch.setattr(sys, "stderr", screen)
+    monkeypatch.setenv("TERM", "xterm")
+    with meter(in_bytes=in_bytes) as bar:
+        bar.start("chunks", None)
+        bar.add(12_345)
+    assert figure in screen.getvalue()
+    assert ("B" in screen.getvalue()) is in_bytes
+
+
 def test_progress_is_shown_only_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     pipe = io.StringIO()
     monkeypatch.setattr(sys, "stderr", pipe)
