@@ -68,6 +68,11 @@ def is_loopback(host: str) -> bool:
         return host == "localhost"
 
 
+def host_of(place: Address) -> str:
+    """The host in an address; empty if only this machine can reach the address."""
+    return place.host if isinstance(place, TcpAddress) and not is_loopback(place.host) else ""
+
+
 def require_reachable_name(host: str) -> None:
     """Raises Refused (BadAddress) if this host's name resolves to a loopback address here, as it does on many systems.
     The nodes would then listen at an address that no other host can reach."""

@@ -17,9 +17,9 @@ from typing import Literal, Self
 from api.data.nodes import Nodes
 from api.data.space import disks_in_use
 from chunkd.protocol.messages import NodeStatus
-from cluster.config import Address, TcpAddress, address
+from cluster.config import address
 from cluster.local.hints import set_zone
-from cluster.ports import is_loopback
+from cluster.ports import host_of
 from cluster.volumes import Capacity
 from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
@@ -127,11 +127,6 @@ def capacity_of(nodes: Nodes) -> Capacity:
     """The space of the disks in use whose daemons respond."""
     responding = {node.disk_id for node in nodes.responding()}
     return capacity(node.status for node in nodes.status() if node.status and node.disk_id in responding)
-
-
-def host_of(place: Address) -> str:
-    """The host in an address; empty if only this machine can reach the address."""
-    return place.host if isinstance(place, TcpAddress) and not is_loopback(place.host) else ""
 
 
 def name_order(name: str) -> list[str]:

@@ -19,6 +19,9 @@ from metaraft.protocol.model import Disk, Scheme
 ZONES_MIN = 3
 """From this number of zones on, a chunk must survive the loss of a whole zone."""
 
+ZONES_LEVEL = 3
+"""The feature level from which apply checks zones. Releases that do not know it count only disks."""
+
 
 class Zones:
     """The failure zones of a cluster. `by_disk` maps the id of each disk in use to its zone.

@@ -45,6 +45,7 @@ from metaraft.protocol.commands.chunks import (
 )
 from metaraft.protocol.model import COPIES_MAX, Bucket, Chunk, Part, Replicated, Scheme
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
+from metaraft.protocol.zones import ZONES_LEVEL
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import chunk_schemes
 from metaraft.rows.schema import (
@@ -67,9 +68,6 @@ SHARED_CHECKED_MAX = 4096
 
 _ALWAYS_REVISED_LEVEL = 2
 """From this feature level on, `mark_garbage` always raises the revision."""
-
-_ZONES_LEVEL = 3
-"""From this feature level on, zones count and not only disks."""
 
 _ZERO_HEAD_BYTES = len(zero_key(0, 0, b"", b""))
 _decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
@@ -157,7 +155,7 @@ def _reference(
 
 
 def _is_durable(counters: Counters, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-    return counters.state.level < _ZONES_LEVEL or counters.zones.is_durable(scheme, holders)
+    return counters.state.level < ZONES_LEVEL or counters.zones.is_durable(scheme, holders)
 
 
 def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
@@ -166,7 +164,7 @@ def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> F
 
     Only the first `SHARED_CHECKED_MAX` references are checked, which bounds the time to apply the command.
     """
-    if counters.state.level < _ZONES_LEVEL or bucket.scheme.disks == 1:
+    if counters.state.level < ZONES_LEVEL or bucket.scheme.disks == 1:
         return None
     references = ((scheme_bytes(part.scheme), ref.chunk_id) for part in parts for ref in part.chunks)
     for scheme, chunk_id in islice(references, SHARED_CHECKED_MAX):

@@ -22,7 +22,7 @@ from cluster.identity import make_node_certificate, speaks_tcp
 from cluster.local.create import socket_folder
 from cluster.local.hosts import local_nodes_only, moved_to
 from cluster.local.sections import add_section
-from cluster.ports import free_ports, host_ports, is_loopback, is_taken
+from cluster.ports import free_ports, host_of, host_ports, is_taken
 
 _NAME = "chunk-"
 
@@ -86,16 +86,15 @@ def _here(config: Config, node: MemberConfig) -> MemberConfig:
     return msgspec.structs.replace(node, listen=moved, dial="") if moved else node
 
 
-def _shared_host(config: Config, node: MemberConfig | ChunkdConfig) -> str | None:
-    """The host under which other hosts reach a node. None if only this machine reaches it."""
-    dialled = address(node.dial or node.listen, config.base)
-    return dialled.host if isinstance(dialled, TcpAddress) and not is_loopback(dialled.host) else None
+def _shared_host(config: Config, node: MemberConfig | ChunkdConfig) -> str:
+    """The host under which other hosts reach a node; empty if only this machine reaches it."""
+    return host_of(address(node.dial or node.listen, config.base))
 
 
 def _zone(config: Config, local: Config, node: ChunkdConfig, registered: Mapping[str, str]) -> str:
     """The default zone: that of this host. Only in a cluster for one machine is each daemon a zone of its own."""
     host = _shared_host(config, node)
-    if host is None and local.chunkd == config.chunkd:
+    if not host and local.chunkd == config.chunkd:
         return re.sub(f"^{_NAME}", "zone-", node.name)
     if local.chunkd:
         return registered.get(local.chunkd[0].name, local.chunkd[0].zone)
@@ -108,7 +107,7 @@ def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig]
     listen = address(neighbour.listen, config.base)
     if isinstance(listen, UnixAddress):
         return f"unix:{socket_folder(Path(config.base), config.cluster_id)}/{name}.sock", ""
-    if _shared_host(config, neighbour) is None:
+    if not _shared_host(config, neighbour):
         port = next(port for port in free_ports(8) if not is_taken(TcpAddress(listen.host, port)))
     else:
         places = [address(other.listen, config.base) for other in neighbours]  # their processes may be stopped

@@ -21,7 +21,7 @@ from api.cli.local.new_node import add_node, plan_node
 from api.cli.options import directory_argument, shape_of, shape_options
 from api.cli.output import command, say
 from api.client.endpoint import directory_of
-from cluster.config import FILE_NAME, Config, TcpAddress, address, load
+from cluster.config import FILE_NAME, Config, address, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 from cluster.limits import Timings
@@ -32,7 +32,7 @@ from cluster.local.hosts import local_nodes_only
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
 from cluster.local.systemd import unit
 from cluster.log import configure, redirect
-from cluster.ports import is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
+from cluster.ports import host_of, is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import leaves, opened_process, read_pid, send_signal
 
 
@@ -313,8 +313,7 @@ def _is_for_hosts(folder: Path) -> bool:
         config = load(folder / FILE_NAME)
     except Refused:
         return False
-    places = [address(member.dial or member.listen, config.base) for member in config.member]
-    return any(isinstance(place, TcpAddress) and not is_loopback(place.host) for place in places)
+    return any(host_of(address(member.dial or member.listen, config.base)) for member in config.member)
 
 
 def _shutdown_s(folder: Path) -> float:

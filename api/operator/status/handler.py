@@ -9,7 +9,7 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.data.layout import Layout, Site, capacity_of, host_of, name_order
+from api.data.layout import Layout, Site, capacity_of, name_order
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, is_absent
 from api.operations.quotas import all_quotas
@@ -24,6 +24,7 @@ from chunkd.protocol.client import NodeStatus
 from cluster.config import Address, Config, TcpAddress, address
 from cluster.errors import TrilithError
 from cluster.local.hints import replace_disk
+from cluster.ports import host_of
 from cluster.rpc.server import Channel
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus

@@ -20,10 +20,7 @@ from cluster.errors import TrilithError
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.buckets import ListBuckets
-from metaraft.protocol.zones import Zones
-
-ZONES_LEVEL = 3
-"""Releases that do not know this feature level acknowledge a write by any disks, whatever their zones."""
+from metaraft.protocol.zones import ZONES_LEVEL, Zones
 
 NAMES_MAX = 5
 """Names in one sentence."""
@@ -70,8 +67,9 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str]) -> Protecti
     hosts = cluster.domains(lambda site: site.host)
     drives = cluster.domains(lambda site: site.drive)
     host_harms, drive_harms = _harms(cluster, hosts), _harms(cluster, drives)
-    # The drive of a node that has never responded is not known, but no drive is larger than the machine that has it.
-    survives_drive = not host_harms if "" in drives and not drive_harms.keys() - {""} else not drive_harms
+    survives_drive = not drive_harms.keys() - {""}
+    if "" in drives:  # A node has never named its drive. The loss of that drive costs at most the node's host.
+        survives_drive &= not host_harms
     lines = []
     if len(hosts) == len(drives) == 1 and "" not in drives:
         lines.append("one disk: no protection against its loss")

@@ -6,8 +6,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from api.cli.local import new_node
 from api.cli.local.new_node import add_node, plan_node
+from cluster import ports
 from cluster.config import FILE_NAME, TcpAddress, address
 from cluster.errors import Refused
 from cluster.identity import load_identity
@@ -86,7 +86,7 @@ def test_the_disk_of_another_node_is_refused(tmp_path: Path, made) -> None:
 @pytest.fixture
 def on_host(tmp_path: Path, made, monkeypatch: pytest.MonkeyPatch):
     """The configuration of a host that others reach, with only its own nodes. A loopback address stands for its own."""
-    monkeypatch.setattr(new_node, "is_loopback", lambda host: host != HOST)
+    monkeypatch.setattr(ports, "is_loopback", lambda host: host != HOST)
     config = made(tmp_path, transport="tcp")
     member = msgspec.structs.replace(config.member[0], listen=f"tcp:{HOST}:9010")
     chunkd = msgspec.structs.replace(config.chunkd[1], listen=f"tcp:{HOST}:9011", zone="rack")
