@@ -16,7 +16,7 @@ from api.http.messages import Request, RequestBody
 from api.s3.auth.claims import Claim, ClaimV2, signature_of
 from api.s3.auth.payload import payload_of
 from api.s3.auth.post_signature import PostClaim
-from api.s3.auth.presigned import hoisted_headers
+from api.s3.auth.presigned import with_hoisted
 from api.s3.auth.signature import parse, verify
 from api.s3.auth.signed_body import Body, open_body
 from api.s3.protocol.request import Authenticated
@@ -95,10 +95,10 @@ class SignatureAuthentication:
             request,
         )
         body = open_body(request, verified.payload, verified.chunk_key)
-        hoisted = hoisted_headers(request)
-        if hoisted:
-            request = replace(request, headers={**hoisted, **request.headers})
-        return Authenticated(known.principal, SignedPayload(body), request, signature_of(claim))
+        signature = signature_of(claim)
+        if signature.kind == "REST-QUERY-STRING":
+            request = replace(request, headers=with_hoisted(request))
+        return Authenticated(known.principal, SignedPayload(body), request, signature)
 
 
 async def match_key[T](

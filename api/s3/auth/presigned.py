@@ -8,7 +8,6 @@ seven days. Like S3, a presigned URL cannot have a body in aws-chunked framing.
 import base64
 import re
 from collections.abc import Mapping
-from urllib.parse import unquote_to_bytes
 
 from api.http.conditions import CONDITION_HEADERS
 from api.http.digests import DIGESTS
@@ -103,14 +102,22 @@ def check_lifetime(signed_at: float, expires_s: int, now: float) -> None:
         raise Refused("AccessDenied", "Request is not valid yet", detail={"X-Amz-Date": iso(signed_at), **times})
 
 
+def with_hoisted(request: Request) -> dict[str, str]:
+    """The headers of a request with those of its presigned URL.
+
+    A condition in the URL wins over a header, which the holder of the URL could add without a signature. An x-amz-*
+    header wins over the URL, because Signature Version 2 then covers only the header.
+    """
+    hoisted = hoisted_headers(request)
+    return {**hoisted, **request.headers, **{name: hoisted[name] for name in hoisted.keys() & CONDITION_HEADERS}}
+
+
 def hoisted_headers(request: Request) -> dict[str, str]:
     """The headers that a presigned URL has as parameters, with their names in any case.
 
     SDKs move all x-amz-* headers there, so that the holder of the URL need not send them. Some also copy conditions
-    there, which must not be ignored. The dialect adds the result to the headers before anything reads them.
+    there, which must not be ignored.
     """
-    if not request.query or b"signature" not in unquote_to_bytes(request.query).lower():  # the fast path
-        return {}
     parameters = parse_query(request.query)
     is_v4 = is_presigned(parameters)
     if not is_v4 and not signature_v2.is_presigned(parameters):

@@ -45,7 +45,7 @@ async def test_both_apis_have_the_same_tags():
         await api.tag_resource(**bucket, Tags=listed(team="green", **{"å b/+": ""}))
         expected = listed(team="green", Team="red", **{"å b/+": ""})
         assert (await s3.get_bucket_tagging(Bucket="photos"))["TagSet"] == expected
-        await api.untag_resource(**bucket, TagKeys=["å b/+", "team", "absent"])
+        await api.untag_resource(**bucket, TagKeys=["å b/+", "team", "signature"])
         again = {"Bucket": "photos", "CreateBucketConfiguration": {"Tags": listed(other="tags")}}
         await s3.refused("BucketAlreadyOwnedByYou", "create_bucket", **again)
         await api.refused("InvalidTag", "tag_resource", **bucket, Tags=listed(**{f"k{n}": "" for n in range(50)}))

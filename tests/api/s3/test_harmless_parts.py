@@ -83,3 +83,12 @@ async def test_empty_lists_of_headers_in_a_cors_rule_allow_and_expose_none() -> 
         assert (allowed.status, allowed.headers.get("access-control-expose-headers")) == (200, None)
         preflight["access-control-request-headers"] = "range"
         assert (await cluster.call("OPTIONS", "/default/key", headers=preflight, key=None)).status == 403
+
+
+async def test_a_header_does_not_replace_the_condition_in_a_presigned_url() -> None:
+    async with running_cluster(chunkds=0) as cluster:
+        root = root_of(cluster)
+        await root("PUT", "/default/key", b"data")
+        for name, signed, sent in (("If-None-Match", "*", '"other"'), ("If-Match", '"other"', "*")):
+            url = root.presign("PUT", "/default/key", {name: signed})
+            assert code(await cluster.call("PUT", url, b"new", {name.lower(): sent}, key=None)) == "PreconditionFailed"
