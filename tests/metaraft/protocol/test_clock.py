@@ -7,6 +7,9 @@ from hypothesis import strategies as st
 from metaraft.protocol.clock import TOLERANCE_MS
 from metaraft.protocol.commands.steward import ConfirmClock, Touch
 from metaraft.protocol.envelope import Batch
+from metaraft.protocol.iam.commands import CreateProfile
+from metaraft.protocol.iam.model import Entity, InstanceProfile
+from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.messages import encode
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.server.state_clock import StateClock
@@ -62,6 +65,8 @@ def test_a_clock_ten_years_ahead_gains_nothing_and_leaves_no_trace_when_it_is_co
     leader.run(1000)
     assert (leader.clock.passed_ms, leader.clock.unconfirmed_ms) == (leader.real_ms, 0)
     assert leader.date_ms() == leader.real_ms < leader.metadata.machine.state_time_ms
+    leader.do(CreateProfile(InstanceProfile("AIPA1", "account", "web")))
+    assert leader.metadata.ask(GetEntity(Entity("profile", "account", "web"))).profile.created_ms == leader.real_ms
 
 
 def test_a_short_restart_counts_and_a_long_one_when_it_is_confirmed():
