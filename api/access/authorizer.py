@@ -9,6 +9,7 @@ read the object.
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
@@ -17,7 +18,7 @@ from api.access.identities import BUCKET_TAGS, bucket_rules, tags_in
 from api.access.keyring import Keyring
 from api.access.policies.acl import DELETIONS, owner_of_new_object
 from api.access.policies.actions import ACTIONS
-from api.access.policies.condition_keys import tag_keys
+from api.access.policies.condition_keys import is_key_of, tag_keys
 from api.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredObject, decide
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.document import Policy
@@ -129,6 +130,10 @@ class Authorizer:
 
     async def hide_missing(self, error: Refused, bucket: str, key: str, call: Call, context: Context) -> None:
         """Raises as `require` if the error says that an object is missing, and the caller may not list its key."""
+        if error.code == "NoSuchVersion":
+            with suppress(Refused):
+                await self._require(Check("s3:ListBucketVersions", bucket, "", context, listed=key), call)
+                return
         if error.code in MISSING:
             await self._require(Check("s3:ListBucket", bucket, "", context, listed=key), call)
 
@@ -277,8 +282,12 @@ class Authorizer:
         return decision
 
     def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
-        """The condition keys of the request, and those of the version and the bucket that it names."""
-        facts = dict(check.context.facts())
+        """The condition keys of the request, and those of the version and the bucket that it names.
+
+        Only the keys of the action count. Otherwise a client could meet the condition of an Allow by a parameter or
+        header that has no effect, such as `prefix` with a read of an object.
+        """
+        facts = {key: value for key, value in check.context.facts().items() if is_key_of(check.action, key)}
         if self._region_of is not None:
             facts.setdefault("aws:requestedregion", self._region_of(bucket))
         if check.version is not None:

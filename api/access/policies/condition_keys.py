@@ -8,6 +8,9 @@ global condition context keys'.
 
 import re
 from collections.abc import Iterable, Mapping
+from functools import cache
+
+from api.access.policies.actions import actions_of
 
 type Claim = tuple[str, str | tuple[str, ...]]
 """Name and value of a claim of a web identity."""
@@ -110,6 +113,18 @@ def known_key(name: str, level: int) -> bool:
     if name in CONDITION_KEYS or _TAG_KEY.fullmatch(name) or _CLAIM_AT_LEVEL_2.fullmatch(name):
         return True
     return level >= 3 and bool(_CLAIM.fullmatch(name))
+
+
+def is_key_of(action: str, key: str) -> bool:
+    """Whether requests for an action may have a key (in lower case). One that is not in `SUPPLIED` counts for all."""
+    name, slash, _ = key.partition("/")
+    return name + slash not in SUPPLIED or action in actions_with(name + slash)
+
+
+@cache
+def actions_with(key: str) -> frozenset[str]:
+    """The actions whose requests may have a key of `SUPPLIED`."""
+    return frozenset[str]().union(*map(actions_of, SUPPLIED[key]))
 
 
 def provider_of(issuer: str) -> str:

@@ -8,8 +8,8 @@ import re
 from collections.abc import Collection, Iterator
 from itertools import islice
 
-from api.access.policies.actions import actions_of, matching_actions
-from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED
+from api.access.policies.actions import matching_actions
+from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED, actions_with
 from api.access.policies.document import Policy, place_of
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.statements import Kind, Statement, require_applicable
@@ -18,6 +18,8 @@ WARNINGS_MAX = 50
 """Warnings about one policy (chosen: the search for a similar action takes milliseconds)."""
 
 _VARIABLE = re.compile(r"\$\{[^}]*\}")
+_MISPLACED_BUCKET = re.compile(r"arn:[^:]*:s3:(?!\**:\**:)")
+"""An ARN of S3 with a region or an account, which no bucket has. A missing colon puts the bucket's name there."""
 
 
 def lint(policy: Policy, kind: Kind, providers: Collection[str]) -> list[str]:
@@ -49,6 +51,8 @@ def _of_resources(statement: Statement) -> Iterator[str]:
     for resource in statement.written_resources:
         if resource != resource.rstrip():
             yield f"{element}: {shown(resource)} ends in white space, so it matches only names that end in it too"
+        if _MISPLACED_BUCKET.match(_VARIABLE.sub("*", resource)):
+            yield f"{element}: {shown(resource)} matches nothing; write arn:aws:s3:::BUCKET, with three colons"
     if not statement.except_actions and not statement.except_resources:
         patterns = [_VARIABLE.sub("*", resource) for resource in statement.written_resources]
         try:
@@ -73,10 +77,9 @@ def _of_keys(statement: Statement, kind: Kind, providers: Collection[str]) -> It
 def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
     """Why no request that a statement is about has a key; None if one may have it."""
     name, slash, _ = key.partition("/")
-    if (patterns := SUPPLIED.get(name + slash)) is not None:
-        if any(not statement.actions.isdisjoint(actions_of(pattern)) for pattern in patterns):
-            return None
-        return "no request for these actions has this key"
+    if name + slash in SUPPLIED:
+        is_idle = statement.actions.isdisjoint(actions_with(name + slash))
+        return "no request for these actions has this key" if is_idle else None
     for provider in providers:
         if (claim := key.removeprefix(f"{provider.lower()}:")) != key:
             if kind == "trust" or claim in SESSION_CLAIMS:

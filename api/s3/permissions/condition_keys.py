@@ -1,7 +1,7 @@
 """The values of condition keys that come from an S3 request. Pure.
 
 Sources: Service Authorization Reference, 'Condition keys for Amazon S3'; IAM User Guide, 'AWS global condition context
-keys'. Only the parameters and headers that have a meaning here are looked at, so that no client can choose other keys.
+keys'. The authorizer keeps only the keys of the action that it decides on.
 """
 
 from collections.abc import Mapping
@@ -22,7 +22,9 @@ _TAGGING_DIRECTIVE = "x-amz-tagging-directive"
 _PARAMETERS = {"prefix": "prefix", "delimiter": "delimiter", "max-keys": "max-keys"}
 """Condition key, without `s3:`, by query parameter."""
 
-_HEADERS = frozenset(key.removeprefix("s3:") for key in SUPPLIED if key.startswith("s3:x-amz-"))
+_HEADERS = frozenset(key.removeprefix("s3:") for key in SUPPLIED if key.startswith("s3:x-amz-")) - {_COPY_SOURCE}
+
+_COPIES = ("CopyObject", "UploadPartCopy")
 
 _CREATES_OBJECT = {
     **dict.fromkeys(("PutObject", "PostObject", "CopyObject", "CompleteMultipartUpload"), "true"),
@@ -43,22 +45,22 @@ def request_facts(
             facts["s3:signatureage"] = str(max(0, int((now - signature.signed_at) * 1000)))
     facts |= {f"s3:{key}": query[name] for name, key in _PARAMETERS.items() if name in query}
     facts |= {f"s3:{name}": headers[name] for name in _HEADERS if name in headers}
-    if _COPY_SOURCE in headers:
+    if operation in _COPIES:
         with suppress(Refused):  # the handler refuses an invalid source
             source = parse_source(headers[_COPY_SOURCE])
             facts[f"s3:{_COPY_SOURCE}"] = f"{source.bucket}/{source.key}"
     if operation in _CREATES_OBJECT:
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
-    return facts | tag_facts(_header_tags(headers))
+    return facts | tag_facts(_header_tags(operation, headers))
 
 
-def _header_tags(headers: Mapping[str, str]) -> Mapping[str, str]:
-    """The tags in `x-amz-tagging`.
+def _header_tags(operation: str, headers: Mapping[str, str]) -> Mapping[str, str]:
+    """The tags in `x-amz-tagging`, if the operation writes an object.
 
     A copy ignores that header unless it replaces the tags of its source. Invalid tags count as none here, because the
     handler refuses them.
     """
-    if _COPY_SOURCE in headers and headers.get(_TAGGING_DIRECTIVE) != "REPLACE":
+    if operation not in _CREATES_OBJECT or (operation == "CopyObject" and headers.get(_TAGGING_DIRECTIVE) != "REPLACE"):
         return {}
     try:
         return parse_tagging_header(headers.get(_TAGGING, ""))

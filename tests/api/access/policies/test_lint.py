@@ -24,6 +24,8 @@ def when(operator: str, key: str) -> dict[str, object]:
         ({"Action": ["s3:GetObject", "s3:ListBucket"]}, "'s3:ListBucket' never applies to Resource"),
         ({"Effect": "Allow", "Action": "s3:ListBucket"}, "'s3:ListBucket' never applies to Resource"),
         ({"Resource": "arn:aws:s3:::photos/* "}, "ends in white space"),
+        ({"Resource": "arn:aws:s3::photos/*"}, "matches nothing; write arn:aws:s3:::BUCKET"),
+        ({"Resource": "arn:aws:s3:us-east-1:111122223333:photos/*"}, "matches nothing"),
         (when("StringEquals", "aws:SourceVpc"), "no request here has this key, so this Deny never applies"),
         (when("StringNotEquals", "aws:SourceVpc"), "no request here has this key, so this condition always holds"),
         (when("StringEquals", "kms:ViaService"), "'kms:ViaService': no request here has this key"),
@@ -46,6 +48,7 @@ def test_a_part_without_effect_is_named_with_its_statement(change: dict, warning
         {"Effect": "Allow", "Action": ["s3:GetObject", "s3:ListBucket"]},
         {"Action": "s3:ListBucket", "Resource": "arn:aws:s3:::team-${aws:PrincipalTag/team}"},
         {"Resource": "arn:aws:s3:::photos/${login:8443/staff/:sub}/*"},
+        {"Resource": "arn:aws:s3:*:*:photos/*"},
         when("StringEquals", "s3:ExistingObjectTag/Team"),
     ],
 )

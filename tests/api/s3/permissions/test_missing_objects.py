@@ -85,3 +85,10 @@ async def test_errors_for_what_is_missing_have_the_messages_of_s3() -> None:
             error = (await root("PUT", target, headers={"x-amz-copy-source": "default/source"})).tree
             assert (error.value("Message"), error.value("Key")) == ("The specified key does not exist.", "source")
         assert (await root("GET", "/nowhere/key")).tree.value("Message") == "The specified bucket does not exist"
+
+
+async def test_the_right_to_list_versions_shows_that_a_version_is_missing() -> None:
+    async with running_cluster(chunkds=0) as cluster:
+        for number, actions in enumerate(("ListBucketVersions", "ListBucketVersions GetObjectVersion")):
+            s3 = await user(cluster, f"user{number}", allow(actions, "default*"))
+            assert code(await s3("GET", "/default/missing?versionId=null")) == "NoSuchVersion", actions
