@@ -99,7 +99,10 @@ def common_facts(request: Request, now: float) -> dict[str, str | tuple[str, ...
     }
     if request.tls_version:
         facts["s3:tlsversion"] = request.tls_version
-    return facts | {key: request.headers[name] for name, key in _BY_HEADER.items() if name in request.headers}
+    facts |= {key: request.headers[name] for name, key in _BY_HEADER.items() if name in request.headers}
+    if request.method not in ("GET", "HEAD") and facts.get("s3:if-none-match") != "*":
+        facts.pop("s3:if-none-match", None)  # S3 accepts only `*`, so policies require this key to prevent overwrites
+    return facts
 
 
 def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:

@@ -63,3 +63,14 @@ async def test_a_source_does_not_hide_the_tags_of_a_multipart_upload() -> None:
         s3 = await user(cluster, "ann", allow("*", "default/*"), denial)
         headers = {"x-amz-tagging": "team=blue", "x-amz-copy-source": "default/key"}
         assert code(await s3("POST", "/default/key?uploads", headers=headers)) == "AccessDenied"
+
+
+async def test_a_policy_that_requires_if_none_match_lets_no_write_replace_an_object() -> None:
+    async with running_cluster(chunkds=0) as cluster:
+        s3 = await user(cluster, "ann", allow("PutObject", "default/*", Null={"s3:if-none-match": "false"}))
+        assert code(await s3("PUT", "/default/key", b"first", {"if-none-match": "*"})) == ""
+        for value, status in (("*", 412), ('"other"', 403), ('"', 403), ('*, "other"', 403)):
+            headers = {"if-none-match": value}
+            assert (await s3("PUT", "/default/key", b"second", headers)).status == status, value
+            assert (await cluster.call("PUT", "/objects/key", b"second", headers, key=bearer(s3))).status == status
+        assert (await cluster.get("/objects/key")).body == b"first"
