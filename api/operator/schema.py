@@ -196,7 +196,7 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     description: str = ""
     buckets: tuple[str, ...] = ()
     rights: tuple[Right, ...] = ()
-    grants: tuple[Grant, ...] = ()
+    grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
     policy: dict[str, Any] | None = None
 
     def __repr__(self) -> str:

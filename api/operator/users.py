@@ -160,8 +160,9 @@ async def _warning(users: Users, name: str, access_key: str, rights: Rights, cal
 
 
 def _rights(body: KeyBody) -> Rights | None:
+    """None means no restriction, so an empty list of grants is refused."""
     grants = _grants(body)
-    return rights_of(*grants) if grants else None
+    return rights_of(*grants) if grants or body.grants is not msgspec.UNSET else None
 
 
 def _grants(body: KeyBody | UserChange) -> tuple[Grant, ...]:

@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -27,6 +28,7 @@ from cluster.identity import random_credentials
 from cluster.local.key_files import replace_root_secret
 
 RIGHTS = ("read", "write", "delete", "list", "all")
+_HOW_TO_PAIR = "give one --rights for all buckets, or one after each --bucket"
 _SECRET_CHARS_MAX = 128
 _ROOT_SECRET = re.compile(r"[!-~]{8,128}")
 
@@ -43,6 +45,19 @@ class _Rights(click.ParamType[list[str]]):
             if right not in RIGHTS:
                 self.fail(f"{right!r} is none of {', '.join(RIGHTS)}", param, ctx)
         return rights
+
+
+class PairsRights(click.Command):
+    """A command with `takes_rights`. It checks the order of the options, which the command's function cannot see."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Refuse several buckets and several rights unless they alternate. Pairing them would be a guess."""
+        given = self.make_parser(ctx).parse_args(list(args))[2]
+        names = [each.name for each in given if each.name in ("buckets", "rights")]
+        is_mixed = any(first == second for first, second in pairwise(names))
+        if is_mixed and names.count("buckets") == names.count("rights") and not ctx.resilient_parsing:
+            raise click.UsageError(f"the order of --bucket and --rights is ambiguous: {_HOW_TO_PAIR}", ctx)
+        return super().parse_args(ctx, args)
 
 
 def takes_rights[**P, R](function: Callable[P, R]) -> Callable[P, R]:
@@ -87,7 +102,7 @@ def key() -> None:
     """Add, change and remove access keys."""
 
 
-@key.command()
+@key.command(cls=PairsRights)
 @click.argument("name", type=TEXT)
 @takes_key
 @reaches_operator
@@ -168,10 +183,7 @@ def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict
     if len(buckets) == 1 or len(rights) == 1:
         return {"buckets": buckets, "rights": [right for each in rights for right in each]}
     if len(buckets) != len(rights):
-        raise click.UsageError(
-            f"{len(rights)} --rights cannot be paired with {len(buckets)} --bucket:"
-            " give one --rights for all buckets, or one after each --bucket"
-        )
+        raise click.UsageError(f"{len(rights)} --rights cannot be paired with {len(buckets)} --bucket: {_HOW_TO_PAIR}")
     grants = [{"buckets": [bucket], "rights": each} for bucket, each in zip(buckets, rights, strict=True)]
     return {"grants": grants} if grants else {}
 

@@ -11,6 +11,7 @@ from api.cli.options import TEXT, Aliases, operator_client, reaches_operator
 from api.cli.output import command, print_json, say
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.users.keys import (
+    PairsRights,
     key,
     key_body,
     post,
@@ -34,7 +35,7 @@ def user() -> None:
 user.add_command(key)
 
 
-@user.command()
+@user.command(cls=PairsRights)
 @click.argument("name", type=TEXT)
 @takes_key
 @click.option("--id", "canonical_id", type=TEXT, help="Canonical id, recorded as owner (default: generated).")
@@ -65,7 +66,7 @@ def add(
     print_created(made, body, options["secret_key_file"], as_json=as_json)
 
 
-@user.command("set")
+@user.command("set", cls=PairsRights)
 @click.argument("name", type=TEXT)
 @takes_rights
 @takes_quota

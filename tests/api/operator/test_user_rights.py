@@ -165,3 +165,11 @@ async def test_grants_differ_by_bucket_and_a_change_names_the_policies_that_stay
         assert changed.headers["x-warning"] == "app keeps the rights of policy Wide"
         (user,) = (await operator(cluster, "GET", "/users?details=true")).json["users"]
         assert user["grants"] == grants[:1]
+
+
+async def test_an_empty_list_of_grants_does_not_give_all_rights() -> None:
+    async with running_cluster() as cluster:
+        await operator(cluster, "POST", "/users", {"name": "ann"})
+        for path, body in (("/users", {"name": "app"}), ("/users/ann/keys", {})):
+            answer = await operator(cluster, "POST", path, body | {"grants": []})
+            assert (answer.status, answer.json["code"]) == (400, "InvalidArgument")

@@ -258,6 +258,14 @@ def test_rights_are_paired_with_their_buckets(words: str, body: dict[str, Any]) 
     assert done.stderr == "warning: ann keeps the rights of policy Wide\n"
 
 
+@pytest.mark.parametrize("command", ["add", "set", "key add"])
+def test_rights_in_an_ambiguous_order_are_refused(command: str) -> None:
+    words = f"{command} ann --bucket a --bucket b --rights read --bucket c --rights write --rights list"
+    with scripted() as script:
+        done = trilith(script, *words.split())
+    assert (done.exit_code, "ambiguous" in done.stderr) == (2, True)
+
+
 def test_rights_that_cannot_be_paired_are_refused() -> None:
     with scripted() as script:
         done = trilith(script, "add", "ann", "--bucket=a", "--bucket=b", "--rights=read", "--bucket=c", "--rights=all")
