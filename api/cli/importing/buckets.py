@@ -93,6 +93,8 @@ class Import:
         self._tags = tags
         self._opaque_etags = opaque_etags
         self._settings = Settings(source, target, record)
+        self.finished = 0
+        """The number of passes that have run to their end."""
 
     def run(self, names: Iterable[str]) -> None:
         """One pass through the buckets. Raises the errors for which `ends_import` is true."""
@@ -111,6 +113,7 @@ class Import:
                     raise
                 self._source.close()  # a response may be unread
                 self._report.add_failed(name, f"{error.code}: {error.message}")
+        self.finished += 1
 
     def _copy(self, inventory: Inventory) -> None:
         name, state = inventory.bucket, inventory.state

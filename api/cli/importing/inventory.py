@@ -92,17 +92,22 @@ class Inventory:
     def look_up(self, client: S3Client, key: str, seen: Versions, copied: Container[str]) -> Versions:
         """Ask the source again for the versions of a key, which were `seen` earlier, and correct the inventory.
 
-        HEAD confirms each version, except for those that cannot change and whose marks are in `copied`.
+        HEAD confirms each version, except for those that cannot change and whose marks are in `copied`. Raises
+        Corrupt (BadListing) for a version that HEAD does not find although the source goes on listing it.
         """
         listed = versions_of(client, self.bucket, key, self._list) or seen
         if not self.versioned:
             listed = listed[-1:] or (Version(key, NULL, ""),)
-        found = []
+        found, gone = [], set()
         for version in listed:
             if version.marker or (version.version_id != NULL and mark_of_source(version) in copied):
                 found.append(version)
             elif (shown := self.head(client, key, version.version_id)) is not None:
                 found.append(_corrected(version, shown))
+            elif version.size or not key.endswith("/"):  # a store with real folders may list one that is no object
+                gone.add(version)
+        if gone and not gone.isdisjoint(versions_of(client, self.bucket, key, self._list)):
+            raise Corrupt("BadListing", "the source lists it, but answers 404 when it is read")
         self._replace(key, found)
         return tuple(found)
 

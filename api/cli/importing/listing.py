@@ -1,9 +1,10 @@
 """Lists the versions or the objects in a bucket, with one page in memory at a time."""
 
+import heapq
 import math
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
-from itertools import groupby, takewhile
+from itertools import compress, groupby, takewhile
 from urllib.parse import unquote_plus
 from xml.etree import ElementTree
 
@@ -109,7 +110,11 @@ def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> 
         kinds = {f"{namespace}{name}" for name in ("Version", "DeleteMarker", "Contents")}
         if not page.tag.endswith("Result"):  # an error with the status 200 must not count as an empty bucket
             raise Corrupt("BadListing", f"the listing of {bucket} is a document of the type {page.tag!r}")
-        entries = [_version(node, namespace, decode) for node in page if node.tag in kinds]
+        nodes = [node for node in page if node.tag in kinds]
+        entries = [_version(node, namespace, decode) for node in nodes]
+        if sum(1 for _ in groupby(entries, lambda entry: entry.marker)) == 2:
+            latest = (node.findtext(f"{namespace}IsLatest") == "true" for node in nodes)
+            entries = list(_interleaved(entries, set(compress(entries, latest))))
         yield from entries
         if page.findtext(f"{namespace}IsTruncated") != "true":
             return
@@ -124,6 +129,16 @@ def _pages(client: S3Client, bucket: str, kind: dict[str, str], prefix: str) -> 
         if following == markers or not following:
             raise Corrupt("BadListing", f"the listing of {bucket} does not continue after {markers}")
         markers = following
+
+
+def _interleaved(entries: list[Version], latest: set[Version]) -> Iterator[Version]:
+    """Put each delete marker at its place among the versions of its key. Some stores list all versions of a page first
+    and then all markers, so that a deleted object would seem to exist."""
+    by_key: dict[str, tuple[list[Version], list[Version]]] = {}
+    for entry in entries:
+        by_key.setdefault(entry.key, ([], []))[entry.marker != entries[0].marker].append(entry)
+    for kinds in by_key.values():
+        yield from heapq.merge(*kinds, key=lambda entry: (entry in latest, entry.modified_s), reverse=True)
 
 
 def _read_page(client: S3Client, bucket: str, query: dict[str, str]) -> bytes:

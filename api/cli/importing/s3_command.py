@@ -25,7 +25,7 @@ from api.client.http import status_of
 from api.client.progress import shown
 from api.client.s3 import S3Client
 from api.s3.auth.signer import DEFAULT_REGION
-from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.errors import Corrupt, Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
 
 JOBS_DEFAULT = 8
@@ -107,6 +107,8 @@ def s3(
             if follow:
                 with contextlib.suppress(KeyboardInterrupt):
                     _follow(passes, lambda: buckets or tuple(_buckets(reader)), report)
+                if not passes.finished:
+                    report.add_failed(origin.endpoint, "the import was stopped before the end of its first pass")
             else:
                 passes.run(names)
     _print_report(report, as_json=as_json)
@@ -143,15 +145,27 @@ def _require_bucket(client: S3Client, name: str) -> None:
 
 
 def _buckets(client: S3Client) -> Iterator[str]:
-    try:
-        found = client.document("/", {}).find("Buckets")
-    except Refused as error:
-        if status_of(error) == "403" and error.code == "AccessDenied":
-            message = "the key of the source may not list the buckets; name them after the URL"
-            raise Refused(error.code, message, detail=error.detail) from error
-        raise
-    for bucket in () if found is None else found.children:
-        yield bucket.value("Name") or ""
+    """The names of all buckets. Raises Corrupt (BadListing) and the errors of the source."""
+    query: dict[str, str] = {}
+    while True:
+        try:
+            page = client.document("/", query)
+        except Refused as error:
+            if status_of(error) == "403" and error.code == "AccessDenied":
+                message = "the key of the source may not list the buckets; name them after the URL"
+                raise Refused(error.code, message, detail=error.detail) from error
+            raise
+        if not page.name.startswith("ListAllMyBuckets"):
+            message = f"the source answers with {page.name!r} instead of its buckets"
+            raise Corrupt("BadListing", f"{message}; the URL must be its S3 endpoint, without the name of a bucket")
+        found = page.find("Buckets")
+        for bucket in () if found is None else found.children:
+            yield bucket.value("Name") or ""
+        if not (token := page.value("ContinuationToken")):
+            return
+        if token == query.get("continuation-token"):
+            raise Corrupt("BadListing", "the listing of the source's buckets does not continue")
+        query = {"continuation-token": token}
 
 
 def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report) -> None:
@@ -162,7 +176,7 @@ def _follow(passes: Import, buckets: Callable[[], Sequence[str]], report: Report
         began, started_s = datetime.now().astimezone(), time.monotonic()
         copied, deleted = report.copied, report.deleted
         try:
-            with report.restoring() if seen else contextlib.nullcontext():
+            with report.restoring() if passes.finished else contextlib.nullcontext():
                 names = buckets()
                 passes.run(names)
         except Unavailable as error:

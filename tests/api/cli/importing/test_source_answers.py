@@ -8,6 +8,7 @@ from email.utils import formatdate
 
 import pytest
 import trio
+from click.testing import CliRunner
 
 from api.cli.importing import s3_command
 from api.cli.importing.listing import keys
@@ -303,3 +304,72 @@ def test_a_quota_is_copied_and_grants_to_other_users_are_named(here):
         assert imported(source, here)["not_copied"] == [*named, "access control lists of objects (1 objects)"]
     with here.rest() as rest:
         assert b'"bytes":1,"bytes_max":1073741824' in rest.call("GET", "/buckets/odd/quota").body()
+
+
+@with_cluster
+def test_an_object_that_is_listed_but_not_served_has_failed(here):
+    objects = {key: stored(b"1") for key in ("a//b", "c", "deleted")} | {"folder/": stored(b"")}
+
+    def instead(asked):
+        if asked.key == "deleted":
+            objects.pop("deleted", None)
+        return refusal(404, "NoSuchKey") if asked.key not in ("", "c") else None  # as from a proxy that merges slashes
+
+    with odd_source(objects, instead=instead) as source:
+        found = imported(source, here, "--jobs", "1", exit_code=8)
+    assert (found["at_source"], found["present"], list(found["errors"])) == (2, 1, ["odd/a//b"])
+
+
+@with_cluster
+def test_delete_markers_that_are_listed_after_all_versions_get_their_places(here):
+    listed = [  # kind, key, second, whether it is the latest
+        ("Version", "a", 1, False),
+        ("Version", "b", 3, True),
+        ("Version", "b", 1, False),
+        ("DeleteMarker", "a", 1, True),
+        ("DeleteMarker", "b", 2, False),
+    ]
+
+    def entry(kind, key, second, is_latest):
+        fields = {"Key": key, "VersionId": f"{kind}{second}", "LastModified": f"2026-01-01T00:00:0{second}.000Z"}
+        fields |= {"IsLatest": str(is_latest).lower()} | ({"ETag": md5(b"1"), "Size": 1} if kind == "Version" else {})
+        return xml.group(kind, *(xml.element(name, value) for name, value in fields.items()))
+
+    def instead(asked):
+        if "versioning" in asked.query:
+            return 200, xml.document("VersioningConfiguration", [xml.element("Status", "Enabled")]), {}
+        shown = [entry(*each) for each in listed if "versions" in asked.query]
+        return (200, xml.document("ListVersionsResult", shown), {}) if is_listing(asked) else None
+
+    with odd_source({key: stored(b"1") for key in "ab"}, instead=instead) as source:
+        assert imported(source, here)["copied"] == 5
+    markers = {key: [version.marker for version in versions] for key, versions in keys(here, "odd")}
+    assert markers == {"a": [False, True], "b": [False, True, False]}
+
+
+@with_cluster
+def test_all_pages_of_buckets_are_read_and_another_document_is_no_empty_store(here):
+    def page(name, *more):
+        buckets = xml.group("Buckets", xml.group("Bucket", xml.element("Name", name)))
+        return xml.document("ListAllMyBucketsResult", [buckets, *more])
+
+    pages = {"": page("one", xml.element("ContinuationToken", "next")), "next": page("two")}
+
+    def instead(asked):
+        return None if asked.bucket else (200, pages[asked.query.get("continuation-token", [""])[0]], {})
+
+    with odd_source({"a": stored(b"1")}, instead=instead) as source:
+        words = [source.endpoint, "--json", "--endpoint", here._access.endpoint]
+        assert json.loads(CliRunner().invoke(s3_command.s3, words).stdout)["copied"] == 2
+        pages[""] = xml.document("ListBucketResult", [])  # the answer if the host name is that of a bucket
+        assert json.loads(CliRunner().invoke(s3_command.s3, words).stdout)["error"]["code"] == "BadListing"
+
+
+@with_cluster
+def test_follow_that_is_stopped_in_its_first_pass_is_incomplete(here, monkeypatch):
+    def interrupt(*_):
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("api.cli.importing.buckets.compared", interrupt)
+    with odd_source({"a": stored(b"1")}) as source:
+        assert "first pass" in str(imported(source, here, "--follow", exit_code=8)["errors"])
