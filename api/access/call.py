@@ -54,6 +54,8 @@ class Call:
     postponed_s: float = 0.0
     bucket_tags: dict[str, Mapping[str, str]] = field(default_factory=dict, compare=False)
     """The tags of buckets that its decisions have read."""
+    guest_in: set[str] = field(default_factory=set, compare=False)
+    """The admitted buckets that belong to another account than the principal's. Empty for root."""
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)
@@ -78,6 +80,8 @@ class Call:
     def admit(self, bucket: Bucket) -> None:
         """Note that the call is authorised for this bucket, not for another one of the same name."""
         self.admitted[bucket.name] = bucket.bucket_id
+        if self.principal.kind != "root" and bucket.owner != self.principal.name:
+            self.guest_in.add(bucket.name)
 
     def check(self, bucket: Bucket) -> None:
         """Raises Refused (NoSuchBucket) if the name belongs to another bucket than the one authorised."""

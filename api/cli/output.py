@@ -45,6 +45,8 @@ def exit_code(error: TrilithError | OSError) -> CommandExit:
             return CommandExit.UNAVAILABLE
         case Corrupt():
             return CommandExit.CORRUPT
+        case _ if error.code == "QuotaExceeded":  # its status is 403, although the key has the right
+            return CommandExit.REFUSED
         case _ if status in ("401", "403") or error.code == "NoKeys":
             return CommandExit.UNAUTHORISED
         case _ if status == "404" or error.code == "NoSuchFile":

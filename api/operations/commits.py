@@ -15,6 +15,7 @@ from metaraft.protocol.envelope import ObjectName, Objects
 from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject, ObjectFound
+from metaraft.protocol.quotas import OWNERS_QUOTA
 
 
 async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
@@ -25,8 +26,9 @@ async def read[A](meta: Metadata, query: Query[A], call: Call) -> A:
     """
     try:
         found = await call.read(meta, query)
-    except Refused:
+    except Refused as error:
         await call.authority.confirm(call)  # only an authorized caller may learn that something is missing
+        _hide_owners_usage(error, call)
         raise
     if isinstance(query, GetObject) and isinstance(found, ObjectFound):
         call.authority.note_found(ObjectName(query.bucket, query.key, query.which), found.version)
@@ -64,6 +66,9 @@ async def maybe_commit[R](
             objects=objects,
             access_subjects=tuple(authority.subjects),
         )
+    except Refused as error:
+        _hide_owners_usage(error, call)
+        raise
     except Unavailable as error:
         if error.code != "AccessChanged":
             raise
@@ -72,6 +77,12 @@ async def maybe_commit[R](
     call.note_answered(began)
     authority.confirmed = True
     return done
+
+
+def _hide_owners_usage(error: Refused, call: Call) -> None:
+    """Raises QuotaExceeded without figures if they would tell another account about the owner's other buckets."""
+    if error.code == "QuotaExceeded" and call.guest_in and error.message.startswith(OWNERS_QUOTA):
+        raise Refused(error.code, f"{OWNERS_QUOTA} has no room for this request") from None
 
 
 class Commits:

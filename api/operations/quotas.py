@@ -24,8 +24,9 @@ class Quotas:
         self._buckets.forget_all()
 
     async def of(self, bucket: Bucket, call: Call) -> tuple[Quota, ...]:
-        """The quotas that apply to a bucket."""
-        return (await read(self._meta, GetQuotas(bucket.name), call)).quotas if bucket.limited else ()
+        """The quotas that apply to a bucket. Other accounts do not see the quota of its owner."""
+        quotas = (await read(self._meta, GetQuotas(bucket.name), call)).quotas if bucket.limited else ()
+        return tuple(quota for quota in quotas if quota.kind == "bucket" or bucket.name not in call.guest_in)
 
     async def list(self, deadline: float) -> list[Quota]:
         """All quotas. Raises Unavailable."""

@@ -120,6 +120,7 @@ class UploadParts:
             found = await self._objects.source(source, source_condition, renewed, with_holders=True)
             span = span_of(found.version.size)
             check_size(self._limits, span.stop - span.start)
+            await check_room(self._meta, upload.bucket, key, span.stop - span.start, renewed, (upload_id, number))
             try:
                 stored = await self._copy(upload, number, source, found, span, renewed)
             except Unavailable as error:

@@ -16,6 +16,9 @@ type QuotaKind = Literal["bucket", "user"]
 
 UNLIMITED = 0
 
+OWNERS_QUOTA = "the quota of the bucket's owner"
+"""How the message of QuotaExceeded begins if it has the figures of an account."""
+
 
 class Quota(msgspec.Struct, frozen=True, array_like=True):
     """The limits of the bucket or user `name`, of which one may be UNLIMITED, and what counts against them."""

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 import msgspec
 
 from metaraft.protocol.model import Bucket, Usage
-from metaraft.protocol.quotas import Quota
+from metaraft.protocol.quotas import OWNERS_QUOTA, Quota
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.lookups import decode_bucket, decode_part_head
 from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, bucket_key, parts_key, space_key, successor
@@ -44,9 +44,9 @@ def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed 
             ("objects", objects, quota.used.objects, quota.limit.objects),
         ):
             if limit and more > 0 and used + more > limit:
-                whose = f"the bucket {bucket.name!r}" if quota.kind == "bucket" else "the bucket's owner"
+                which = f"the quota of the bucket {bucket.name!r}" if quota.kind == "bucket" else OWNERS_QUOTA
                 figures = f"{used} are used, and the request adds {more}"
-                return refused("QuotaExceeded", f"the quota of {whose} is {limit} {unit}; {figures}")
+                return refused("QuotaExceeded", f"{which} is {limit} {unit}; {figures}")
     return None
 
 

@@ -2,9 +2,18 @@
 
 import json
 
+import pytest
+import trio
+
+from api.client.s3 import S3Client
+from api.operations.object_reads import Reads
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
 from tests.api.cli.served import commands
-from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
+from tests.api.operations.test_users import ANN, BOB, add_ann_and_bob, operator
+from tests.api.served_cluster import served
 from tests.api.whole_cluster import refused, running_cluster
+from tests.seeded import random_bytes
 
 
 async def test_a_write_that_cannot_fit_is_refused_before_its_body_is_read():
@@ -58,3 +67,39 @@ async def test_the_command_changes_one_limit_and_keeps_the_other():
         assert (quota["bytes_max"], quota["objects_max"]) == (None, 1_000_000)
         assert (await trilith("bucket", "set", "default", "--quota-objects", "none")).stdout == "default\n  no quota\n"
         assert "`none` removes it" in (await trilith("bucket", "set", "default", "--quota", "0", code=2)).stderr
+
+
+async def test_other_accounts_learn_nothing_of_the_owners_usage():
+    async with running_cluster() as cluster:
+        await add_ann_and_bob(cluster)
+        await cluster.call("PUT", "/buckets/anns", key=ANN)
+        statement = {"Effect": "Allow", "Principal": {"CanonicalUser": "bob-id"}, "Action": "s3:*"}
+        statement["Resource"] = ["arn:aws:s3:::anns", "arn:aws:s3:::anns/*"]
+        policy = json.dumps({"Version": "2012-10-17", "Statement": [statement]}).encode()
+        assert (await cluster.call("PUT", "/buckets/anns/policy", policy, key=ANN)).status < 300
+        await operator(cluster, "PUT", "/users/ann/quota", {"bytes_max": 77})
+        for key, sees in ((ANN, True), (BOB, False)):
+            assert bool((await cluster.call("GET", "/buckets/anns/quota", key=key)).json["quotas"]) == sees
+            for body in (b"x" * 100, [b"x" * 50, b"x" * 50]):  # refused before the body, and at the commit
+                answer = await cluster.call("PUT", "/buckets/anns/objects/a", body, key=key)
+                refused(answer, 403, "QuotaExceeded")
+                assert ("77" in answer.json["message"]) == sees
+
+
+async def test_a_part_that_cannot_fit_is_not_read_from_its_source(monkeypatch):
+    async with running_cluster() as cluster, served(cluster) as access:
+        await cluster.put("/objects/a", random_bytes(300_000))
+        await cluster.put("/buckets/default/quota", b'{"bytes_max": 400000}')
+        upload = (await cluster.call("POST", "/buckets/default/uploads?key=b")).json["upload_id"]
+        monkeypatch.delattr(Reads, "digest")
+        query, headers = {"uploadId": upload, "partNumber": "1"}, {"x-amz-copy-source": "default/a"}
+        with S3Client(access) as client, pytest.raises(Refused, match="the request adds 300000"):
+            await trio.to_thread.run_sync(lambda: client.call("PUT", "/default/b", query=query, headers=headers))
+
+
+async def test_the_command_does_not_take_a_full_quota_for_a_wrong_key(tmp_path):
+    (tmp_path / "a").write_bytes(b"x" * 11)
+    async with commands() as (trilith, _):
+        await trilith("bucket", "set", "default", "--quota", "10")
+        done = await trilith("put", str(tmp_path / "a"), "default/a", code=CommandExit.REFUSED)
+        assert "QuotaExceeded: the quota of the bucket 'default' is 10 bytes" in done.stderr
