@@ -133,7 +133,16 @@ def _data_path(config: Config, me: NodeIdentity) -> DataPath:
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
     clock = trio.current_time
-    operations = Operations.over(meta, writer, reader, scheme=scheme, limits=limits, clock=clock, commit_s=commit_s)
+    operations = Operations.over(
+        meta,
+        writer,
+        reader,
+        scheme=scheme,
+        limits=limits,
+        clock=clock,
+        commit_s=commit_s,
+        day_s=config.timings.lifecycle_day_s,
+    )
     return DataPath(meta, nodes, buffers, writer, reader, operations)
 
 

@@ -132,7 +132,8 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     trash_s: float = 86400.0  # deleted chunk files are kept this long, and up to an hour more; 0: not at all
     horizon_s: float = 3600.0  # unreferenced chunks are kept this long, for reads in progress and for reuse
     horizon_full_s: float = 180.0  # replaces horizon_s while a disk is nearly full; writers renew 4 times in this time
-    upload_abandoned_s: float = 604800.0  # age at which an incomplete upload is aborted: 7 days
+    upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted
+    lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, to try them out; locks keep real days
     late_acks_s: float = 0.2  # batching of acknowledgements that arrive after the commit
     failed_login_s: float = 2.0  # longest delay of a response to an address with many failed authentications
     console_session_s: float = 43200.0  # after signing in to the web console: 12 hours
@@ -164,6 +165,8 @@ def invalid_timings(timings: Timings) -> str | None:
             f"heartbeat_s {timings.heartbeat_s}, election_timeout_min_s {timings.election_timeout_min_s} and "
             f"election_timeout_max_s {timings.election_timeout_max_s} must rise, the second above 3 heartbeats"
         )
+    if not 0.1 <= timings.lifecycle_day_s <= 86400:
+        return f"lifecycle_day_s {timings.lifecycle_day_s} must be from 0.1 to 86400"
     if timings.leader_fallback_s <= timings.heartbeat_s:
         return f"leader_fallback_s {timings.leader_fallback_s} must be above heartbeat_s {timings.heartbeat_s}"
     return None

@@ -110,11 +110,12 @@ BUCKET = Bucket()
 
 
 class Aliases(click.Group):
-    """A group whose commands `ls` and `rm` are also called `list` and `remove`."""
+    """A group whose commands `ls` and `rm` are also called `list` and `remove`, and whose `remove` is `rm`."""
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """The command of that name."""
-        return super().get_command(ctx, {"list": "ls", "remove": "rm"}.get(cmd_name, cmd_name))
+        other = {"list": "ls", "remove": "rm", "rm": "remove"}.get(cmd_name, cmd_name)
+        return super().get_command(ctx, cmd_name) or super().get_command(ctx, other)
 
 
 def directory_argument(*, required: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:
@@ -213,14 +214,14 @@ _DOCUMENT_BYTES_MAX = 1024 * 1024
 """Far more than a valid document can have. The server refuses a document that is too long, and names its own limit."""
 
 
-def read_document(file: str, what: str) -> bytes:
+def read_document(file: str, what: str, most: int = _DOCUMENT_BYTES_MAX) -> bytes:
     """Read a file, or standard input (-), as bytes, because the server detects the encoding. Raises Refused
     (EmptyFile)."""
     if file == "-":
-        document = sys.stdin.buffer.read(_DOCUMENT_BYTES_MAX)
+        document = sys.stdin.buffer.read(most)
     else:
         with Path(file).open("rb") as opened:
-            document = opened.read(_DOCUMENT_BYTES_MAX)
+            document = opened.read(most)
     if not document.strip():
         raise Refused("EmptyFile", f"{'standard input' if file == '-' else file} has no {what} in it")
     return document

@@ -23,6 +23,7 @@ from api.native.headers import (
     known_parameters,
     named_version,
 )
+from api.native.lifecycle import LifecycleHandlers
 from api.native.listings import ListingHandlers
 from api.native.objects import ObjectHandlers
 from api.native.quotas import QuotaHandlers
@@ -172,6 +173,7 @@ def compose_native(
     objects = ObjectHandlers(operations.objects, access.authorizer, limits)
     uploads = UploadHandlers(operations, cursors, limits)
     quotas = QuotaHandlers(operations, limits)
+    lifecycle = LifecycleHandlers(operations.lifecycles, access.authorizer, cursors)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,
@@ -202,6 +204,12 @@ def compose_native(
                 "GET": ("s3:GetBucketVersioning", buckets.get_versioning, ()),
                 "PUT": ("s3:PutBucketVersioning", buckets.put_versioning, ()),
             },
+            "lifecycle": {
+                "GET": ("s3:GetLifecycleConfiguration", lifecycle.get, ()),
+                "PUT": ("s3:PutLifecycleConfiguration", lifecycle.put, ()),
+                "DELETE": ("s3:PutLifecycleConfiguration", lifecycle.delete, ()),
+            },
+            "plan": {"POST": ("s3:PutLifecycleConfiguration", lifecycle.plan, ("days", "cursor"))},
             "listing": {"GET": ("s3:ListBucket", listings.objects, (*page, "after"))},
             "versions": {"GET": ("s3:ListBucketVersions", listings.versions, page)},
             "object": {

@@ -33,6 +33,7 @@ STATUS: dict[str, int] = {
     "NoSuchBucket": 404,
     "NoSuchBucketPolicy": 404,
     "NoSuchKey": 404,
+    "NoSuchLifecycleConfiguration": 404,
     "NoSuchPath": 404,
     "NoSuchUpload": 404,
     "NoSuchUser": 404,

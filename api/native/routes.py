@@ -14,6 +14,8 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/access                        its access mode
     /buckets/{bucket}/copies                        its number of replicas
     /buckets/{bucket}/quota                         its quota
+    /buckets/{bucket}/lifecycle                     its lifecycle rules
+    /buckets/{bucket}/lifecycle/plan                what given rules would delete
     /buckets/{bucket}/uploads                       list its multipart uploads, create one
     /buckets/{bucket}/uploads/{id}?key=             an upload
     /buckets/{bucket}/uploads/{id}/parts/{n}?key=   a part of it
@@ -28,9 +30,11 @@ type Target = Literal[
     "buckets",
     "bucket",
     "copies",
+    "lifecycle",
     "listing",
     "object",
     "part",
+    "plan",
     "policy",
     "quota",
     "upload",
@@ -43,6 +47,19 @@ PREFIXES = (b"/objects", b"/buckets")
 """Prefixes of all paths of this dialect."""
 
 _DEFAULT = DEFAULT_BUCKET.encode()
+
+_IN_BUCKET: dict[bytes, Target] = {
+    b"objects": "listing",
+    b"versions": "versions",
+    b"versioning": "versioning",
+    b"policy": "policy",
+    b"access": "access",
+    b"copies": "copies",
+    b"quota": "quota",
+    b"lifecycle": "lifecycle",
+    b"lifecycle/plan": "plan",
+    b"uploads": "uploads",
+}
 
 
 class Route(NamedTuple):
@@ -72,23 +89,9 @@ def match_path(path: bytes) -> Route | None:
 
 
 def _in_bucket(bucket: bytes, rest: bytes) -> Route | None:
+    if rest in _IN_BUCKET:
+        return Route(_IN_BUCKET[rest], bucket)
     match rest.split(b"/"):
-        case [b"objects"]:
-            return Route("listing", bucket)
-        case [b"versions"]:
-            return Route("versions", bucket)
-        case [b"versioning"]:
-            return Route("versioning", bucket)
-        case [b"policy"]:
-            return Route("policy", bucket)
-        case [b"access"]:
-            return Route("access", bucket)
-        case [b"copies"]:
-            return Route("copies", bucket)
-        case [b"quota"]:
-            return Route("quota", bucket)
-        case [b"uploads"]:
-            return Route("uploads", bucket)
         case [b"uploads", upload]:
             return Route("upload", bucket, upload=upload)
         case [b"uploads", upload, b"parts", part]:

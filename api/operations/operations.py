@@ -7,13 +7,14 @@ from api.data.reader import Reader
 from api.data.writer import Writer
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
+from api.operations.lifecycles import Lifecycles
 from api.operations.listings import Listing
 from api.operations.objects import Objects
 from api.operations.quotas import Quotas
 from api.operations.upload_parts import UploadParts
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
-from cluster.limits import Limits
+from cluster.limits import Limits, Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Scheme
 
@@ -29,6 +30,7 @@ class Operations:
     upload_reads: UploadReads
     listing: Listing
     quotas: Quotas
+    lifecycles: Lifecycles
 
     @classmethod
     def over(
@@ -41,16 +43,18 @@ class Operations:
         limits: Limits,
         clock: Callable[[], float],
         commit_s: float,
+        day_s: float = Timings().lifecycle_day_s,
     ) -> "Operations":
         """Compose the operations.
 
         `scheme` is the default for new buckets. `commit_s` is the time that a commit gets after its body is stored.
+        `day_s` is the length of a day in lifecycle rules.
         """
         buckets = Buckets(meta, scheme, clock)
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits)
         reads = UploadReads(meta)
         parts = UploadParts(meta, reads, objects, writer, commits, limits)
-        return cls(
-            buckets, objects, Uploads(reads, commits, limits), parts, reads, Listing(meta, clock), Quotas(meta, buckets)
-        )
+        uploads, listing = Uploads(reads, commits, limits), Listing(meta, clock)
+        quotas, lifecycles = Quotas(meta, buckets), Lifecycles(meta, buckets, day_s)
+        return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles)

@@ -66,7 +66,8 @@ class Source:
 
 @record
 class Written:
-    """A version that was written. The ids of versions are None if versioning of their bucket is off."""
+    """A version that was written. The ids of versions are None if versioning of their bucket is off. `lifecycle` and
+    `tags` are as in `ObjectDone`."""
 
     bucket: str
     key: str
@@ -78,6 +79,8 @@ class Written:
     checksums: dict[ChecksumAlgorithm, Checksum]
     version_id: str | None = None
     source_version_id: str | None = None
+    lifecycle: int = 0
+    tags: dict[str, str] = field(default_factory=dict)
 
     @classmethod
     def of(cls, name: tuple[str, str], done: ObjectDone, source_version_id: str | None = None) -> "Written":
@@ -92,6 +95,8 @@ class Written:
             done.checksums,
             done_version(done),
             source_version_id,
+            done.lifecycle,
+            done.tags,
         )
 
 

@@ -145,6 +145,19 @@ class RepairFacts(msgspec.Struct):
     garbage_bytes: int
 
 
+class LifecycleFacts(msgspec.Struct):
+    """Of the `buckets` with lifecycle rules, `backlog` have a scan that is due or in progress. The oldest of these has
+    been due for `backlog_s`, and none has advanced for `stalled_s`. The other numbers are sums over all scans."""
+
+    buckets: int
+    backlog: int
+    backlog_s: int
+    stalled_s: int
+    examined: int
+    expired: int
+    skipped: int
+
+
 class StatusFacts(msgspec.Struct):
     """The response to `GET /status`.
 
@@ -185,6 +198,7 @@ class StatusFacts(msgspec.Struct):
     wrong_zones: list[str] = []
     notes: list[str] = []
     clock_unconfirmed_s: int = 0
+    lifecycle: LifecycleFacts | None = None
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -12,6 +12,7 @@ from api.operations.permissions.bucket_access import BucketAccess
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
+from api.s3.buckets.lifecycle import LifecycleHandlers
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.cross_origin import CorsHandlers
 from api.s3.dialect import Components, S3Dialect
@@ -78,6 +79,7 @@ def s3_components(
         authorizer,
         buckets,
         operations.objects,
+        operations.lifecycles,
         NewObjects(acls),
         config.limits,
         section.sigv2,
@@ -95,6 +97,7 @@ def s3_components(
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, operations.listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
+            **LifecycleHandlers(operations.lifecycles).table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),
         },
         domains=section.domains,
@@ -113,16 +116,19 @@ def object_handlers(
 ) -> Mapping[str, Handler]:
     """The handlers for objects and uploads by operation. `domains` are those of virtual-hosted-style requests."""
     authorizer, new_objects = acls.access.authorizer, NewObjects(acls)
-    objects = ObjectHandlers(operations.objects, new_objects, limits)
-    downloads = DownloadHandlers(operations.objects)
+    lifecycles = operations.lifecycles
+    objects = ObjectHandlers(operations.objects, new_objects, limits, lifecycles)
+    downloads = DownloadHandlers(operations.objects, lifecycles)
     tagging = TaggingHandlers(operations.objects, authorizer)
     object_acls = ObjectAclHandlers(operations.objects, acls)
-    uploads = UploadHandlers(operations.uploads, operations.upload_reads, new_objects, limits, long_responses, domains)
+    uploads = UploadHandlers(
+        operations.uploads, operations.upload_reads, new_objects, limits, long_responses, domains, lifecycles
+    )
     parts = PartHandlers(operations.upload_parts, operations.buckets, authorizer, limits, long_responses)
     return {
         "PutObject": objects.put,
         "CopyObject": CopyHandler(
-            operations.objects, operations.buckets, authorizer, new_objects, limits, long_responses
+            operations.objects, operations.buckets, authorizer, new_objects, limits, long_responses, lifecycles
         ).put,
         "GetObject": downloads.get,
         "HeadObject": downloads.get,

@@ -36,17 +36,19 @@ import msgspec
 import trio
 
 from api.data.nodes import Nodes
+from api.operations.lifecycle.stored import RulesCache
 from api.steward.horizon import Horizon, period_s
 from api.steward.jobs import Job
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
-from cluster.errors import Refused, TrilithError
+from cluster.errors import Corrupt, Refused, TrilithError
 from cluster.limits import Timings
 from cluster.log import get_logger
-from metaraft.protocol.base import Command
+from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.chunks import Dereference, DropHolder, MarkGarbage
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.uploads import ListStaleUploads
 from metaraft.protocol.results import GarbageChunk
@@ -82,6 +84,7 @@ class GarbageCollector:
         self._nodes = nodes
         self._horizon = horizon
         self._timings = timings
+        self._rules = RulesCache(timings.lifecycle_day_s)
         self._logged: dict[str, str] = {}
         self._failed: set[bytes] = set()  # disks whose deletion failed in this round
         self._began = -math.inf  # when the last complete round began
@@ -122,9 +125,9 @@ class GarbageCollector:
 
     async def _abort_abandoned(self, epoch: int, tally: Tally) -> None:
         """Abort uploads by the time of their creation, not of their last part, as AbortIncompleteMultipartUpload does
-        in S3.
+        in S3. An upload to which such a rule applies is left to `api.steward.lifecycle`, however old it is.
         """
-        clock = (await self._meta.read(GetSpace(), deadline=self._deadline())).space.clock
+        clock = (await self._read(GetSpace())).space.clock
         now_ms = self._meta.state_time_ms if clock is None else clock.passed_ms
         if not now_ms:
             return
@@ -132,7 +135,7 @@ class GarbageCollector:
         cursor: bytes | None = b""
         while cursor is not None:
             async with throttled():
-                found = await self._meta.read(ListStaleUploads(made_before_ms, cursor), deadline=self._deadline())
+                found = await self._read(ListStaleUploads(made_before_ms, cursor))
             for bucket, key, upload_id in found.uploads:
                 async with throttled():
                     tally.uploads += await self._abort(AbortUpload(bucket, key, upload_id, made_before_ms, epoch))
@@ -140,9 +143,14 @@ class GarbageCollector:
 
     async def _abort(self, command: AbortUpload) -> bool:
         try:
-            await self._commit(command)
-        except Refused as error:
-            if error.code in ("NoSuchUpload", "NoSuchBucket"):  # completed or aborted meanwhile
+            lifecycle = (await self._read(GetBucket(command.bucket))).bucket.lifecycle
+            rules = await self._rules.get(self._read, command.bucket, lifecycle)
+            if rules is not None and rules.upload(command.key, 0) is not None:
+                return False
+            await self._commit(msgspec.structs.replace(command, lifecycle=lifecycle))
+        except (Refused, Corrupt) as error:
+            # Completed or aborted meanwhile, or the rules of the bucket are new or unreadable.
+            if error.code in ("NoSuchUpload", "NoSuchBucket", "NotStale", "UnreadableSetting"):
                 return False
             raise
         return True
@@ -228,6 +236,9 @@ class GarbageCollector:
 
     async def _commit[R](self, command: Command[R]) -> R:
         return await self._meta.commit(command, deadline=self._deadline())
+
+    async def _read[A](self, query: Query[A]) -> A:
+        return await self._meta.read(query, deadline=self._deadline())
 
     def _deadline(self) -> float:
         return trio.current_time() + self._timings.metadata_deadline_s

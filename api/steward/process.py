@@ -13,6 +13,7 @@ from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
 from api.steward.jobs import Job, run_jobs
 from api.steward.lease import StewardLease
+from api.steward.lifecycle import Expiration
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
 from cluster.config import Config, StewardConfig
@@ -63,6 +64,7 @@ async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes)
     orphans = OrphanSweep(meta, nodes, timings)
     reconciler = Reconciler(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon)
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
+    expiration = Expiration(meta, timings)
     down_disks = DownDisks(meta, nodes, timings)
 
     async def work(epoch: int) -> None:
@@ -71,6 +73,7 @@ async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes)
             orphans.job(),
             *reconciler.jobs(epoch),
             conversion.job(epoch),
+            expiration.job(epoch),
             garbage.job(epoch),
         ]
         await run_jobs(jobs, timings)

@@ -53,8 +53,8 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
             assert newest is not None, "the key has at least this version"
             latest = newest[0] == row_key
         last = key
-        versions.append(_listed(key.decode(), value, latest=latest, with_tags=query.with_tags))
-        if query.with_tags:
+        versions.append(_listed(key.decode(), value, latest=latest, with_details=query.with_details))
+        if query.with_details:
             bytes_left -= len(value)
         after = (versions[-1].key, versions[-1].revision)
     return VersionsFound(bucket, tuple(versions), tuple(prefixes), None)
@@ -73,8 +73,8 @@ def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions
     return version_key(versions, min(max(query.after_revision, 0), REVISION_MAX)) + b"\x00"
 
 
-def _listed(key: str, value: bytes, *, latest: bool, with_tags: bool) -> ListedVersion:
-    head = decode_head(value)
+def _listed(key: str, value: bytes, *, latest: bool, with_details: bool) -> ListedVersion:
+    head, whole = decode_head(value), _decode_version(value) if with_details else None
     return ListedVersion(
         key=key,
         revision=head.revision,
@@ -86,5 +86,6 @@ def _listed(key: str, value: bytes, *, latest: bool, with_tags: bool) -> ListedV
         etag=head.etag,
         owner=head.owner,
         checksums=head.checksums,
-        tags=_decode_version(value).tags if with_tags else {},
+        tags={} if whole is None else whole.tags,
+        lock=None if whole is None else whole.lock,
     )

@@ -90,13 +90,12 @@ def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
     if found is None or not _has_tags(found, expiry):
         return False
     which: Which | None = Which(None if found.version.null else expiry.revision)
-    match expiry.action:
-        case "current":
-            holds, which = _is_current(counters, place, found) and not found.is_marker, None
-        case "noncurrent":
-            holds = _has_successor(counters, place, expiry) and _has_newer(counters, place, found, expiry.newer)
-        case "marker":
-            holds = found.is_marker and _is_alone(counters, place)
+    if expiry.action == "current":
+        holds, which = _is_current(counters, place, found) and not found.is_marker, None
+    elif expiry.action == "noncurrent":
+        holds = _has_successor(counters, place, expiry) and _has_newer(counters, place, found, expiry.newer)
+    else:
+        holds = found.is_marker and _is_alone(counters, place)
     command = DeleteObject(bucket.name, expiry.key, which=which, owner=bucket.owner)
     return holds and not isinstance(delete_object(counters, bucket, command), Failed)
 
@@ -148,14 +147,16 @@ def _note_progress(counters: Counters, bucket: Bucket, done: Expired, step: Scan
     scan, totals = lifecycle_scan(counters.rows, bucket), lifecycle_totals(counters.rows, bucket.space)
     if scan.cursor is None:  # this is the first command of the next scan
         scan = LifecycleScan(counters.state.passed_ms, b"")
+    skipped = done.skipped
     if step is not None:
+        skipped += step.locked
         scan = replace(scan, began_ms=step.began_ms, cursor=step.cursor, rows=scan.rows + step.rows)
-    _put_scan(counters, bucket, replace(scan, expired=scan.expired + done.expired, skipped=scan.skipped + done.skipped))
+    _put_scan(counters, bucket, replace(scan, expired=scan.expired + done.expired, skipped=scan.skipped + skipped))
     totals = LifecycleTotals(
         changed_ms=counters.state.passed_ms,
         rows=totals.rows + (0 if step is None else step.rows),
         expired=totals.expired + done.expired,
-        skipped=totals.skipped + done.skipped,
+        skipped=totals.skipped + skipped,
     )
     counters.rows.put(space_key(bucket.space, Kind.LIFECYCLE_TOTALS), encode_row(totals))
 

@@ -299,6 +299,7 @@ CAUSES = {
         'trilith_quota_bytes{kind="bucket",name="b"}': "100",
     },
     "TrilithClocksDiffer": {'trilith_member_clock_skew_seconds{member="meta-1"}': "5"},
+    "TrilithLifecycleBacklog": {"trilith_lifecycle_stalled_seconds": "3600"},
     "TrilithClockUnconfirmed": {"trilith_clock_unconfirmed_seconds": "86400"},
     "TrilithDiskDown": {'trilith_disk_state{disk="chunk-1",state="down"}': "1"},
     "TrilithDiskFull": {'trilith_disk_free_bytes{disk="chunk-1"}': "50000000000"},

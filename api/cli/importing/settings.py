@@ -268,6 +268,7 @@ class Settings:
 
 def _left_out(bucket: str, found: SourceSettings) -> Iterator[str]:
     """What is never copied. The ids of single users belong to the other store."""
+    yield from (f"{bucket}: {line}" for line in found.left_out)
     grants = () if found.acl is None else found.acl.grants
     if to_users := [f"{permission} for {who}" for who, permission in grants if not who.startswith(GROUPS)]:
         yield f"{bucket}: grants to single users in its access control list: {', '.join(to_users)}"

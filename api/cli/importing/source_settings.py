@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from api.cli.importing.lifecycle import copyable
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.protocol import xml
@@ -35,7 +36,7 @@ SETTINGS = {
     "tagging": Setting("tags", withdrawn=True),
     "cors": Setting("CORS rules", withdrawn=True),
     "requestPayment": Setting("the payer of requests", "Payer(BucketOwner)"),
-    "lifecycle": Setting("lifecycle rules"),
+    "lifecycle": Setting("lifecycle rules", withdrawn=True),
     "encryption": Setting("default encryption"),
     "object-lock": Setting("object lock"),
     "notification": Setting("notifications"),
@@ -72,13 +73,15 @@ class SourceSettings:
     """The settings of one bucket at the source.
 
     `documents` has those that are set, by query parameter. `acl` is None if the source shows none. `unreadable` maps
-    the title of each setting that could not be read to the error's code.
+    the title of each setting that could not be read to the error's code. `left_out` names the parts of the lifecycle
+    rules that `documents` lacks.
     """
 
     documents: dict[str, bytes] = field(default_factory=dict)
     acl: Acl | None = None
     quota_bytes: int = 0
     unreadable: dict[str, str] = field(default_factory=dict)
+    left_out: list[str] = field(default_factory=list)
 
 
 def read_settings(client: S3Client, bucket: str) -> SourceSettings:
@@ -87,6 +90,8 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     for name, setting in SETTINGS.items():
         with _reading(setting.title, found.unreadable):
             document = client.call("GET", path_of(bucket), query={name: ""}).body()
+            if name == "lifecycle" and _is_set(document):
+                document, found.left_out = copyable(document)
             if _is_set(document):
                 found.documents[name] = document
     with _reading("its access control list", found.unreadable):

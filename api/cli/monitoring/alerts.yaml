@@ -57,6 +57,15 @@ groups:
         annotations:
           summary: The clocks of the members differ by {{ $value }} seconds. Synchronise them, for example with chrony.
           runbook_url: docs/troubleshooting.md#log-events
+      - alert: TrilithLifecycleBacklog
+        expr: >-
+          max without (instance) (trilith_lifecycle_stalled_seconds) > 900
+          or max without (instance) (trilith_lifecycle_backlog_seconds) > 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Lifecycle scans do not advance, or take more than a day, so data expires late. Check that a steward runs, and read its log.
+          runbook_url: docs/lifecycle.md#watch-it
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
         for: 5m

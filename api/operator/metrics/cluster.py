@@ -6,7 +6,15 @@ from typing import get_args
 from prometheus_client.core import Metric
 
 from api.operator.metrics.families import Row, gauges, states
-from api.operator.schema import ChunkdFacts, MemberFacts, ProtectionFacts, RepairFacts, ServiceFacts, StatusFacts
+from api.operator.schema import (
+    ChunkdFacts,
+    LifecycleFacts,
+    MemberFacts,
+    ProtectionFacts,
+    RepairFacts,
+    ServiceFacts,
+    StatusFacts,
+)
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 from metaraft.protocol.messages import Role
@@ -120,6 +128,16 @@ _REPAIR: tuple[Row[RepairFacts], ...] = (
     ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
 )
 
+_LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
+    ("trilith_lifecycle_buckets", "Buckets with lifecycle rules.", lambda one: one.buckets),
+    ("trilith_lifecycle_backlog_buckets", "Of these, those whose scan is due or in progress.", lambda one: one.backlog),
+    ("trilith_lifecycle_backlog_seconds", "How long the oldest such scan has been due.", lambda one: one.backlog_s),
+    ("trilith_lifecycle_stalled_seconds", "How long none of them has advanced.", lambda one: one.stalled_s),
+    ("trilith_lifecycle_examined_total", "Versions and uploads that scans have examined.", lambda one: one.examined),
+    ("trilith_lifecycle_expired_total", "Of these, the expired ones.", lambda one: one.expired),
+    ("trilith_lifecycle_skipped_total", "Due, but locked or changed meanwhile.", lambda one: one.skipped),
+)
+
 _USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_buckets", "Buckets.", lambda found: found.buckets),
     ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
@@ -164,6 +182,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges(("disk",), _DISKS, disks)
     yield from gauges(("disk",), _RUNNING_DISKS, [one for one in disks if one[1].bytes_total])
     yield from gauges(("disk",), _VERIFIER, [(name, disk.verifier) for name, disk in disks if disk.verifier])
+    yield from gauges((), _LIFECYCLE, [] if facts.lifecycle is None else [((), facts.lifecycle)])
     yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])
 
 

@@ -16,6 +16,7 @@ from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
 from api.operator.status.reasons import learner_reasons, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
@@ -81,6 +82,7 @@ class Status:
                 facts.clock_unconfirmed_s = space.clock.unconfirmed_ms // 1000
                 facts.notes.append(space.clock.advice)
             facts.notes += await self._full_quotas()
+            await self._add_lifecycle(facts)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
@@ -133,6 +135,13 @@ class Status:
             services=services(self._config, self._process.name, reports),
             capacity=capacity_of(self._nodes),
         )
+
+    async def _add_lifecycle(self, facts: StatusFacts) -> None:
+        timings = self._config.timings
+        deadline = trio.current_time() + METADATA_SHARE * timings.metadata_deadline_s
+        facts.lifecycle = await read_lifecycle(self._meta, timings.lifecycle_day_s, deadline)
+        if facts.lifecycle is not None and facts.lifecycle.buckets:
+            facts.notes.append(lifecycle_note(facts.lifecycle, timings.lifecycle_day_s))
 
     async def _add_replicas(self, facts: StatusFacts, nodes: list[NodeState], space: SpaceInfo) -> list[str]:
         """Add the facts of the replicas and of the layout. Returns what is wrong with them."""

@@ -15,6 +15,7 @@ from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.http.timestamps import iso_second
 from api.operations.buckets import Buckets
+from api.operations.lifecycles import Lifecycles
 from api.operations.objects import Objects
 from api.operations.values import Changes, NewObject, Source
 from api.s3.formats.copy_source import CONDITIONS, authorized_source, source_too_large
@@ -26,6 +27,7 @@ from api.s3.formats.headers import (
     refuse_version_id,
     version_headers,
 )
+from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol import xml
@@ -60,6 +62,7 @@ class CopyHandler:
     new_objects: NewObjects
     limits: Limits
     long_responses: LongResponses
+    lifecycles: Lifecycles
 
     async def put(self, request: S3Request) -> Response:
         refuse_version_id(request.query)
@@ -99,6 +102,7 @@ class CopyHandler:
         return xml_response(
             copy_result("CopyObjectResult", written.created_ms, written.etag, checksum),
             *new_version_headers(written),
+            *expiration_headers(await self.lifecycles.of_written(written, request.call)),
             *version_headers(written.source_version_id, SOURCE_VERSION),
         )
 

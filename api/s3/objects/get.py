@@ -17,9 +17,11 @@ from api.http.conditions import (
 )
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
+from api.operations.lifecycles import Lifecycles
 from api.operations.objects import Objects
 from api.operations.values import shown_version
 from api.s3.formats.headers import object_headers, override_headers, version_headers
+from api.s3.formats.lifecycle import expiration_headers
 from api.s3.protocol.checksums import headers_of, primary_checksum
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.lookup import find_version
@@ -39,6 +41,7 @@ class DownloadHandlers:
     """The handler of GetObject and HeadObject."""
 
     objects: Objects
+    lifecycles: Lifecycles
 
     async def get(self, request: S3Request) -> Response:
         """GetObject, and HeadObject without a body."""
@@ -46,7 +49,7 @@ class DownloadHandlers:
         if not request.query and _SELECTING.isdisjoint(request.headers):  # most requests
             found = await find_version(self.objects, request, with_holders=not head)
             headers = _validators(found) + _content_headers(found, request, None, None)
-            return self._response(found, request, headers, None, head=head)
+            return await self._response(found, request, headers, None, head=head)
         range_header, part = request.headers.get("range"), _part_of(request)
         found = await find_version(
             self.objects, request, with_holders=not head, offset=begins_at(range_header), part=part
@@ -63,11 +66,13 @@ class DownloadHandlers:
             range_header = None
         span = _part_span(found, part) if part is not None else _span(range_header, version.size)
         headers += _content_headers(found, request, part, span)
-        return self._response(found, request, headers, span, head=head)
+        return await self._response(found, request, headers, span, head=head)
 
-    def _response(
+    async def _response(
         self, found: ObjectFound, request: S3Request, headers: list[tuple[str, str]], span: Span | None, *, head: bool
     ) -> Response:
+        if found.bucket.lifecycle:
+            headers += expiration_headers(await self.lifecycles.of_found(request.key, found, request.call))
         size = found.version.size
         status, length = 200, size
         if span is not None and size > 0:

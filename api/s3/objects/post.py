@@ -23,6 +23,7 @@ from api.access.principal import ANONYMOUS, Context, Principal, tag_facts
 from api.http.conditions import NO_CONDITION
 from api.http.messages import Request, RequestBody, Response
 from api.operations.buckets import Buckets
+from api.operations.lifecycles import Lifecycles
 from api.operations.names import decode_key
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
@@ -31,6 +32,7 @@ from api.s3.auth.post_policy import Policy, SizeRange, parse_policy
 from api.s3.auth.post_signature import PostClaim, parse_post, verify_post
 from api.s3.formats.acl import CANNED
 from api.s3.formats.headers import METADATA, parse_description, without_empty
+from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.multipart_form import Event, FieldRead, FileBegan, FileData, FileEnded, Form, boundary_of
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.tagging import OBJECT_TAGS_MAX, parse_tagging
@@ -59,6 +61,7 @@ class FormPosts:
     authorizer: Authorizer
     buckets: Buckets
     objects: Objects
+    lifecycles: Lifecycles
     new_objects: NewObjects
     limits: Limits
     v2: bool
@@ -100,7 +103,9 @@ class FormPosts:
             condition=NO_CONDITION,
             call=call,
         )
-        return _response(written, fields, object_url(request, self.domains, bucket, key))
+        response = _response(written, fields, object_url(request, self.domains, bucket, key))
+        expires = expiration_headers(await self.lifecycles.of_written(written, call))
+        return replace(response, headers=(*response.headers, *expires))
 
     async def _sender(
         self, fields: Mapping[str, str], request: Request

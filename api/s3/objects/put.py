@@ -7,6 +7,7 @@ import msgspec
 
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
+from api.operations.lifecycles import Lifecycles
 from api.operations.objects import Objects
 from api.operations.values import Description, Written
 from api.s3.formats.headers import (
@@ -17,6 +18,7 @@ from api.s3.formats.headers import (
     refuse_version_id,
     version_headers,
 )
+from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.permissions.new_objects import NewObjects
 from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of
@@ -37,6 +39,7 @@ class ObjectHandlers:
     objects: Objects
     new_objects: NewObjects
     limits: Limits
+    lifecycles: Lifecycles
 
     async def put(self, request: S3Request) -> Response:
         """PutObject."""
@@ -58,7 +61,8 @@ class ObjectHandlers:
             )
         except Refused as error:
             raise no_such_key(error, request.key) from None
-        return empty_response(*written_headers(written), *headers_of(written.checksums))
+        expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
+        return empty_response(*written_headers(written), *expires, *headers_of(written.checksums))
 
     async def delete(self, request: S3Request) -> Response:
         """DeleteObject: 204 even if there is no object."""

@@ -10,10 +10,12 @@ from dataclasses import dataclass
 from api.http.conditions import parse_conditions, precondition_failed
 from api.http.digests import DIGESTS
 from api.http.messages import Response
+from api.operations.lifecycles import Lifecycles
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
 from api.operations.values import NamedPart, parse_upload_id, upload_id
 from api.s3.formats.headers import new_version_headers, parse_byte_count, parse_time_ms
+from api.s3.formats.lifecycle import abort_headers, expiration_headers
 from api.s3.formats.listing_parameters import parse_integer, parse_parameters
 from api.s3.formats.listing_xml import part_elements
 from api.s3.formats.owners import owner_element
@@ -49,6 +51,7 @@ class UploadHandlers:
     limits: Limits
     long_responses: LongResponses
     domains: tuple[str, ...]
+    lifecycles: Lifecycles
 
     async def create(self, request: S3Request) -> Response:
         """CreateMultipartUpload."""
@@ -62,7 +65,8 @@ class UploadHandlers:
             xml.element("UploadId", upload_id(upload.upload_id)),
         ]
         checksum = () if upload.checksum is None else zip((_ALGORITHM, _TYPE), upload.checksum, strict=True)
-        return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum)
+        aborts = abort_headers(await self.lifecycles.of_new_upload(request.bucket, upload, request.call))
+        return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum, *aborts)
 
     async def complete(self, request: S3Request) -> Response:
         """CompleteMultipartUpload."""
@@ -98,7 +102,8 @@ class UploadHandlers:
             elements_of(written.checksums, len(parts)),
         ]
         document = xml.document("CompleteMultipartUploadResult", elements)
-        return xml_response(document, *new_version_headers(written))
+        expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
+        return xml_response(document, *new_version_headers(written), *expires)
 
     async def abort(self, request: S3Request) -> Response:
         """AbortMultipartUpload."""
@@ -134,7 +139,8 @@ class UploadHandlers:
             found = await self.reads.upload(request.bucket, request.key, upload, request.call)
             listed = PartsListed(found.bucket, found.upload, (), more=False)
         key = xml.optional("EncodingType", page.encoding) + page.element("Key", request.key)
-        return xml_response(_parts_page(request, listed, key, after, page.limit))
+        aborts = abort_headers(await self.lifecycles.of_upload(listed.bucket, listed.upload, request.call))
+        return xml_response(_parts_page(request, listed, key, after, page.limit), *aborts)
 
 
 def parse_checksum(headers: Mapping[str, str]) -> tuple[ChecksumAlgorithm, ChecksumType] | None:

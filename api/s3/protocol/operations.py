@@ -143,6 +143,15 @@ OPERATIONS: tuple[Operation, ...] = (
     _bucket("GetBucketCors", "GET", "cors", errors=("NoSuchCORSConfiguration",)),
     _bucket("PutBucketCors", "PUT", "cors", understood=_DIGESTS, errors=("InvalidRequest", *_DOCUMENT_ERRORS)),
     _bucket("DeleteBucketCors", "DELETE", "cors"),
+    _bucket("GetBucketLifecycleConfiguration", "GET", "lifecycle", errors=("NoSuchLifecycleConfiguration",)),
+    _bucket(
+        "PutBucketLifecycleConfiguration",
+        "PUT",
+        "lifecycle",
+        understood=(*_DIGESTS, "x-amz-transition-default-minimum-object-size"),
+        errors=("InvalidArgument", "InvalidRequest", "NotImplemented", *_DOCUMENT_ERRORS),
+    ),
+    _bucket("DeleteBucketLifecycle", "DELETE", "lifecycle"),
     _bucket("GetBucketRequestPayment", "GET", "requestPayment"),
     _bucket("PutBucketRequestPayment", "PUT", "requestPayment", understood=_DIGESTS, errors=_DOCUMENT_ERRORS),
     # ---- access to buckets

@@ -43,12 +43,6 @@ def _unsupported(name: str, method: str, target: Target, *query: str) -> Operati
 
 UNIMPLEMENTED: tuple[Operation, ...] = (
     # ---- bucket configurations
-    *_unconfigured(
-        "BucketLifecycleConfiguration",
-        "lifecycle",
-        error="NoSuchLifecycleConfiguration",
-        delete="DeleteBucketLifecycle",
-    ),
     *_unconfigured("BucketNotificationConfiguration", "notification", document="NotificationConfiguration", delete=""),
     *_unconfigured("BucketEncryption", "encryption", error="ServerSideEncryptionConfigurationNotFoundError"),
     *_unconfigured("BucketLogging", "logging", document="BucketLoggingStatus", delete=""),

@@ -14,8 +14,8 @@ SLEEP_PER_STEP = 3.0
 
 
 @asynccontextmanager
-async def throttled() -> AsyncIterator[None]:
+async def throttled(sleep_per_step: float = SLEEP_PER_STEP) -> AsyncIterator[None]:
     """Run one step of work, then sleep. A step that raises is not followed by a sleep."""
     began = trio.current_time()
     yield
-    await trio.sleep(SLEEP_PER_STEP * (trio.current_time() - began))
+    await trio.sleep(sleep_per_step * (trio.current_time() - began))

@@ -61,11 +61,13 @@ class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class ScanStep(msgspec.Struct, frozen=True, array_like=True):
-    """The scan that began at `began_ms` has examined `rows` more rows. It continues at `cursor`, or is complete."""
+    """The scan that began at `began_ms` has examined `rows` more rows, and has itself skipped `locked` of them. It
+    continues at `cursor`, or is complete."""
 
     began_ms: int
     rows: int
     cursor: bytes | None
+    locked: int = 0
 
 
 class Expire(Command[Expired], frozen=True, tag="expire"):

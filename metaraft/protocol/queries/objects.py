@@ -3,6 +3,7 @@
 import msgspec
 
 from metaraft.protocol.base import Query
+from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
 
 
@@ -26,7 +27,8 @@ class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
 
 
 class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
-    """A version or delete marker in a listing. `latest`: the newest of its key. `tags` are empty unless requested."""
+    """A version or delete marker in a listing. `latest`: the newest of its key. `tags` and `lock` are set only
+    `with_details`."""
 
     key: str
     revision: int
@@ -39,6 +41,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     owner: str
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     tags: dict[str, str] = {}
+    lock: Lock | None = None
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
@@ -111,7 +114,7 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     The page starts after the version `after_revision` of `after_key`, or after all versions of that key if
     `after_revision` is None. With `after_null` it starts after the key's null version, or before all versions of the
     key if the null version is gone. Common prefixes work as in `ListObjects`. Members below level 3 ignore
-    `with_tags`. Refused: NoSuchBucket.
+    `with_details`. Refused: NoSuchBucket.
     """
 
     bucket: str
@@ -121,7 +124,7 @@ class ListVersions(Query[VersionsFound], frozen=True, tag="list_versions"):
     after_revision: int | None = None
     after_null: bool = False
     limit: int = 1000
-    with_tags: bool = False
+    with_details: bool = False
 
 
 class ListObjects(Query[ObjectsFound], frozen=True, tag="list_objects"):

@@ -13,6 +13,10 @@ CORS = (
     "<CORSConfiguration><CORSRule><AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod></CORSRule>"
     "</CORSConfiguration>"
 )
+LIFECYCLE = (
+    "<LifecycleConfiguration><Rule><Filter/><Status>Enabled</Status><Expiration><Days>30</Days></Expiration></Rule>"
+    "</LifecycleConfiguration>"
+)
 DELETE = "<Delete><Object><Key>key</Key></Object></Delete>"
 PART = "/bucket/key?partNumber=1&uploadId=UPLOAD"
 WHOLE = "/bucket/key?uploadId=UPLOAD"
@@ -57,8 +61,8 @@ async def prepare(s3: Caller) -> dict[str, str]:
 
 
 async def configure(s3: Caller) -> None:
-    """Set tags, CORS rules and a policy of the bucket."""
-    for name in ("PutBucketTagging", "PutBucketCors", "PutBucketPolicy"):
+    """Set tags, CORS rules, lifecycle rules and a policy of the bucket."""
+    for name in ("PutBucketTagging", "PutBucketCors", "PutBucketLifecycleConfiguration", "PutBucketPolicy"):
         ask = EXAMPLES[name]
         assert (await s3.call(ask.method, ask.target, ask.body)).status in (200, 204)
 
@@ -89,6 +93,7 @@ _MORE: dict[str, Example] = {
         "<VersioningConfiguration><Status>Enabled</Status><MfaDelete>Disabled</MfaDelete></VersioningConfiguration>",
     ),
     "PutBucketTagging": Example("PUT", "/bucket?tagging", TAGS.format("a")),
+    "PutBucketLifecycleConfiguration": Example("PUT", "/bucket?lifecycle", LIFECYCLE),
     "PutBucketCors": Example("PUT", "/bucket?cors", CORS),
     "PutBucketRequestPayment": Example(
         "PUT",

@@ -15,6 +15,7 @@ from api.http.messages import Request, parse_headers
 from api.operations.operations import Operations
 from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
+from api.s3.buckets.lifecycle import LifecycleHandlers
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.composition import object_handlers
 from api.s3.cross_origin import CorsHandlers
@@ -48,6 +49,7 @@ class Caller:
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, operations.listing, Regions()).table(),
             **ConfigurationHandlers(buckets).table(),
+            **LifecycleHandlers(operations.lifecycles).table(),
             **object_handlers(operations, acls, limits, answers, DOMAINS),
         }
         self._authentication = FixedPrincipal()

@@ -142,7 +142,7 @@ FIELDS_OF_3 = {
     "SetLifecycle": ["bucket", "rules", "replaces"],
     "Expire": ["bucket", "lifecycle", "expiries", "step", "epoch"],
     "Expiry": ["action", "key", "due_ms", "revision", "tags", "successor", "newer", "upload_id"],
-    "ScanStep": ["began_ms", "rows", "cursor"],
+    "ScanStep": ["began_ms", "rows", "cursor", "locked"],
     "AbortUpload": ["lifecycle"],
 }
 

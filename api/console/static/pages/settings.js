@@ -1,4 +1,4 @@
-// The settings of a bucket: who may read it, versions, copies, its policy, rules for websites, and its end.
+// The settings of a bucket: who may read it, versions, lifecycle, copies, its policy, rules for websites, and its end.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Failure, bucketPath, call, s3Path } from "../parts/api.js";
@@ -10,6 +10,7 @@ import { failed, notify } from "../parts/notices.js";
 import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
 import { go, to } from "../parts/route.js";
 import { Quota } from "./quota.js";
+import { Lifecycle } from "./lifecycle.js";
 
 const ACCESS = [
   ["private", "Private", "Only those with rights to this bucket"],
@@ -211,6 +212,7 @@ export function Settings({ route, session }) {
       </header>
       <${Access} bucket=${bucket} round=${round} onChange=${change} />
       <${Versions} bucket=${bucket} />
+      <${Lifecycle} bucket=${bucket} />
       <${Copies} bucket=${bucket} />
       <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
       <${Policy} bucket=${bucket} session=${session} round=${round} onChange=${change} />

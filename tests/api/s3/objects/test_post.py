@@ -369,6 +369,7 @@ def posts(cluster: WholeCluster, principal: Principal = ROOT, *, v2: bool = Fals
         access.authorizer,
         operations.buckets,
         operations.objects,
+        operations.lifecycles,
         NewObjects(Acls(access)),
         cluster.config.limits,
         v2=v2,

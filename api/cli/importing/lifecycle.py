@@ -1,0 +1,52 @@
+"""The part of another store's lifecycle rules that this cluster can have. Pure.
+
+Only actions are left out, or whole rules, and never a condition. So the copy deletes no more than the original.
+"""
+
+from api.operations.lifecycle.configuration import Configuration, Rule
+from api.s3.formats.lifecycle import ROOT, parse_configuration, write_configuration
+from api.s3.protocol import xml
+from cluster.errors import Refused
+
+_LEFT_OUT = {
+    "Transition": "its transition to another storage class",
+    "NoncurrentVersionTransition": "its transition of old versions to another storage class",
+    "DelMarkerExpiration": "MinIO's removal of all versions behind a delete marker (DelMarkerExpiration)",
+    "ExpiredObjectAllVersions": "MinIO's expiry of old versions with the current one (ExpiredObjectAllVersions)",
+}
+_ACTIONS = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
+
+
+def copyable(document: bytes) -> tuple[bytes, list[str]]:
+    """The document to set, which is empty if no rule is left, and a line for each thing that it lacks."""
+    try:
+        nodes = xml.parse(document, ROOT).all("Rule")
+    except Refused as error:
+        return b"", [f"lifecycle rules: {error.message}"]
+    rules: list[Rule] = []
+    lines: list[str] = []
+    for number, node in enumerate(nodes, 1):
+        name = node.value("ID") or f"imported-{number}"
+        left_out = [why for part in (node, *node.all("Expiration")) for why in _strip(part)]
+        node.children = [child for child in node.children if child.name != "ID" and not _is_empty_action(child)]
+        if node.find("Filter") is None and node.find("Prefix") is None:
+            node.children.append(xml.Node("Filter"))
+        node.children.append(xml.Node("ID", name))
+        if any(node.find(action) for action in _ACTIONS):
+            try:
+                rules += parse_configuration(xml.Node(ROOT, children=[node])).rules
+            except Refused as error:
+                left_out = [f"all of it: {error.message.partition(': ')[2]}"]
+        lines += (f"lifecycle rule {name!r}: {why}" for why in left_out)
+    return write_configuration(Configuration(tuple(rules))) if rules else b"", lines
+
+
+def _strip(node: xml.Node) -> list[str]:
+    """Remove the actions that this cluster lacks, and name those that had an effect."""
+    found = [child for child in node.children if child.name in _LEFT_OUT]
+    node.children = [child for child in node.children if child.name not in _LEFT_OUT]
+    return [*{_LEFT_OUT[child.name]: None for child in found if child.children or child.text.strip() == "true"}]
+
+
+def _is_empty_action(node: xml.Node) -> bool:
+    return node.name in _ACTIONS and not node.children

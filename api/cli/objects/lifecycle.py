@@ -1,0 +1,330 @@
+"""`trilith lifecycle`: the rules by which the objects, old versions and uploads of a bucket expire."""
+
+import io
+import itertools
+from collections import Counter
+from collections.abc import Callable, Iterator
+from datetime import datetime
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.options import BUCKET, TEXT, Aliases, Size, client_of, reaches_cluster, read_document
+from api.cli.output import command, human_bytes, print_json, say
+from api.cli.shell.names import complete_bucket, complete_file
+from api.client.http import Client, Response
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.native.lifecycle import BucketLifecycle, Planned, PlanPage
+from api.operations.lifecycle.configuration import (
+    DOCUMENT_BYTES_MAX,
+    AbortUploads,
+    And,
+    Configuration,
+    Expiration,
+    Filter,
+    NoncurrentExpiration,
+    Rule,
+    Tag,
+)
+from api.operations.lifecycle.json_form import parse_json
+from api.s3.formats.lifecycle import ROOT, parse_configuration
+from api.s3.protocol import xml
+from cluster.errors import Refused
+from cluster.text import decode_text
+from metaraft.protocol.commands.lifecycle import NEWER_VERSIONS_MAX, Action
+
+_NOUNS: dict[Action, str] = {
+    "current": "object",
+    "noncurrent": "old version",
+    "marker": "delete marker",
+    "upload": "upload",
+}
+
+_bucket = click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+
+
+def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
+    """The argument FILE, and the options that describe one rule instead."""
+    days = click.IntRange(min=1)
+    kept = click.IntRange(1, NEWER_VERSIONS_MAX)
+    options = (
+        click.argument("file", required=False, shell_complete=complete_file),
+        click.option("--expire-days", type=days, metavar="DAYS", help="Delete objects of this age."),
+        click.option("--expire-date", type=click.DateTime(["%Y-%m-%d"]), help="Delete objects from this day on (UTC)."),
+        click.option("--noncurrent-days", type=days, metavar="DAYS", help="Remove versions replaced this long ago."),
+        click.option("--keep-versions", type=kept, metavar="N", help="Keep N old versions beside the current one."),
+        click.option("--expire-markers", is_flag=True, help="Remove delete markers that hide no version."),
+        click.option("--abort-uploads-days", type=days, metavar="DAYS", help="Abort multipart uploads of this age."),
+        click.option("--prefix", type=TEXT, help="Only keys that begin with this."),
+        click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag."),
+        click.option("--larger-than", type=Size(), help="Only objects above this size."),
+        click.option("--smaller-than", type=Size(), help="Only objects below this size."),
+        click.option("--id", "rule_id", type=TEXT, help="Name of the rule (default: made from its conditions)."),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+@click.group(cls=Aliases)
+def lifecycle() -> None:
+    """Let objects, old versions and uploads expire by rules."""
+
+
+@lifecycle.command("set")
+@_bucket
+@_rule_options
+@reaches_cluster
+@command
+def set_rules(bucket: str, directory: str | None, endpoint: str | None, as_json: bool, **given: Any) -> None:
+    """Add a rule to BUCKET, or replace all its rules by those in FILE.
+
+    A new rule replaces the one of the same name, and so by default the one for the same objects. FILE (or standard
+    input, -) has the JSON of the AWS CLI or of `mc ilm export`, or XML. The rules take effect within a minute: try
+    them with `plan` first.
+    """
+    new = _given(**given)
+    if new is None:
+        raise click.UsageError("give a FILE, or an action such as --expire-days 30")
+    with client_of(directory, endpoint) as client:
+        revision = None
+        if isinstance(new, Rule):
+            present = _maybe_read(client, bucket)
+            revision, before = (0, Configuration(())) if present is None else (present.revision, present.config)
+            rules = {rule.id: rule for rule in (*before.rules, new)}
+            for replaced in (rule for rule in before.rules if rule.id == new.id and rule != new):
+                say(f"replacing {_describe(replaced)}")
+            new = msgspec.structs.replace(before, rules=tuple(rules.values()))
+        _send(client, "PUT", bucket, new, revision=revision).body()
+    if as_json:
+        print_json({"bucket": bucket, "rules": len(new.rules)})
+    else:
+        click.echo("\n".join([f"{shown(bucket)} has {_count(len(new.rules), 'rule')}:", *map(_describe, new.rules)]))
+
+
+@lifecycle.command()
+@_bucket
+@reaches_cluster
+@command
+def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the rules of BUCKET and their latest scan. `set` accepts the output of --json."""
+    with client_of(directory, endpoint) as client:
+        found = _read(client, bucket)
+    if as_json:
+        print_json(found)
+        return
+    scan = found.scan
+    click.echo("\n".join(map(_describe, found.config.rules)))
+    skipped = f", {scan.skipped:,} locked or changed meanwhile" if scan.skipped else ""
+    state = "last scan" if scan.complete else "scan in progress"
+    click.echo(f"{state}, begun {scan.began[:19]}Z: {scan.examined:,} examined, {scan.expired:,} expired{skipped}")
+
+
+@lifecycle.command("remove")
+@_bucket
+@click.option("--id", "rule_id", type=TEXT, help="Only the rule of this name.")
+@reaches_cluster
+@command
+def remove(bucket: str, rule_id: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove all rules of BUCKET, or one of them."""
+    with client_of(directory, endpoint) as client:
+        left, revision = None, None
+        if rule_id is not None:
+            present = _read(client, bucket)
+            rules = tuple(rule for rule in present.config.rules if rule.id != rule_id)
+            if len(rules) == len(present.config.rules):
+                raise Refused("NoSuchRule", f"{bucket} has no rule {rule_id!r}", detail={"status": "404"})
+            left, revision = msgspec.structs.replace(present.config, rules=rules) if rules else None, present.revision
+        _send(client, "DELETE" if left is None else "PUT", bucket, left, revision=revision).body()
+    what = "the lifecycle rules" if rule_id is None else f"the rule {shown(rule_id)}"
+    print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(f"removed {what} of {shown(bucket)}")
+
+
+@lifecycle.command()
+@_bucket
+@_rule_options
+@click.option("--in-days", type=click.IntRange(0, 999_999), default=0, metavar="DAYS", help="As of that later day.")
+@click.option("--summary", is_flag=True, help="Print only the totals.")
+@reaches_cluster
+@command
+def plan(
+    bucket: str, in_days: int, summary: bool, directory: str | None, endpoint: str | None, as_json: bool, **given: Any
+) -> None:
+    """List what a rule, or the rules in FILE, would delete today. Changes nothing.
+
+    Without either, the present rules of BUCKET are used.
+    """
+    new = _given(**given)
+    counts, size, examined, locked, listed = Counter[Action](), 0, 0, 0, list[Planned]()
+    with client_of(directory, endpoint) as client:
+        rules = Configuration((new,)) if isinstance(new, Rule) else new or _read(client, bucket).config
+        for page in _pages(client, bucket, rules, in_days):
+            examined, locked = examined + page.examined, locked + page.locked
+            counts.update(due.action for due in page.due)
+            size += sum(due.size for due in page.due)
+            for due in () if summary else page.due:
+                listed.append(due) if as_json else click.echo(_line(due))
+    if as_json:
+        totals = {
+            "examined": examined,
+            "counts": {name: counts[name] for name in _NOUNS},
+            "bytes": size,
+            "locked": locked,
+        }
+        print_json({"bucket": bucket, **totals} | ({} if summary else {"due": listed}))
+        return
+    what = ", ".join(_count(counts[action], noun) for action, noun in _NOUNS.items() if counts[action])
+    what = f"{what} ({human_bytes(size)})" if what else "nothing"
+    click.echo(f"would delete {what}; {examined:,} examined{f', {locked:,} kept by object lock' if locked else ''}")
+
+
+def _pages(client: Client, bucket: str, rules: Configuration, days: int) -> Iterator[PlanPage]:
+    query = {"days": str(days)}
+    while True:
+        page = msgspec.json.decode(_send(client, "POST", bucket, rules, query=query).body(), type=PlanPage)
+        yield page
+        if page.next_cursor is None:
+            return
+        query["cursor"] = page.next_cursor
+
+
+# ---- requests
+
+
+def _read(client: Client, bucket: str) -> BucketLifecycle:
+    return msgspec.json.decode(client.call("GET", f"{bucket_path(bucket)}/lifecycle").body(), type=BucketLifecycle)
+
+
+def _maybe_read(client: Client, bucket: str) -> BucketLifecycle | None:
+    try:
+        return _read(client, bucket)
+    except Refused as error:
+        if error.code != "NoSuchLifecycleConfiguration":
+            raise
+        return None
+
+
+def _send(
+    client: Client,
+    method: str,
+    bucket: str,
+    rules: Configuration | None,
+    *,
+    revision: int | None = None,
+    query: dict[str, str] | None = None,
+) -> Response:
+    """Set, remove or (POST) plan rules. With `revision`, a concurrent change is refused instead of being lost."""
+    body = b"" if rules is None else msgspec.json.encode(rules)
+    path = f"{bucket_path(bucket)}/lifecycle{'/plan' if method == 'POST' else ''}"
+    headers = {} if revision is None else {"If-Match": str(revision)}
+    return client.call(method, path, query=query, headers=headers, body=lambda: io.BytesIO(body), size=len(body))
+
+
+# ---- rules from the command line
+
+
+def _given(file: str | None, **options: Any) -> Configuration | Rule | None:
+    """What the arguments of `_rule_options` describe."""
+    has_options = any(value is not None and value is not False and value != () for value in options.values())
+    if file is None:
+        return _rule(**options) if has_options else None
+    if has_options:
+        raise click.UsageError("give either a FILE or the options of one rule")
+    return parse_file(read_document(file, "lifecycle rules", DOCUMENT_BYTES_MAX))
+
+
+def parse_file(raw: bytes) -> Configuration:
+    """The configuration in a file of JSON or XML. Raises Refused."""
+    try:
+        text = decode_text(raw).lstrip()
+    except UnicodeDecodeError:
+        text = ""  # only XML may declare another encoding
+    if text.startswith("<?xml"):  # a shell that saves it as UTF-16 leaves the declaration as it was
+        text = text.partition("?>")[2].lstrip()
+    if text.startswith("<") or (not text and raw.startswith(b"<")):
+        return parse_configuration(xml.parse(text.encode() or raw, ROOT))
+    return parse_json(raw)
+
+
+def _rule(
+    *,
+    expire_days: int | None,
+    expire_date: datetime | None,
+    noncurrent_days: int | None,
+    keep_versions: int | None,
+    expire_markers: bool,
+    abort_uploads_days: int | None,
+    prefix: str | None,
+    tags: tuple[str, ...],
+    larger_than: int | None,
+    smaller_than: int | None,
+    rule_id: str | None,
+) -> Rule:
+    if bool(expire_days) + bool(expire_date) + expire_markers > 1:
+        raise click.UsageError(
+            "give one of --expire-days, --expire-date and --expire-markers; the first also removes such markers"
+        )
+    if wrong := [tag for tag in tags if "=" not in tag]:
+        raise click.UsageError(f"{wrong[0]!r} is not KEY=VALUE")
+    scope = And(prefix or None, tuple(Tag(*tag.split("=", 1)) for tag in sorted(tags)), larger_than, smaller_than)
+    date = None if expire_date is None else f"{expire_date.date().isoformat()}T00:00:00.000Z"
+    expiration = Expiration(date, expire_days, expire_markers or None)
+    noncurrent = NoncurrentExpiration(noncurrent_days, keep_versions)
+    if (expiration, noncurrent, abort_uploads_days) == (Expiration(), NoncurrentExpiration(), None):
+        raise click.UsageError("the rule needs an action, such as --expire-days 30 or --keep-versions 3")
+    conditions = list(_conditions(scope))
+    single = Filter(scope.prefix, next(iter(scope.tags), None), larger_than, smaller_than)
+    return Rule(
+        id=rule_id or " ".join(conditions) or "all",
+        filter=Filter(and_=scope) if len(conditions) > 1 else single,
+        status="Enabled",
+        expiration=None if expiration == Expiration() else expiration,
+        noncurrent_version_expiration=None if noncurrent == NoncurrentExpiration() else noncurrent,
+        abort_incomplete_multipart_upload=None if abort_uploads_days is None else AbortUploads(abort_uploads_days),
+    )
+
+
+# ---- words
+
+
+def _conditions(scope: And) -> Iterator[str]:
+    if scope.prefix:
+        yield f"{scope.prefix}*"
+    yield from (f"{tag.key}={tag.value}" for tag in scope.tags)
+    if scope.object_size_greater_than is not None:
+        yield f">{scope.object_size_greater_than}B"
+    if scope.object_size_less_than is not None:
+        yield f"<{scope.object_size_less_than}B"
+
+
+def _actions(rule: Rule) -> Iterator[str]:
+    expiration, noncurrent = rule.expiration or Expiration(), rule.noncurrent_version_expiration
+    if expiration.days:
+        yield f"delete objects after {_count(expiration.days, 'day')}"
+    if expiration.date:
+        yield f"delete objects from {expiration.date[:10]} on"
+    if noncurrent is not None:
+        days, kept = noncurrent.noncurrent_days, noncurrent.newer_noncurrent_versions
+        after = f" after {_count(days, 'day')}" if days else ""
+        yield f"remove old versions{after}{f' but the newest {kept}' if kept else ''}"
+    if expiration.expired_object_delete_marker:
+        yield "remove delete markers that hide nothing"
+    if (uploads := rule.abort_incomplete_multipart_upload) is not None:
+        yield f"abort uploads after {_count(uploads.days_after_initiation, 'day')}"
+
+
+def _describe(rule: Rule) -> str:
+    scope = " ".join(_conditions(rule.scope)) or "all"
+    notes = itertools.compress((f"for {scope}", "disabled"), (scope != rule.id, rule.status == "Disabled"))
+    return shown(f"{rule.id}{''.join(f' ({note})' for note in notes)}: {'; '.join(_actions(rule)) or 'nothing'}")
+
+
+def _line(due: Planned) -> str:
+    name = due.key if due.action == "current" else f"{due.key}  {due.id}"
+    return shown(f"{_NOUNS[due.action]:13} {human_bytes(due.size):>10}  {name}  ({due.rule})")
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"

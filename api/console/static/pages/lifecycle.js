@@ -1,0 +1,135 @@
+// The lifecycle rules of a bucket: a list in words, and a form for a new rule that shows what it would delete.
+
+import { html, useState } from "../vendor/preact.js";
+import { bucketPath, call, query } from "../parts/api.js";
+import { Confirm, FormDialog } from "../parts/dialog.js";
+import { Badge, Waiting, useLoaded } from "../parts/fields.js";
+import { ago, count, plural, size } from "../parts/format.js";
+import { Icon } from "../parts/icons.js";
+import { failed, notify } from "../parts/notices.js";
+
+const NONE = { config: { Rules: [] }, revision: 0 };
+
+// Pages of a plan that the form reads. Each has up to 1,000 findings, or 10,000 examined versions.
+const PLAN_PAGES_MAX = 20;
+
+function conditions(rule) {
+  const { Prefix, Tag, Tags = Tag ? [Tag] : [], ObjectSizeGreaterThan: above, ObjectSizeLessThan: below } = rule.Filter?.And ?? rule.Filter ?? rule;
+  return [
+    Prefix ? `Objects in ${Prefix}` : "All objects",
+    ...Tags.map(({ Key, Value = "" }) => `with the tag ${Key}=${Value}`),
+    above !== undefined && `above ${size(above)}`,
+    below !== undefined && `below ${size(below)}`,
+  ].filter(Boolean).join(" ");
+}
+
+function actions({ Expiration: current = {}, NoncurrentVersionExpiration: former, AbortIncompleteMultipartUpload: uploads }) {
+  const after = (days) => (days ? ` after ${plural(days, "day")}` : "");
+  return [
+    current.Days && `delete${after(current.Days)}`,
+    current.Date && `delete from ${current.Date.slice(0, 10)} on`,
+    former && `remove former versions${after(former.NoncurrentDays)}${former.NewerNoncurrentVersions ? `, but keep ${former.NewerNoncurrentVersions}` : ""}`,
+    current.ExpiredObjectDeleteMarker && "remove delete markers that hide nothing",
+    uploads && `abort unfinished uploads${after(uploads.DaysAfterInitiation)}`,
+  ].filter(Boolean).join("; ");
+}
+
+function ruleOf(form) {
+  const number = (name) => Number(form.get(name)) || undefined;
+  const rule = {
+    ID: form.get("id") || undefined,
+    Filter: { Prefix: form.get("prefix") },
+    Status: "Enabled",
+    Expiration: { Days: number("days") },
+    NoncurrentVersionExpiration: { NoncurrentDays: number("former"), NewerNoncurrentVersions: number("keep") },
+    AbortIncompleteMultipartUpload: { DaysAfterInitiation: number("uploads") },
+  };
+  if (!["days", "former", "keep", "uploads"].some(number)) throw new Error("Fill in at least one of the numbers.");
+  return rule;
+}
+
+async function plan(bucket, rule) {
+  let [due, bytes, cursor] = [0, 0, undefined];
+  for (let pages = 0; pages < PLAN_PAGES_MAX && cursor !== null; pages += 1) {
+    const page = await call("POST", bucketPath(bucket, `/lifecycle/plan${query({ cursor })}`), { Rules: [rule] });
+    due += page.due.length;
+    bytes += page.due.reduce((sum, each) => sum + each.size, 0);
+    cursor = page.next_cursor;
+  }
+  const found = `${plural(due, "object, version or upload", "objects, versions or uploads")} (${size(bytes)})`;
+  return cursor === null ? `Today it would delete ${found}.` : `In the first part of the bucket alone, it would delete ${found} today.`;
+}
+
+function NewRule({ bucket, onAdd, onClose }) {
+  const [outcome, setOutcome] = useState("");
+  async function tryOut(event) {
+    const form = new FormData(event.target.form);
+    setOutcome("Counting…");
+    try {
+      setOutcome(await plan(bucket, ruleOf(form)));
+    } catch (error) {
+      setOutcome(error.message);
+    }
+  }
+  const Days = (name, label, max) => html`<label>${label}<input type="number" name=${name} min="1" max=${max} onInput=${() => setOutcome("")} /></label>`;
+  return html`
+    <${FormDialog} title="New rule" action="Add the rule" onSubmit=${(form) => onAdd(ruleOf(form))} onClose=${onClose}>
+      <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" onInput=${() => setOutcome("")} /></label>
+      ${Days("days", "Delete objects after days")}
+      ${Days("former", "Remove former versions after days")}
+      ${Days("keep", "Former versions to keep", 100)}
+      ${Days("uploads", "Abort unfinished uploads after days")}
+      <label>Name<input name="id" maxlength="255" placeholder="Optional" /></label>
+      <div class="inline"><span role="status">${outcome || "The rule takes effect within a minute."}</span>
+        <button type="button" class="secondary" onClick=${tryOut}>What would it delete?</button></div>
+    <//>
+  `;
+}
+
+const Scan = ({ scan }) => html`
+  <p class="soft">${scan.complete ? "The last scan" : "A scan is in progress. It"} began ${ago(scan.began)}: ${count(scan.examined)} examined,
+    ${" "}${count(scan.expired)} expired${scan.skipped > 0 && `, ${count(scan.skipped)} locked or changed meanwhile`}.</p>
+`;
+
+export function Lifecycle({ bucket }) {
+  const path = bucketPath(bucket, "/lifecycle");
+  const found = useLoaded((signal) => call("GET", path, undefined, { signal }).catch((error) => {
+    if (error.code !== "NoSuchLifecycleConfiguration") throw error;
+    return NONE;
+  }), [path], 10000);
+  const [isAdding, setAdding] = useState(false);
+  const [enabling, setEnabling] = useState(null);
+  async function save(change) {
+    const { config, revision } = found.data;
+    const Rules = change(config.Rules);
+    const options = { headers: { "if-match": `${revision}` } }; // so that another person's change is not lost
+    await (Rules.length ? call("PUT", path, { ...config, Rules }, options) : call("DELETE", path, undefined, options)).finally(found.reload);
+    notify("The lifecycle rules are saved.");
+  }
+  const setStatus = (ID, Status) => save((rules) => rules.map((rule) => (rule.ID === ID ? { ...rule, Status } : rule)));
+  return html`
+    <section class="card">
+      <h2>Lifecycle</h2>
+      <${Waiting} loaded=${found}>${({ config, scan }) => html`
+        ${config.Rules.length === 0 && html`<p class="soft">No rules. A rule deletes objects, former versions or unfinished uploads when they are old.</p>`}
+        ${config.Rules.map((rule) => html`
+          <div class="inline" key=${rule.ID}>
+            <span><strong>${conditions(rule)}</strong>: ${actions(rule)} <small class="soft">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}</span>
+            <span>
+              ${rule.Status === "Disabled"
+                ? html`<button class="secondary" onClick=${() => setEnabling(rule)}>Enable</button>`
+                : html`<button class="secondary" onClick=${() => setStatus(rule.ID, "Disabled").catch(failed)}>Disable</button>`}
+              <button class="quiet" aria-label=${`Remove the rule ${rule.ID}`}
+                onClick=${() => save((rules) => rules.filter(({ ID }) => ID !== rule.ID)).catch(failed)}><${Icon} name="trash" /></button>
+            </span>
+          </div>
+        `)}
+        ${scan && html`<${Scan} scan=${scan} />`}
+        <div class="actions"><button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a rule</button></div>
+      `}<//>
+      ${isAdding && html`<${NewRule} bucket=${bucket} onAdd=${(rule) => save((rules) => [...rules, rule])} onClose=${() => setAdding(false)} />`}
+      ${enabling && html`<${Confirm} title="Enable the rule" action="Enable" onSubmit=${() => setStatus(enabling.ID, "Enabled")} onClose=${() => setEnabling(null)}>
+        ${conditions(enabling)}: ${actions(enabling)}. This takes effect within a minute.<//>`}
+    </section>
+  `;
+}

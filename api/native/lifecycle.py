@@ -1,0 +1,121 @@
+"""Handlers for the lifecycle rules of a bucket, and their documents. The rules have the JSON of the AWS CLI."""
+
+import msgspec
+from blake3 import blake3
+
+from api.access.authorizer import Authorizer
+from api.http.messages import Response
+from api.http.timestamps import iso_time
+from api.http.version_ids import version_id
+from api.native.bodies import json_response, read_whole
+from api.native.cursors import Cursors
+from api.native.request import NativeRequest
+from api.operations.lifecycle.configuration import DOCUMENT_BYTES_MAX, Configuration
+from api.operations.lifecycle.json_form import parse_json
+from api.operations.lifecycle.scan import Due
+from api.operations.lifecycles import Lifecycles
+from api.operations.values import upload_id
+from cluster.errors import Refused
+from metaraft.protocol.commands.lifecycle import Action
+
+_DAYS_DIGITS_MAX = 6
+
+
+class LastScan(msgspec.Struct):
+    """The latest scan of the bucket. `examined` counts versions and uploads; `skipped` ones were due, but were locked
+    or had changed."""
+
+    began: str
+    complete: bool
+    examined: int
+    expired: int
+    skipped: int
+
+
+class BucketLifecycle(msgspec.Struct):
+    """The rules of a bucket. `revision` changes with them, and is what `If-Match` names."""
+
+    config: Configuration
+    revision: int
+    scan: LastScan
+
+
+class Planned(msgspec.Struct):
+    """What a rule would end. `id` is that of the version or the upload."""
+
+    action: Action
+    key: str
+    id: str
+    size: int
+    rule: str
+
+
+class PlanPage(msgspec.Struct):
+    """One page of a plan, which may be empty although more pages follow. `locked` versions would be due but for
+    object lock."""
+
+    due: list[Planned]
+    examined: int
+    locked: int
+    next_cursor: str | None
+
+
+class LifecycleHandlers:
+    """Requests on lifecycle rules."""
+
+    def __init__(self, lifecycles: Lifecycles, authorizer: Authorizer, cursors: Cursors) -> None:
+        self._lifecycles = lifecycles
+        self._authorizer = authorizer
+        self._cursors = cursors
+
+    async def get(self, request: NativeRequest) -> Response:
+        """The rules and their latest scan."""
+        configuration, revision, scan = await self._lifecycles.get(request.bucket, request.call)
+        last = LastScan(iso_time(scan.began_ms), scan.cursor is None, scan.rows, scan.expired, scan.skipped)
+        return json_response(200, BucketLifecycle(configuration, revision, last))
+
+    async def put(self, request: NativeRequest) -> Response:
+        """Replace the rules: 204."""
+        return await self._replace(request, await _configuration(request))
+
+    async def delete(self, request: NativeRequest) -> Response:
+        """Remove the rules: 204, also if there are none."""
+        return await self._replace(request, None)
+
+    async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
+        condition = request.headers.get("if-match")
+        replaces = None if condition is None else _number("If-Match", condition.strip('"'), digits_max=18)
+        try:
+            await self._lifecycles.put(request.bucket, new, request.call, replaces)
+        except Refused as error:
+            if error.code != "RulesChanged":
+                raise
+            raise Refused("PreconditionFailed", error.message) from None
+        return Response(204)
+
+    async def plan(self, request: NativeRequest) -> Response:
+        """One page of what the rules in the body would end. It shows keys, so it needs the right to list them."""
+        await self._authorizer.require("s3:ListBucketVersions", request.bucket, "", request.call, request.context)
+        configuration, query = await _configuration(request), request.query
+        days = _number("days", query.get("days", "0"), _DAYS_DIGITS_MAX)
+        scope = ("lifecycle", request.bucket, blake3(msgspec.msgpack.encode(configuration)).hexdigest())
+        cursor = bytes.fromhex(self._cursors.open(scope, query["cursor"])) if "cursor" in query else b""
+        page = await self._lifecycles.plan(request.bucket, configuration, cursor, days, request.call)
+        after = None if page.cursor is None else self._cursors.seal(scope, page.cursor.hex())
+        return json_response(200, PlanPage([_planned(due) for due in page.due], page.rows, page.locked, after))
+
+
+async def _configuration(request: NativeRequest) -> Configuration:
+    return parse_json(await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="lifecycle_body_bytes_max"))
+
+
+def _number(name: str, text: str, digits_max: int) -> int:
+    if not (text.isascii() and text.isdigit() and len(text) <= digits_max):
+        raise Refused("InvalidArgument", f"{name} must be a number of at most {digits_max} digits, not {text[:40]!r}")
+    return int(text)
+
+
+def _planned(due: Due) -> Planned:
+    expiry = due.expiry
+    name = upload_id(expiry.upload_id) if expiry.action == "upload" else version_id(expiry.revision, due.null)
+    return Planned(expiry.action, expiry.key, name, due.size, due.rule_id)

@@ -1,0 +1,218 @@
+"""The lifecycle configuration of a bucket, and S3's checks of it. Pure.
+
+The structs have the shape and the names of S3's API, and keep the form in which a filter was written, because tools
+such as Terraform compare what they read with what they set. They are stored as they are, and are the JSON of the REST
+API. Source: S3, 'Lifecycle configuration elements', and the API reference of PutBucketLifecycleConfiguration.
+"""
+
+from collections import Counter
+from typing import Literal
+
+import msgspec
+from blake3 import blake3
+from msgspec.structs import astuple, replace
+
+from api.http.timestamps import iso_time, parse_iso_ms
+from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX, MIB
+from metaraft.protocol.commands.lifecycle import NEWER_VERSIONS_MAX
+
+RULES_MAX = 1000
+ID_CHARACTERS_MAX = 255
+
+DOCUMENT_BYTES_MAX = 4 * MIB
+"""Of the XML or JSON of a configuration: indented, and with every rule as large as can be stored (chosen)."""
+
+TRANSITIONS = ("Transition", "Transitions", "NoncurrentVersionTransition", "NoncurrentVersionTransitions")
+"""The actions of S3 that need storage classes, by their names in XML and in JSON."""
+
+_DAYS_MAX = 2**31 - 1
+_SIZE_MAX = 1000 * 2**40
+_DAY_MS = 86_400_000
+_DATE_MS_MAX = 253_402_214_400_000  # the last day of 9999
+
+
+class _Element(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
+    """A field that is None was not given."""
+
+
+class Tag(_Element, frozen=True):
+    key: str
+    value: str = ""
+
+
+class And(_Element, frozen=True):
+    """Conditions that must all hold."""
+
+    prefix: str | None = None
+    tags: tuple[Tag, ...] = ()
+    object_size_greater_than: int | None = None
+    object_size_less_than: int | None = None
+
+
+class Filter(_Element, frozen=True):
+    """At most one condition."""
+
+    prefix: str | None = None
+    tag: Tag | None = None
+    object_size_greater_than: int | None = None
+    object_size_less_than: int | None = None
+    and_: And | None = msgspec.field(default=None, name="And")
+
+
+class Expiration(_Element, frozen=True):
+    date: str | None = None
+    days: int | None = None
+    expired_object_delete_marker: bool | None = None
+
+
+class NoncurrentExpiration(_Element, frozen=True):
+    noncurrent_days: int | None = None
+    newer_noncurrent_versions: int | None = None
+
+
+class AbortUploads(_Element, frozen=True):
+    days_after_initiation: int
+
+
+class Rule(_Element, frozen=True, kw_only=True):
+    """One rule. `prefix` is the older form of a filter."""
+
+    id: str = msgspec.field(default="", name="ID")
+    prefix: str | None = None
+    filter: Filter | None = None
+    status: Literal["Enabled", "Disabled"]
+    expiration: Expiration | None = None
+    noncurrent_version_expiration: NoncurrentExpiration | None = None
+    abort_incomplete_multipart_upload: AbortUploads | None = None
+
+    @property
+    def scope(self) -> And:
+        """The conditions of the rule, in whichever form they were written."""
+        one = self.filter or Filter(self.prefix)
+        tags = () if one.tag is None else (one.tag,)
+        return one.and_ or And(one.prefix, tags, one.object_size_greater_than, one.object_size_less_than)
+
+
+class Configuration(_Element, frozen=True):
+    """The rules of a bucket. The second field concerns transitions alone, and is only kept to be read back."""
+
+    rules: tuple[Rule, ...]
+    transition_default_minimum_object_size: Literal["all_storage_classes_128K", "varies_by_storage_class"] = (
+        "all_storage_classes_128K"
+    )
+
+
+def parse(document: dict[str, object]) -> Configuration:
+    """The configuration in the values of a JSON or XML document; numbers and flags may be text. Each rule gets an id.
+
+    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest, NotImplemented).
+    """
+    rules = document.get("Rules")
+    for number, rule in enumerate(rules if isinstance(rules, list) else (), 1):
+        if isinstance(rule, dict) and any(name in rule for name in TRANSITIONS):
+            message = "has a transition, which is not implemented: there is only one storage class; remove it"
+            raise Refused("NotImplemented", f"{_named(number, rule.get('ID'))} {message}")
+    try:
+        given = msgspec.convert(document, Configuration, strict=False)
+        msgspec.msgpack.encode(given)
+    except (msgspec.ValidationError, UnicodeError, OverflowError) as error:
+        raise Refused("MalformedXML", f"This is no valid lifecycle configuration: {str(error)[:300]}") from None
+    if not 0 < len(given.rules) <= RULES_MAX:
+        raise Refused("MalformedXML", f"A lifecycle configuration has 1 to {RULES_MAX} rules, not {len(given.rules)}")
+    checked = tuple(_Check(number, rule).run() for number, rule in enumerate(given.rules, 1))
+    [(name, count)] = Counter(rule.id for rule in checked).most_common(1)
+    if count > 1:
+        raise Refused("InvalidArgument", f"Rule ID must be unique. Found same ID for more than one rule: {name!r}")
+    return replace(given, rules=checked)
+
+
+def _named(number: int, name: object) -> str:
+    return f"Rule {number} ({name[:80]!r})" if name and isinstance(name, str) else f"Rule {number}"
+
+
+class _Check:
+    """The checks of one rule, with S3's codes."""
+
+    def __init__(self, number: int, rule: Rule) -> None:
+        self._number = number
+        self._rule = rule
+
+    def run(self) -> Rule:
+        """The rule with an id, and with its date in S3's form."""
+        rule = self._rule
+        if len(rule.id) > ID_CHARACTERS_MAX:
+            raise self._error("InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
+        self._check_filter()
+        self._check_actions()
+        if rule.expiration is not None:
+            rule = replace(rule, expiration=self._expiration(rule.expiration))
+        generated = blake3(msgspec.msgpack.encode((self._number, rule))).hexdigest(8)
+        return replace(rule, id=rule.id or generated)
+
+    def _check_filter(self) -> None:
+        rule, scope = self._rule, self._rule.scope
+        if (rule.prefix is None) == (rule.filter is None):
+            raise self._error("MalformedXML", "It needs either a Filter, which may be empty, or a Prefix")
+        if rule.filter is not None and sum(one is not None for one in astuple(rule.filter)) > 1:
+            raise self._error("MalformedXML", "A Filter has one condition; put several into And")
+        if len((scope.prefix or "").encode()) > KEY_BYTES_MAX:
+            raise self._error("InvalidRequest", f"The maximum size of a prefix is {KEY_BYTES_MAX}")
+        if len({tag.key for tag in scope.tags}) < len(scope.tags):
+            raise self._error("InvalidRequest", "Duplicate Tag Keys are not allowed")
+        if any(not 0 < len(tag.key) <= 128 or len(tag.value) > 256 for tag in scope.tags):
+            raise self._error("InvalidRequest", "A Tag's Key has 1 to 128 characters, and its Value at most 256")
+        above, below = scope.object_size_greater_than, scope.object_size_less_than
+        for name, size, least in (("ObjectSizeGreaterThan", above, 0), ("ObjectSizeLessThan", below, 1)):
+            if size is not None and not least <= size <= _SIZE_MAX:
+                raise self._error("InvalidRequest", f"'{name}' should be between {least} and {_SIZE_MAX}")
+        if above is not None and below is not None and above >= below:
+            raise self._error("InvalidRequest", "'ObjectSizeLessThan' has to be greater than 'ObjectSizeGreaterThan'")
+
+    def _check_actions(self) -> None:
+        rule = self._rule
+        noncurrent, uploads = rule.noncurrent_version_expiration, rule.abort_incomplete_multipart_upload
+        if (rule.expiration, noncurrent, uploads) == (None, None, None):
+            raise self._error("InvalidRequest", "At least one action needs to be specified in a rule")
+        if noncurrent == NoncurrentExpiration():
+            raise self._error("MalformedXML", "NoncurrentVersionExpiration needs NoncurrentDays")
+        if noncurrent is not None:
+            action = "NoncurrentVersionExpiration"
+            self._check_count("NoncurrentDays", action, noncurrent.noncurrent_days)
+            self._check_count(
+                "NewerNoncurrentVersions", action, noncurrent.newer_noncurrent_versions, NEWER_VERSIONS_MAX
+            )
+        if uploads is not None:
+            self._check_count("DaysAfterInitiation", "AbortIncompleteMultipartUpload", uploads.days_after_initiation)
+            self._check_prefix_only("AbortIncompleteMultipartUpload")
+
+    def _expiration(self, expiration: Expiration) -> Expiration:
+        date, days, markers = astuple(expiration)
+        # Some tools always send the flag, and set it to false beside Days or Date.
+        if expiration == Expiration() or (date is not None) + (days is not None) + bool(markers) > 1:
+            raise self._error("MalformedXML", "Expiration needs one of Days, Date and ExpiredObjectDeleteMarker")
+        self._check_count("Days", "Expiration", days)
+        if markers:
+            self._check_prefix_only("ExpiredObjectDeleteMarker")
+        if date is None:
+            return expiration
+        date_ms = parse_iso_ms(date)
+        if date_ms is None:
+            raise self._error("MalformedXML", f"'Date' must be like 2030-01-31T00:00:00Z, not {date[:40]!r}")
+        if date_ms % _DAY_MS or not 0 <= date_ms <= _DATE_MS_MAX:
+            raise self._error("InvalidArgument", f"'Date' must be at midnight GMT, from 1970 on, not {date[:40]!r}")
+        return replace(expiration, date=iso_time(date_ms))
+
+    def _check_count(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:
+        if count is not None and not 0 < count <= most:
+            message = f"'{name}' for {action} action must be a positive integer of at most {most}, not {count}"
+            raise self._error("InvalidArgument", message)
+
+    def _check_prefix_only(self, action: str) -> None:
+        scope = self._rule.scope
+        if scope.tags or scope.object_size_greater_than or scope.object_size_less_than:
+            what = "Tags" if scope.tags else "Object Size"
+            raise self._error("InvalidRequest", f"{action} cannot be specified with {what}")
+
+    def _error(self, code: str, message: str) -> Refused:
+        return Refused(code, f"{_named(self._number, self._rule.id)}: {message}")

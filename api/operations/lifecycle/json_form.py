@@ -1,0 +1,74 @@
+"""Reads a lifecycle configuration in JSON, as the AWS CLI, boto3 and `mc ilm export` write it. Pure.
+
+Whatever could be misread is refused, because a condition that is lost lets a rule delete more than was meant.
+"""
+
+import json
+from collections import Counter
+from typing import Any
+
+from api.http.timestamps import iso_time
+from api.operations.lifecycle.configuration import Configuration, parse
+from cluster.errors import Refused
+from cluster.text import decode_text
+
+_WRAPPERS = ("LifecycleConfiguration", "config")
+"""The field with the configuration, in the input of `aws --cli-input-json` and in the output of `mc --json`."""
+
+_IGNORED = ("ResponseMetadata", "ExpiryUpdatedAt")
+"""What boto3 and MinIO add beside the rules."""
+
+_CONDITIONS = ("Filter", "And", "Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
+
+_NO_DATE = "0001-01-01T00:00:00Z"
+"""What `mc` writes for a date that is not set."""
+
+
+def parse_json(raw: bytes) -> Configuration:
+    """The configuration in a document, which may also be a list of rules or one rule. Raises Refused (MalformedJSON,
+    and as `configuration.parse`)."""
+    try:
+        found = _without_empty(json.loads(decode_text(raw), object_pairs_hook=_unique))
+    except (ValueError, RecursionError) as error:
+        raise Refused("MalformedJSON", f"The lifecycle rules are not valid JSON: {str(error)[:300]}") from None
+    if isinstance(found, dict):
+        found = next((found[name] for name in _WRAPPERS if name in found), found)
+    if not isinstance(found, dict) or found.keys() & {"ID", "Status"}:
+        found = {"Rules": found if isinstance(found, list) else [found]}
+    document = {name: value for name, value in found.items() if name not in _IGNORED}
+    if isinstance(document.get("Rules"), list):
+        document["Rules"] = [_completed(rule) if isinstance(rule, dict) else rule for rule in document["Rules"]]
+    try:
+        return parse(document)
+    except Refused as error:
+        if error.code != "MalformedXML":
+            raise
+        raise Refused("MalformedJSON", error.message) from None
+
+
+def _unique(pairs: list[tuple[str, object]]) -> dict[str, object]:
+    for name, count in Counter(name for name, _ in pairs).most_common(1):
+        if count > 1:
+            raise ValueError(f"an object has the field {name!r} {count} times")
+    return dict(pairs)
+
+
+def _without_empty(value: Any) -> Any:
+    """The value without the fields that tools write for what is not set."""
+    if isinstance(value, list):
+        return [_without_empty(item) for item in value]
+    if not isinstance(value, dict):
+        return value
+    if unset := [name for name in _CONDITIONS if value.get(name, "") is None]:
+        raise ValueError(f"{unset[0]} is null; give it a value, or leave it out")
+    fields = {name: _without_empty(item) for name, item in value.items() if (name, item) != ("Date", _NO_DATE)}
+    return {name: item for name, item in fields.items() if item not in (None, {}, []) or name == "Rules"}
+
+
+def _completed(rule: dict[str, Any]) -> dict[str, Any]:
+    """`mc` leaves out an empty filter, and the AWS CLI accepts a date in seconds since the epoch."""
+    expiration = rule.get("Expiration")
+    if isinstance(expiration, dict) and isinstance(date := expiration.get("Date"), int | float):
+        # Smaller numbers are more likely a year or digits such as 20300131, and would be a date in the past.
+        expiration["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
+    return rule if "Prefix" in rule else {"Filter": {}} | rule

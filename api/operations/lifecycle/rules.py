@@ -1,0 +1,130 @@
+"""What the lifecycle rules of a bucket end, and when. Pure.
+
+* An age in days is added to a time, and the sum is rounded up to the next midnight UTC.
+* The age of a noncurrent version counts from the creation of its successor.
+* If several rules apply, the earliest wins.
+* A delete marker has no tags and no size, so only a rule without such conditions applies to it.
+
+Source: S3, 'Lifecycle configuration elements' and 'How Amazon S3 handles conflicts in lifecycle configurations'.
+"""
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import NamedTuple
+
+from api.http.timestamps import parse_iso_ms
+from api.operations.lifecycle.configuration import Configuration, Expiration, NoncurrentExpiration, Rule
+
+
+class Ending(NamedTuple):
+    """The time at which the rule `rule_id` ends something, if that has the `tags` and `newer` noncurrent versions are
+    newer."""
+
+    due_ms: int
+    rule_id: str
+    tags: dict[str, str]
+    newer: int = 0
+
+
+class _Enabled:
+    """An enabled rule, in the form that is quickest to match."""
+
+    def __init__(self, rule: Rule) -> None:
+        scope, expiration = rule.scope, rule.expiration or Expiration()
+        uploads = rule.abort_incomplete_multipart_upload
+        self.id = rule.id
+        self.prefix = scope.prefix or ""
+        self.tags = {tag.key: tag.value for tag in scope.tags}
+        self.above, self.below = scope.object_size_greater_than, scope.object_size_less_than
+        self.days = expiration.days
+        self.date_ms = None if expiration.date is None else parse_iso_ms(expiration.date)
+        self.markers = bool(expiration.expired_object_delete_marker)
+        self.noncurrent = rule.noncurrent_version_expiration
+        self.upload_days = None if uploads is None else uploads.days_after_initiation
+        self.ends_versions = bool(self.days or self.date_ms is not None or self.markers or self.noncurrent)
+
+    def matches(self, size: int | None, tags: Mapping[str, str]) -> bool:
+        if size is None:
+            return not (self.tags or self.above or self.below)
+        fits = (self.above is None or size > self.above) and (self.below is None or size < self.below)
+        return fits and self.tags.items() <= tags.items()
+
+
+class Rules:
+    """The enabled rules of a configuration, if a day has `day_ms`. The cost of a lookup does not grow with the number
+    of rules for other prefixes.
+
+    All keys that a rule can end begin with one of `version_prefixes` or `upload_prefixes`. These are in the order of
+    listings, and none begins with another.
+    """
+
+    def __init__(self, configuration: Configuration, day_ms: int) -> None:
+        enabled = [_Enabled(rule) for rule in configuration.rules if rule.status == "Enabled"]
+        self._day_ms = day_ms
+        self._by_prefix: dict[str, list[_Enabled]] = {}
+        for rule in enabled:
+            self._by_prefix.setdefault(rule.prefix, []).append(rule)
+        self._lengths = sorted({len(prefix) for prefix in self._by_prefix})
+        self.version_prefixes = _outermost(rule.prefix for rule in enabled if rule.ends_versions)
+        self.upload_prefixes = _outermost(rule.prefix for rule in enabled if rule.upload_days)
+
+    def current(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Ending | None:
+        """The end of a current version that is no delete marker."""
+        return _earliest(
+            Ending(due_ms, rule.id, rule.tags)
+            for rule in self._matching(key, size, tags)
+            if (due_ms := self._after(created_ms, rule.days) if rule.days else rule.date_ms) is not None
+        )
+
+    def noncurrent(
+        self, key: str, since_ms: int, newer: int, size: int | None, tags: Mapping[str, str]
+    ) -> Ending | None:
+        """The end of a version that is noncurrent since `since_ms`, while `newer` noncurrent versions are newer. `size`
+        is None for a delete marker."""
+        return _earliest(
+            self._noncurrent(rule, rule.noncurrent, since_ms)
+            for rule in self._matching(key, size, tags)
+            if rule.noncurrent is not None and newer >= (rule.noncurrent.newer_noncurrent_versions or 0)
+        )
+
+    def marker(self, key: str, created_ms: int) -> Ending | None:
+        """The end of a delete marker that is the only version of its key."""
+        return _earliest(
+            Ending(self._after(created_ms, rule.days) if rule.days else 0, rule.id, {})
+            for rule in self._matching(key, None, {})
+            if rule.days or rule.markers
+        )
+
+    def upload(self, key: str, created_ms: int) -> Ending | None:
+        """The end of a multipart upload."""
+        return _earliest(
+            Ending(self._after(created_ms, rule.upload_days), rule.id, {})
+            for rule in self._matching(key, None, {})
+            if rule.upload_days
+        )
+
+    def _noncurrent(self, rule: _Enabled, action: NoncurrentExpiration, since_ms: int) -> Ending:
+        due_ms = self._after(since_ms, action.noncurrent_days) if action.noncurrent_days else 0
+        return Ending(due_ms, rule.id, rule.tags, action.newer_noncurrent_versions or 0)
+
+    def _matching(self, key: str, size: int | None, tags: Mapping[str, str]) -> Iterator[_Enabled]:
+        for length in self._lengths:
+            if length > len(key):
+                return
+            for rule in self._by_prefix.get(key[:length], ()):
+                if rule.matches(size, tags):
+                    yield rule
+
+    def _after(self, since_ms: int, days: int) -> int:
+        return (since_ms // self._day_ms + days + 1) * self._day_ms
+
+
+def _earliest(endings: Iterable[Ending]) -> Ending | None:
+    return min(endings, key=lambda ending: ending.due_ms, default=None)
+
+
+def _outermost(prefixes: Iterable[str]) -> list[str]:
+    found: list[str] = []
+    for prefix in sorted(prefixes):  # the order of code points is that of their UTF-8
+        if not found or not prefix.startswith(found[-1]):
+            found.append(prefix)
+    return found

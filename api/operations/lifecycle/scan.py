@@ -1,0 +1,171 @@
+"""Scans a bucket for what its lifecycle rules end, a step at a time. The steward and `lifecycle plan` both use it.
+
+A scan lists the uploads and then the versions under the prefixes of the rules. All its state is in a cursor, so any
+process can continue it. The pages are read at different times, so a finding is only a proposal: each names the facts
+that it rests on, and apply checks them again (`metaraft.state.lifecycle`).
+"""
+
+from collections.abc import Awaitable
+from typing import NamedTuple, Protocol
+
+import msgspec
+
+from api.operations.lifecycle.rules import Ending, Rules
+from metaraft.protocol.base import Query
+from metaraft.protocol.commands.lifecycle import Action, Expiry
+from metaraft.protocol.locks import Lock
+from metaraft.protocol.queries.objects import ListedVersion, ListVersions
+from metaraft.protocol.queries.uploads import ListUploads
+
+STEP_ROWS = 500
+"""Rows that a step examines, which the leader reads in about 2 ms (chosen)."""
+
+STEP_QUERIES_MAX = 20
+"""Queries of a step, if the rules have many prefixes with few rows each (chosen)."""
+
+
+class Read(Protocol):
+    """Answers a query, or raises the errors of the metadata client."""
+
+    def __call__[A](self, query: Query[A], /) -> Awaitable[A]: ...
+
+
+class Due(NamedTuple):
+    """An expiry that is due by the rule `rule_id`, with the size and the kind of its version."""
+
+    expiry: Expiry
+    rule_id: str
+    size: int = 0
+    null: bool = False
+
+
+class Step(NamedTuple):
+    """What one step found in `rows` rows. `cursor` is where to continue, None at the end. `locked` counts the
+    versions that would be due but for object lock."""
+
+    due: list[Due]
+    rows: int
+    cursor: bytes | None
+    locked: int = 0
+
+
+class _Kept(msgspec.Struct, array_like=True):
+    """The versions of a key that the scan has passed and that stay: their number, and the oldest of them."""
+
+    count: int
+    revision: int
+    created_ms: int
+    is_marker: bool
+    null: bool
+
+
+class _Position(msgspec.Struct, array_like=True):
+    """The number of the prefix, and the last row that was examined under it. A cursor is stored in this form."""
+
+    prefix: int = 0
+    key: str = ""
+    revision: int | None = None
+    upload_id: bytes = b""
+    kept: _Kept | None = None
+
+
+async def next_step(read: Read, bucket: str, rules: Rules, cursor: bytes, passed_ms: int) -> Step:
+    """Find what is due at `passed_ms` in the rows after `cursor`, which is empty at the start."""
+    position = msgspec.msgpack.decode(cursor, type=_Position) if cursor else _Position()
+    return await _Scan(read, bucket, rules, position, passed_ms).step()
+
+
+class _Scan:
+    def __init__(self, read: Read, bucket: str, rules: Rules, position: _Position, passed_ms: int) -> None:
+        self._read = read
+        self._bucket = bucket
+        self._rules = rules
+        self._at = position
+        self._passed_ms = passed_ms
+        self._due: list[Due] = []
+        self._rows = 0
+        self._locked = 0
+
+    async def step(self) -> Step:
+        prefixes = [*self._rules.upload_prefixes, *self._rules.version_prefixes]
+        for _ in range(STEP_QUERIES_MAX):
+            number = self._at.prefix
+            if number >= len(prefixes):
+                break
+            examine = self._examine_uploads if number < len(self._rules.upload_prefixes) else self._examine_versions
+            if await examine(prefixes[number]):
+                break
+            self._at = _Position(number + 1)
+        cursor = None if self._at.prefix >= len(prefixes) else msgspec.msgpack.encode(self._at)
+        return Step(self._due, self._rows, cursor, self._locked)
+
+    @property
+    def _limit(self) -> int:
+        return max(1, STEP_ROWS - self._rows)
+
+    async def _examine_uploads(self, prefix: str) -> bool:
+        """Examine a page. Returns whether more rows follow under the prefix."""
+        at = self._at
+        page = await self._read(ListUploads(self._bucket, prefix, "", at.key, at.upload_id, self._limit))
+        for upload in page.uploads:
+            at.key, at.upload_id = upload.key, upload.upload_id
+            ending = self._rules.upload(upload.key, upload.created_ms)
+            if ending is not None and ending.due_ms <= self._passed_ms:
+                self._due.append(Due(Expiry("upload", at.key, ending.due_ms, upload_id=at.upload_id), ending.rule_id))
+        self._rows += len(page.uploads)
+        return page.next_after is not None
+
+    async def _examine_versions(self, prefix: str) -> bool:
+        """As `_examine_uploads`."""
+        at = self._at
+        query = ListVersions(self._bucket, prefix, "", at.key, at.revision, limit=self._limit, with_details=True)
+        page = await self._read(query)
+        for version in page.versions:
+            if version.latest:
+                self._end_key()
+            at.key, at.revision = version.key, version.revision
+            self._examine(version)
+        if page.next_after is None:
+            self._end_key()
+        self._rows += len(page.versions)
+        return page.next_after is not None
+
+    def _examine(self, version: ListedVersion) -> None:
+        """A version that is due does not count as a successor or as a newer version, because it will be gone when apply
+        checks the next one."""
+        kept, size = self._at.kept, None if version.delete_marker else version.size
+        if kept is not None:
+            ending = self._rules.noncurrent(version.key, kept.created_ms, kept.count - 1, size, version.tags)
+            if self._propose("noncurrent", ending, version, kept.revision):
+                return
+        elif size is not None:
+            self._propose("current", self._rules.current(version.key, version.created_ms, size, version.tags), version)
+        count = 1 if kept is None else kept.count + 1
+        self._at.kept = _Kept(count, version.revision, version.created_ms, version.delete_marker, version.null)
+
+    def _end_key(self) -> None:
+        at, kept = self._at, self._at.kept
+        at.kept = None
+        if kept is not None and kept.count == 1 and kept.is_marker:
+            ending = self._rules.marker(at.key, kept.created_ms)
+            if ending is not None and ending.due_ms <= self._passed_ms:
+                expiry = Expiry("marker", at.key, ending.due_ms, kept.revision)
+                self._due.append(Due(expiry, ending.rule_id, null=kept.null))
+
+    def _propose(self, action: Action, ending: Ending | None, version: ListedVersion, successor: int = 0) -> bool:
+        """Whether the version is due."""
+        if ending is None or ending.due_ms > self._passed_ms:
+            return False
+        if action == "noncurrent" and _is_locked(version.lock, self._passed_ms):  # no lock stops a delete marker
+            self._locked += 1
+            return False
+        expiry = Expiry(action, version.key, ending.due_ms, version.revision, ending.tags, successor, ending.newer)
+        self._due.append(Due(expiry, ending.rule_id, version.size, version.null))
+        return True
+
+
+def _is_locked(lock: Lock | None, passed_ms: int) -> bool:
+    """Only spares the log proposals that apply would skip, and keeps them out of a plan."""
+    return lock is not None and (
+        bool(lock.hold) or (lock.retention is not None and lock.retention.until_ms > passed_ms)
+    )

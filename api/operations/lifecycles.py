@@ -1,0 +1,117 @@
+"""Operations on the lifecycle rules of buckets: read, set, try out, and name the date at which something expires."""
+
+from collections.abc import Awaitable
+from contextlib import suppress
+from typing import NamedTuple
+
+from api.access.call import Call
+from api.operations.buckets import Buckets
+from api.operations.commits import commit, read
+from api.operations.lifecycle import stored
+from api.operations.lifecycle.configuration import Configuration
+from api.operations.lifecycle.rules import Ending, Rules
+from api.operations.lifecycle.scan import Read, Step, next_step
+from api.operations.values import Written
+from cluster.errors import Refused, TrilithError
+from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.base import Query
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.lifecycle import SetLifecycle
+from metaraft.protocol.model import Bucket, LifecycleScan, Upload
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.lifecycle import GetLifecycle
+from metaraft.protocol.queries.objects import ObjectFound
+
+PLAN_STEPS_MAX = 20
+"""Steps of a scan in one page of a plan, which bounds the time of a request (chosen)."""
+
+
+class Lifecycle(NamedTuple):
+    """The configuration of a bucket, the revision at which it was set, and the latest scan."""
+
+    configuration: Configuration
+    revision: int
+    scan: LifecycleScan
+
+
+class Lifecycles:
+    """Operations on lifecycle rules, if a day has `day_s`."""
+
+    def __init__(self, meta: Metadata, buckets: Buckets, day_s: float) -> None:
+        self._meta = meta
+        self._buckets = buckets
+        self._cache = stored.RulesCache(day_s)
+
+    async def get(self, bucket: str, call: Call) -> Lifecycle:
+        """Raises Refused (NoSuchBucket, NoSuchLifecycleConfiguration)."""
+        if (await self._buckets.find(bucket, call)).bucket.lifecycle:  # older members lack the next query
+            found = await read(self._meta, GetLifecycle(bucket), call)
+            if (configuration := stored.decode(found)) is not None and found.scan is not None:
+                return Lifecycle(configuration, found.bucket.lifecycle, found.scan)
+        message = "The lifecycle configuration does not exist"
+        raise Refused("NoSuchLifecycleConfiguration", message, detail={"bucket": bucket})
+
+    async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: int | None = None) -> None:
+        """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that
+        revision, or 0 if there must be none.
+
+        Raises Refused (NoSuchBucket, InvalidRequest, LevelTooLow, RulesChanged).
+        """
+        present = (await self._buckets.find(bucket, call)).bucket.lifecycle
+        if new is None and not present and not replaces:  # also succeeds at a level that has no rules
+            return
+        command = SetLifecycle(bucket, None if new is None else stored.encode(new), replaces)
+        await commit(self._meta, command, call, call.commit_key("SetLifecycle", bucket, "", (command.rules, replaces)))
+
+    async def plan(self, bucket: str, configuration: Configuration, cursor: bytes, days: int, call: Call) -> Step:
+        """A page of what the rules would end if they were set in `days` days. Raises Refused (NoSuchBucket,
+        LevelTooLow)."""
+        reader, rules = self._reader(call), Rules(configuration, self._cache.day_ms)
+        await self._buckets.find(bucket, call)
+        clock = (await reader(GetSpace())).space.clock
+        if clock is None:
+            raise Refused("LevelTooLow", "lifecycle rules need feature level 3; see `trilith level`")
+        page = Step([], 0, cursor)
+        for _ in range(PLAN_STEPS_MAX):
+            if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX:
+                break
+            step = await next_step(reader, bucket, rules, page.cursor, clock.passed_ms + days * self._cache.day_ms)
+            page = Step(page.due + step.due, page.rows + step.rows, step.cursor, page.locked + step.locked)
+        return page
+
+    # ---- the dates in responses
+
+    async def of_found(self, key: str, found: ObjectFound, call: Call) -> Ending | None:
+        """When a version expires, if it is current."""
+        version = found.version
+        rules = await self._rules(found.bucket.name, found.bucket.lifecycle, call) if found.current else None
+        return None if rules is None else rules.current(key, version.created_ms, version.size, version.tags)
+
+    async def of_written(self, new: Written, call: Call) -> Ending | None:
+        """When a new version expires."""
+        rules = await self._rules(new.bucket, new.lifecycle, call)
+        return None if rules is None else rules.current(new.key, new.created_ms, new.size, new.tags)
+
+    async def of_upload(self, bucket: Bucket, upload: Upload, call: Call) -> Ending | None:
+        """When a rule aborts an upload."""
+        rules = await self._rules(bucket.name, bucket.lifecycle, call)
+        return None if rules is None else rules.upload(upload.key, upload.created_ms)
+
+    async def of_new_upload(self, bucket: str, upload: Upload, call: Call) -> Ending | None:
+        """As `of_upload`, by the name of the bucket."""
+        with suppress(TrilithError):  # as in `_rules`
+            return await self.of_upload((await self._buckets.find(bucket, call)).bucket, upload, call)
+        return None
+
+    async def _rules(self, bucket: str, lifecycle: int, call: Call) -> Rules | None:
+        """None also if the rules cannot be read: a write that is committed must not fail for the sake of a date."""
+        if lifecycle:
+            with suppress(TrilithError):
+                return await self._cache.get(self._reader(call), bucket, lifecycle)
+        return None
+
+    def _reader(self, call: Call) -> Read:
+        def reader[A](query: Query[A]) -> Awaitable[A]:
+            return read(self._meta, query, call)
+
+        return reader

@@ -1,0 +1,131 @@
+"""`trilith lifecycle` on a served cluster, and the files that it reads."""
+
+import json
+
+import pytest
+
+from api.cli.objects.lifecycle import parse_file
+from api.operations import lifecycles
+from api.operations.lifecycle import scan
+from cluster.errors import Refused
+from tests.api.cli.served import commands
+from tests.api.whole_cluster import running_cluster
+
+RULE = {"ID": "ü", "Filter": {"Prefix": "a/"}, "Status": "Enabled", "Expiration": {"Date": "2030-01-01T00:00:00.000Z"}}
+JSON = json.dumps({"Rules": [RULE]}, indent=2, ensure_ascii=False)
+XML = """<?xml version="1.0" encoding="UTF-8"?>
+<LifecycleConfiguration xmlns="http://s3.amazonaws.com/doc/2006-03-01/">
+  <!-- logs -->
+  <Rule><Status> Enabled </Status><ID>ü</ID>
+    <Filter>
+      <Prefix>a/</Prefix>
+    </Filter>
+    <Expiration><Date>2030-01-01T00:00:00Z</Date></Expiration>
+  </Rule>
+</LifecycleConfiguration>"""
+
+
+def dated(date):
+    return json.dumps(RULE | {"Expiration": {"Date": date}})
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+def test_the_forms_of_a_file_mean_the_same(encoding):
+    empty = {"Transition": {}, "NoncurrentVersionExpiration": {}, "Filter": {"Prefix": "a/", "And": {}, "Tag": {}}}
+    for text in (
+        JSON.replace("\n", "\r\n"),
+        json.dumps([RULE]),
+        json.dumps({"Rules": [RULE | empty]}),
+        json.dumps({"TransitionDefaultMinimumObjectSize": "all_storage_classes_128K", "Rules": [RULE]}),
+        json.dumps({"ResponseMetadata": {"HTTPStatusCode": 200}, "Rules": [RULE]}),
+        json.dumps({"Bucket": "b", "LifecycleConfiguration": {"Rules": [RULE]}}),
+        json.dumps({"status": "success", "target": "old/b", "config": {"Rules": [RULE]}}),
+        *map(dated, ("2030-01-01", "2030-01-01T00:00:00+00:00", "2030-01-01 01:00:00+01:00", 1893456000.0)),
+        XML,
+        f"\n  {XML}",
+    ):
+        assert parse_file(text.encode(encoding)) == parse_file(JSON.encode()), text
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        (JSON.replace('"Prefix"', '"prefix"'), "unknown field `prefix`"),
+        (JSON.replace('"a/"', '"a/", "Prefix": ""'), "'Prefix' 2 times"),
+        (JSON.replace('"a/"', "null"), "Prefix is null"),
+        (JSON.replace('"a/"', '"a/",'), "line 6"),
+        (JSON.replace("ü", "\\ud800"), "no valid lifecycle configuration"),
+        (dated(20300101), "'Date' must be like"),
+        (dated("01/02/2030"), "'Date' must be like"),
+        (
+            json.dumps([RULE | {"Transitions": [{"Days": 1, "StorageClass": "GLACIER"}]}]),
+            "Rule 1 ('ü') has a transition",
+        ),
+        ("[" * 100_000, "not valid JSON"),
+        ("{}", "missing required field `Rules`"),
+    ],
+    ids=range(10),
+)
+def test_a_file_that_could_be_misread_is_refused(text, message):
+    with pytest.raises(Refused) as caught:
+        parse_file(text.encode())
+    assert message in caught.value.message
+
+
+async def test_rules_are_added_shown_and_removed(tmp_path):
+    async with commands() as (trilith, cluster):
+
+        async def lifecycle(*words, code=0):
+            return (await trilith("lifecycle", words[0], "default", *words[1:], code=code)).output
+
+        await lifecycle("show", code=3)
+        await lifecycle("set", "--expire-days", "9", "--prefix", "logs/")
+        await lifecycle("set", "--expire-markers", "--abort-uploads-days", "2")
+        await lifecycle("set", "--id", "big", "--tag", "a=b=c", "--larger-than", "1K", "--expire-date", "2030-01-01")
+        changed = await lifecycle("set", "--expire-days", "30", "--prefix", "logs/", "--keep-versions", "3")
+        assert "replacing logs/*: delete objects after 9 days" in changed
+        assert (await lifecycle("show")).splitlines()[:3] == [
+            "logs/*: delete objects after 30 days; remove old versions but the newest 3",
+            "all: remove delete markers that hide nothing; abort uploads after 2 days",
+            "big (for a=b=c >1024B): delete objects from 2030-01-01 on",
+        ]
+        status = (await cluster.call("GET", "/status", app=cluster.apps.operator)).json
+        assert status["notes"] == ["lifecycle: 1 bucket with rules, 1 being scanned; 0 expired so far"]
+        stale = await cluster.call("DELETE", "/buckets/default/lifecycle", headers={"if-match": "0"})
+        assert stale.status == 412
+
+        saved = await lifecycle("show", "--json")
+        (tmp_path / "saved").write_text(saved)
+        await lifecycle("remove", "--id", "big")
+        await lifecycle("remove", "--id", "big", code=3)
+        assert "big" not in await lifecycle("show")
+        await lifecycle("remove")
+        await lifecycle("show", code=3)
+        await lifecycle("set", str(tmp_path / "saved"))
+        assert json.loads(await lifecycle("show", "--json"))["config"] == json.loads(saved)["config"]
+        for wrong in ((), ("--prefix", "a"), ("--expire-days", "0"), (str(tmp_path / "saved"), "--prefix", "a")):
+            await lifecycle("set", *wrong, code=2)
+
+
+async def test_a_plan_lists_what_would_go_and_changes_nothing(monkeypatch):
+    monkeypatch.setattr(scan, "STEP_ROWS", 2)
+    monkeypatch.setattr(lifecycles, "PLAN_STEPS_MAX", 1)
+    async with commands() as (trilith, cluster):
+        await trilith("versioning", "default", "enable")
+        for key in ("a/1", "a/1", "a/1", "a/2", "b"):
+            await cluster.put(f"/objects/{key}", b"12345")
+        plan = ("lifecycle", "plan", "default", "--prefix", "a/", "--expire-days", "3", "--keep-versions", "1")
+        today = (await trilith(*plan)).output.splitlines()
+        assert (len(today), today[-1]) == (2, "would delete 1 old version (5 B); 4 examined")
+        later = json.loads((await trilith(*plan, "--in-days", "4", "--json")).output)
+        due = [(one["action"], one["key"]) for one in later["due"]]
+        assert due == [("current", "a/1"), ("noncurrent", "a/1"), ("current", "a/2")]
+        assert len((await cluster.get("/buckets/default/versions")).json["versions"]) == 5
+        await trilith("lifecycle", "plan", "default", code=3)
+
+
+async def test_a_cluster_at_level_2_has_no_rules_and_says_why():
+    async with running_cluster(level=2) as cluster:
+        path = "/buckets/default/lifecycle"
+        assert [(await cluster.call(method, path)).status for method in ("GET", "DELETE")] == [404, 204]
+        assert (await cluster.call("PUT", path, JSON.encode())).json["code"] == "LevelTooLow"

@@ -1,0 +1,232 @@
+"""The steward's lifecycle job over the real state machine, in time that the test advances. The simulator
+(`chaos.sim.lifecycle`) races it against writers."""
+
+import json
+from contextlib import nullcontext
+
+import pytest
+import trio
+from msgspec.structs import replace
+
+from api.operations.lifecycle import stored
+from api.operations.lifecycle.json_form import parse_json
+from api.operations.lifecycle.scan import STEP_ROWS
+from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
+from api.steward.garbage_collector import Tally
+from api.steward.lifecycle import Expiration
+from cluster.errors import Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
+from metaraft.protocol.commands.lifecycle import Expire, SetLifecycle
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.commands.uploads import CreateUpload
+from metaraft.protocol.model import DeleteMarker
+from metaraft.protocol.queries.lifecycle import GetLifecycle, ListScans
+from metaraft.protocol.queries.objects import GetObject, ListVersions
+from metaraft.protocol.queries.uploads import ListUploads
+from metaraft.rows.schema import Kind
+from tests.api.local_metadata import FakeMetadata
+from tests.api.steward.local_steward import steward
+from tests.metaraft.metadata import COPIES, put
+from tests.steady import skip_idle_time
+
+DAY_MS = 86_400_000
+NOON_MS = 20_000 * DAY_MS + DAY_MS // 2
+
+
+def encoded(*rules):
+    return stored.encode(parse_json(json.dumps([{"Status": "Enabled", **rule} for rule in rules]).encode()))
+
+
+def days(count, **conditions):
+    return {"Filter": conditions, "Expiration": {"Days": count}}
+
+
+class Site:
+    """The bucket `b`, at noon of day 0. Each `work` is that of a new steward."""
+
+    def __init__(self, versioning=None):
+        skip_idle_time()
+        self.meta = FakeMetadata()
+        self.meta.state.now_ms = NOON_MS
+        self.do = self.meta.state.do
+        self.do(CreateBucket("b", "owner", COPIES))
+        if versioning:
+            self.do(SetVersioning("b", versioning))
+
+    def rules(self, *rules, bucket="b"):
+        self.do(SetLifecycle(bucket, encoded(*rules)))
+
+    def fill(self, count, prefix=""):
+        for number in range(count):
+            self.do(put(f"{prefix}{number:05}"))
+
+    def at(self, day):
+        self.meta.state.now_ms = NOON_MS - DAY_MS // 2 + round(day * DAY_MS)
+        self.do(DeleteBucket("none"))  # an entry, which carries the time
+
+    async def work(self, day=None):
+        if day is not None:
+            self.at(day)
+        await Expiration(self.meta, Timings()).work(0)
+        return self.left()
+
+    def left(self, bucket="b"):
+        versions = self.meta.state.ask(ListVersions(bucket)).versions
+        return [f"{one.key}:{'marker' if one.delete_marker else one.size}" for one in versions]
+
+    def count_rows(self):
+        """From now on, count the version rows that anything reads."""
+        rows, read = self.meta.state.rows, []
+        scan = rows.scan
+
+        def counting(start, stop):
+            for row in scan(start, stop):
+                read.extend(row[:1] if row[0][0] == Kind.VERSION else ())
+                yield row
+
+        rows.scan = counting
+        return read
+
+
+async def test_an_object_goes_at_the_midnight_after_its_age_if_it_meets_all_conditions():
+    site = Site()
+    for key, data, tags in (("a/1", b"12", {"t": "1"}), ("a/2", b"1", {"t": "1"}), ("a/3", b"123", {"t": "1"})):
+        site.do(replace(put(key, data), tags=tags))
+    site.do(replace(put("a/4", b"12"), tags={"t": "2"}))
+    site.do(replace(put("b", b"12"), tags={"t": "1"}))
+    sizes = {"ObjectSizeGreaterThan": 1, "ObjectSizeLessThan": 3}
+    disabled = days(1) | {"Status": "Disabled"}
+    site.rules(days(2, And={"Prefix": "a/", "Tags": [{"Key": "t", "Value": "1"}], **sizes}), disabled)
+    assert len(await site.work(3 - 1 / DAY_MS)) == 5
+    assert await site.work(3) == ["a/2:1", "a/3:3", "a/4:2", "b:2"]
+
+
+async def test_a_date_in_the_past_applies_at_once_and_keeps_applying():
+    site = Site()
+    site.fill(2)
+    site.rules({"Expiration": {"Date": "2020-01-01"}})
+    assert await site.work() == []
+    site.fill(1)
+    assert len(await site.work()) == 1
+    assert await site.work(1) == []
+
+
+@pytest.mark.parametrize("versioning", ["enabled", "suspended"])
+async def test_a_versioned_object_gets_a_marker_which_goes_last(versioning):
+    site = Site(versioning)
+    site.do(put("k"))
+    site.rules(days(1) | {"NoncurrentVersionExpiration": {"NoncurrentDays": 3}})
+    assert await site.work(2) == ["k:marker", "k:4"][: 2 if versioning == "enabled" else 1]
+    assert await site.work(5.9) == (["k:marker", "k:4"] if versioning == "enabled" else [])
+    assert await site.work(6) == []
+
+
+async def test_old_versions_go_when_both_their_age_and_their_number_are_exceeded():
+    site = Site("enabled")
+    for day, size in ((0.5, 1), (0.6, 2), (5, 3), (6, 4), (7, 5)):
+        site.at(day)
+        site.do(put("k", bytes(size)))
+    site.rules({"NoncurrentVersionExpiration": {"NoncurrentDays": 3, "NewerNoncurrentVersions": 2}})
+    assert await site.work(8.9) == ["k:5", "k:4", "k:3", "k:2"], "the age counts from the successor"
+    assert await site.work(9) == await site.work(99) == ["k:5", "k:4", "k:3"]
+
+
+async def test_a_key_with_more_versions_than_a_page_goes_whole_in_one_scan():
+    site = Site("enabled")
+    for _ in range(STEP_ROWS + 10):
+        site.do(put("k"))
+    site.do(DeleteObject("b", "k"))
+    assert isinstance(site.meta.state.ask(GetObject("b", "k")).version.body, DeleteMarker)
+    markers = {"Expiration": {"ExpiredObjectDeleteMarker": True}}
+    site.rules(markers | {"NoncurrentVersionExpiration": {"NoncurrentDays": 1}})
+    assert await site.work(2) == []
+
+
+async def test_a_bucket_with_nothing_due_costs_one_scan_of_its_prefixes_a_day_across_restarts():
+    site, count = Site(), 2 * STEP_ROWS + 100
+    site.fill(count, "in/")
+    site.fill(50, "out/")
+    site.rules(days(30, Prefix="in/"), days(40, Prefix="in/0"))
+    read = site.count_rows()
+
+    async def die(command):
+        if isinstance(command, Expire):
+            raise Unavailable("Killed", "the steward has ended")
+
+    site.meta.after = die
+    for day in range(3):
+        read.clear()
+        for hour in range(12, 24):
+            site.at(day + hour / 24)
+            with pytest.raises(Unavailable) if hour < 15 else nullcontext():
+                await Expiration(site.meta, Timings()).work(0)
+        assert len(set(read)) == count
+        assert len(read) <= count + 2 * 3, "each page also reads the row after it, and its first key twice"
+
+
+async def test_new_rules_take_effect_while_other_buckets_are_being_scanned(autojump_clock):
+    site = Site()
+    site.fill(4 * STEP_ROWS)
+    site.rules(days(30))
+    for number in range(50):
+        site.do(CreateBucket(f"daily-{number}", "owner", COPIES))
+        site.rules(days(30), bucket=f"daily-{number}")
+    await site.work()
+    new = site.do(CreateBucket("new", "owner", COPIES)).bucket
+    site.do(put("k", bucket="new", bucket_id=new.bucket_id))
+    site.at(2)
+
+    async def slowly(call):
+        if isinstance(call, Expire | ListVersions):
+            await trio.sleep(1)
+
+    site.meta.before = slowly
+    job = Expiration(site.meta, Timings()).job(0)
+    await job.step()
+    site.rules(days(1), bucket="new")
+    with trio.fail_after(60):
+        while site.left("new"):  # noqa: ASYNC110 - the loop of a job
+            await trio.sleep(max(0, await job.step()))
+    assert len(site.meta.state.ask(ListScans(DAY_MS)).due) > 40
+    with trio.fail_after(3600):
+        while site.meta.state.ask(ListScans(DAY_MS)).due:
+            await job.step()
+
+
+async def test_unreadable_rules_stop_only_their_bucket_and_show_as_a_stuck_backlog():
+    site = Site()
+    site.do(CreateBucket("broken", "owner", COPIES))
+    site.do(SetLifecycle("broken", b"\xc1"))
+    site.fill(1)
+    site.rules(days(1))
+    assert await site.work(2) == []
+    site.at(2.5)
+    facts = lifecycle_facts(site.meta.state.ask(ListScans(DAY_MS)), DAY_MS)
+    assert (facts.buckets, facts.backlog, facts.backlog_s, facts.stalled_s, facts.expired) == (2, 1, 172_800, 43_200, 1)
+    assert "no scan has advanced for 720 minutes" in lifecycle_note(facts, 86_400)
+
+
+async def test_rules_go_with_their_bucket_and_equal_rules_let_a_scan_continue():
+    site = Site()
+    site.rules(days(1))
+    first = site.meta.state.ask(GetLifecycle("b"))
+    site.rules(days(1))
+    assert site.meta.state.ask(GetLifecycle("b")) == first
+    site.do(DeleteBucket("b"))
+    assert not {key[0] for key, _ in site.meta.state.facts()} & {Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN}
+
+
+async def test_the_age_of_abandoned_uploads_yields_to_a_rule(tmp_path):
+    async with steward(tmp_path) as (o, stew):
+        state = o.meta.state
+        for key in ("long/a", "short/a", "other"):
+            state.do(CreateUpload("bucket", key, bytes(8), ""))
+        ages = {"long/": 30, "short/": 1}
+        rules = [{"Prefix": key, "AbortIncompleteMultipartUpload": {"DaysAfterInitiation": ages[key]}} for key in ages]
+        state.do(SetLifecycle("bucket", encoded(*rules)))
+        for later, left in ((2, ["long/a", "other"]), (20, ["long/a"]), (10, [])):
+            state.now_ms += later * DAY_MS
+            await stew.collector.round(stew.epoch, Tally())
+            await Expiration(o.meta, Timings()).work(stew.epoch)
+            assert [upload.key for upload in state.ask(ListUploads("bucket")).uploads] == left
