@@ -1,4 +1,4 @@
-"""Commands that simulate chunk daemons, and that test the simulators themselves."""
+"""Commands that simulate chunk daemons and lifecycle, and that test the simulators themselves."""
 
 import copy
 import functools
@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 import msgspec
 
-from chaos.sim import campaign, mutation_test, report, simulate_chunks
+from chaos.sim import campaign, mutation_test, report, simulate_chunks, simulate_lifecycle
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
@@ -97,6 +97,24 @@ def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -
 
 
 @click.command()
+@click.option("--seeds", default="0-49", show_default=True, metavar="A-B", help="The seeds.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
+def lifecycle(seeds: str, as_json: bool) -> None:
+    """Simulate lifecycle rules against writers, locks and wrong clocks.
+
+    A seed always produces the same history. Exits with 1 on a violation.
+    """
+    first, last = first_and_last(seeds)
+
+    def simulate_one(seed: int, transcript: Transcript) -> Outcome:
+        return simulate_lifecycle.simulate(seed, transcript=transcript)
+
+    tally = campaign.run_each(range(first, last + 1), simulate_one, echo=functools.partial(click.echo, err=True))
+    click.echo(campaign.encoded(tally).decode() if as_json else campaign.report(tally), nl=not as_json)
+    sys.exit(1 if tally.broken else 0)
+
+
+@click.command()
 @click.option("--seeds", default="0-199", show_default=True, metavar="A-B", help="The seeds, in each mode.")
 @click.option("--json", "as_json", is_flag=True, help="Print a JSON line for each mode.")
 @_write
@@ -120,4 +138,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, mutants, unguarded, bare)
+COMMANDS = (chunks, lifecycle, mutants, unguarded, bare)

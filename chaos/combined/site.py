@@ -55,6 +55,7 @@ TIMINGS = {
     "absent_after_s": ABSENT_AFTER_S,
     "renew_s": 2.0,
     "trash_s": 0.0,
+    "lifecycle_day_s": 2.0,
     "scrub_interval_s": 15.0,
     "chunk_scrub_s": 30.0,
     "upload_abandoned_s": 3 * UPLOAD_S_MAX,  # state time may pass at twice the real speed

@@ -8,7 +8,6 @@ import msgspec
 from api.data.pending_chunks import PendingChunks
 from api.steward.repair import replica_plan
 from api.steward.repair.repair import Repair
-from chaos.sim import simulate as metadata
 from chaos.sim.mutants import MUTANTS, mutant
 from chaos.sim.simulate_chunks import simulate
 from chunkd.store.seen_revisions import Name, Seen
@@ -21,7 +20,8 @@ from metaraft.state import chunks
 OPERATIONS = 3000
 """Per seed."""
 
-_chunk_mutant = partial(mutant, simulator=partial(simulate, operations=OPERATIONS))
+_simulate = partial(simulate, operations=OPERATIONS)
+_chunk_mutant = partial(mutant, simulator=_simulate)
 
 
 @_chunk_mutant("deletes what was acknowledged", Seen, "of", "garbage collection")
@@ -102,5 +102,5 @@ def _(*arguments: Any) -> Any:
     return _keep_first(*arguments)
 
 
-CHUNK_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is not metadata.simulate]
+CHUNK_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is _simulate]
 """The mutants of this module."""

@@ -32,7 +32,7 @@ def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript 
     """Run one seed. A violation is part of the outcome, not an exception."""
     transcript = transcript or Transcript()
     clock = VirtualClock()
-    with _deterministic(seed), _logging_to(transcript), clock.used_for_sleep():
+    with deterministic(seed), logging_to(transcript), clock.used_for_sleep():
         return trio.run(_run, seed, operations, transcript, clock, clock=clock)
 
 
@@ -81,7 +81,7 @@ async def _play(cluster: Cluster, operations: int, nursery: trio.Nursery) -> Non
 
 
 @contextmanager
-def _deterministic(seed: int) -> Iterator[None]:
+def deterministic(seed: int) -> Iterator[None]:
     """Let trio and the product draw the same numbers each time."""
     core: Any = trio._core._run
     before, state = core._ALLOW_DETERMINISTIC_SCHEDULING, random.getstate()
@@ -96,7 +96,7 @@ def _deterministic(seed: int) -> Iterator[None]:
 
 
 @contextmanager
-def _logging_to(transcript: Transcript) -> Iterator[None]:
+def logging_to(transcript: Transcript) -> Iterator[None]:
     """Add the product's log to the transcript."""
 
     def record(_logger: object, _method: str, event: Any) -> Any:

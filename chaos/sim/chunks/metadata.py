@@ -66,6 +66,10 @@ class State:
             self._on_change(changed, command)
         return _decode_result.decode(encoded[0])
 
+    def revision(self) -> int:
+        """The newest revision."""
+        return self._machine.revision()
+
     def answer(self, query: AnyQuery) -> QueryResult:
         """The response to a query."""
         return _decode_answer.decode(

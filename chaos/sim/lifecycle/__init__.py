@@ -1,0 +1,1 @@
+"""The simulator of lifecycle: stewards race writers, under wrong clocks, and nothing may go early or under lock."""

@@ -1,0 +1,164 @@
+"""The invariants of lifecycle. They have their own reading of the rules, and know the true time.
+
+* Whatever an `Expire` command removes or hides is due by the rules that the bucket has at that moment, by the versions
+  that its key has at that moment, and by the true times of their creation.
+* No version is removed under a legal hold, or before the true end of its retention.
+* When all faults have ended, everything that is due goes.
+"""
+
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from datetime import datetime
+
+import msgspec
+
+from api.operations.lifecycle.configuration import Configuration, Expiration, Rule
+from chaos.sim.lifecycle.metadata import ClockedWorld
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.lifecycle import Expire
+from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version
+from metaraft.rows.lookups import find_bucket
+from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
+
+DAY_MS = 2000
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_upload = msgspec.msgpack.Decoder(Upload).decode
+
+
+class Contents:
+    """The enabled rules, the versions by key (the newest first) and the uploads of a bucket, at one moment."""
+
+    def __init__(self, rows: Reader, name: str) -> None:
+        bucket = find_bucket(rows, name)
+        assert isinstance(bucket, Bucket), "the workload deletes no bucket"
+        self.versioning = bucket.versioning
+        rules, versions, uploads = (
+            bucket_key(bucket.space, bucket.bucket_id, kind)
+            for kind in (Kind.LIFECYCLE_RULES, Kind.VERSION, Kind.UPLOAD)
+        )
+        stored = rows.get(rules)
+        all_rules = () if stored is None else msgspec.msgpack.decode(stored, type=Configuration).rules
+        self.rules = [rule for rule in all_rules if rule.status == "Enabled"]
+        self.uploads = [_decode_upload(value) for _, value in rows.scan(uploads, successor(uploads))]
+        self.versions: dict[str, list[Version]] = {}
+        for row_key, value in rows.scan(versions, successor(versions)):
+            key = row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode()
+            self.versions.setdefault(key, []).append(_decode_version(value))
+
+
+class Judge:
+    """Decides what is due at `now_ms`. `made_ms` returns the time of the creation of a version or upload."""
+
+    def __init__(self, rules: list[Rule], now_ms: int, made_ms: Callable[[Version | Upload], int]) -> None:
+        self._rules = rules
+        self._now_ms = now_ms
+        self._made_ms = made_ms
+
+    def is_due(self, key: str, versions: list[Version], index: int) -> bool:
+        """Whether a rule ends this one of the versions of a key."""
+        version = versions[index]
+        for rule in self._rules:
+            expiration, old = rule.expiration or Expiration(), rule.noncurrent_version_expiration
+            if not _applies(rule, key, version):
+                continue
+            if index > 0:
+                due = old is not None and index > (old.newer_noncurrent_versions or 0)
+                due = due and old is not None and self._is_older(versions[index - 1], old.noncurrent_days)
+            elif expiration.days:
+                due = self._is_older(version, expiration.days)
+            elif isinstance(version.body, DeleteMarker):
+                due = bool(expiration.expired_object_delete_marker)
+            else:
+                date = expiration.date
+                due = date is not None and datetime.fromisoformat(date).timestamp() * 1000 <= self._now_ms
+            if due and (index > 0 or len(versions) == 1 or not isinstance(version.body, DeleteMarker)):
+                return True
+        return False
+
+    def is_upload_due(self, upload: Upload) -> bool:
+        """Whether a rule aborts an upload."""
+        return any(
+            upload.key.startswith(rule.scope.prefix or "") and self._is_older(upload, abort.days_after_initiation)
+            for rule in self._rules
+            if (abort := rule.abort_incomplete_multipart_upload) is not None
+        )
+
+    def is_locked(self, version: Version) -> bool:
+        """Whether object lock protects a version."""
+        lock = version.lock
+        return lock is not None and bool(lock.hold or (lock.retention and lock.retention.until_ms > self._now_ms))
+
+    def _is_older(self, one: Version | Upload, days: int | None) -> bool:
+        midnight_ms = self._now_ms - self._now_ms % DAY_MS
+        return days is None or self._made_ms(one) + days * DAY_MS <= midnight_ms
+
+
+def _applies(rule: Rule, key: str, version: Version) -> bool:
+    scope = rule.scope
+    above, below = scope.object_size_greater_than, scope.object_size_less_than
+    if isinstance(version.body, DeleteMarker) and (above or below):
+        return False
+    fits = (above is None or version.size > above) and (below is None or version.size < below)
+    tagged = all(version.tags.get(tag.key) == tag.value for tag in scope.tags)
+    return key.startswith(scope.prefix or "") and fits and tagged
+
+
+class LifecycleChecker:
+    """Watches each command. `revision` returns the newest revision."""
+
+    def __init__(self, world: ClockedWorld, rows: Reader, revision: Callable[[], int]) -> None:
+        self._world = world
+        self._rows = rows
+        self._revision = revision
+        self._true_ms = [0]  # by revision
+
+    @contextmanager
+    def watch(self, command: AnyCommand) -> Iterator[None]:
+        """The context in which a command is applied."""
+        before = Contents(self._rows, command.bucket) if isinstance(command, Expire) and command.expiries else None
+        yield
+        self._true_ms += [self._world.true_ms] * (self._revision() + 1 - len(self._true_ms))
+        if before is not None and isinstance(command, Expire):
+            self._compare(before, Contents(self._rows, command.bucket))
+
+    def _compare(self, before: Contents, after: Contents) -> None:
+        judge = Judge(before.rules, self._world.true_ms, self._truly_made_ms)
+        for upload in before.uploads:
+            if upload not in after.uploads:
+                self._count("uploads", judge.is_upload_due(upload), upload)
+        for key, versions in before.versions.items():
+            left = after.versions.get(key, [])
+            is_hidden = bool(left) and left[0] not in versions
+            if is_hidden:
+                is_object = not isinstance(versions[0].body, DeleteMarker)
+                self._count("objects", is_object and judge.is_due(key, versions, 0), versions)
+            for index, version in enumerate(versions):
+                if version in left or (is_hidden and version.null and left[0].null):  # a null marker replaces it
+                    continue
+                if judge.is_locked(version):
+                    self._world.fail("lock", f"{version} of {key} was removed at {self._world.true_ms}")
+                if index > 0:
+                    self._count("old versions", judge.is_due(key, versions, index), (index, versions))
+                elif isinstance(version.body, DeleteMarker):
+                    self._count("markers", not left and judge.is_due(key, [version], 0), versions)
+                else:
+                    self._count("objects", before.versioning == "off" and judge.is_due(key, versions, 0), versions)
+
+    def _count(self, what: str, is_due: bool, details: object) -> None:
+        self._world.counts[f"expired {what}"] += 1
+        if not is_due:
+            self._world.fail("never early", f"one of the {what} went at {self._world.true_ms}: {details}")
+
+    def _truly_made_ms(self, one: Version | Upload) -> int:
+        return self._true_ms[one.revision if isinstance(one, Version) else int.from_bytes(one.upload_id[:8])]
+
+    def overdue(self, bucket: str) -> str | None:
+        """Something that is due by its stored date, which a wrong clock may have put into the future; or None."""
+        contents = Contents(self._rows, bucket)
+        judge = Judge(contents.rules, self._world.true_ms - 2 * DAY_MS, lambda one: one.created_ms)
+        for key, versions in contents.versions.items():
+            for index, version in enumerate(versions):
+                if judge.is_due(key, versions, index) and not (index and judge.is_locked(version)):
+                    return f"version {index} of {bucket}/{key} is overdue: {versions}"
+        return next((f"{upload} is overdue" for upload in contents.uploads if judge.is_upload_due(upload)), None)

@@ -1,0 +1,70 @@
+"""The metadata of the lifecycle simulator, with the product's clocks over a wall clock that faults set wrong."""
+
+import math
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+
+import msgspec
+import trio
+
+from chaos.sim.chunks.clock import VirtualClock
+from chaos.sim.chunks.metadata import State
+from chaos.sim.chunks.world import World
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.cluster.world import EPOCH_MS
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.envelope import Batch
+from metaraft.protocol.results import Result
+from metaraft.server.state_clock import StateClock
+
+TEN_YEARS_MS = 3653 * 86_400_000
+
+_decode_result: msgspec.msgpack.Decoder[Result] = msgspec.msgpack.Decoder(Result)
+
+
+class ClockedWorld(World):
+    """A world whose leader has a wall clock that is `ahead_ms` ahead of the true time."""
+
+    def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock) -> None:
+        super().__init__(seed, transcript, clock)
+        self.ahead_ms = 0
+        self.leader = StateClock()
+        self.leader.lead(0, trio.current_time(), self.wall_ms)
+
+    @property
+    def true_ms(self) -> int:
+        """The true time, which only the invariants know."""
+        return EPOCH_MS + math.ceil(trio.current_time() * 1000)
+
+    @property
+    def wall_ms(self) -> int:
+        """The leader's wall clock."""
+        return self.true_ms + self.ahead_ms
+
+    @property
+    def now_ms(self) -> int:
+        """State time."""
+        return self.leader.stamp(trio.current_time(), self.wall_ms)
+
+    def restart_members(self) -> None:
+        """All members start anew, so the leader knows only its log and its wall clock."""
+        floor_ms, self.leader = self.now_ms, StateClock()
+        self.leader.lead(floor_ms, trio.current_time(), self.wall_ms)
+
+
+class ClockedState(State):
+    """The metadata. Each command is applied within the context that `watch` returns for it."""
+
+    def __init__(self, world: ClockedWorld) -> None:
+        super().__init__(world, lambda _keys, _command: None)
+        self._clocked = world
+        self.watch: Callable[[AnyCommand], AbstractContextManager[None]]
+
+    def apply(self, command: AnyCommand, envelope: bytes) -> Result:
+        """Apply one command, which is encoded in `envelope`."""
+        world = self._clocked
+        batch = Batch(world.now_ms, (msgspec.Raw(envelope),), world.leader.read(trio.current_time(), world.wall_ms))
+        with self.watch(command):
+            [result] = self._machine.apply(msgspec.msgpack.encode(batch))
+            self._machine.flush()
+        return _decode_result.decode(result)

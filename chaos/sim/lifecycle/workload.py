@@ -1,0 +1,137 @@
+"""Clients that race lifecycle on a few keys: they write, tag, lock and delete versions, and change the rules."""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+import trio
+
+from api.operations.lifecycle import stored
+from api.operations.lifecycle.configuration import parse
+from chaos.sim.chunks.metadata import MetadataClient
+from chaos.sim.chunks.world import TIMINGS
+from chaos.sim.lifecycle.invariants import DAY_MS
+from chaos.sim.lifecycle.metadata import ClockedWorld
+from cluster.errors import TrilithError
+from metaraft.protocol.base import Command
+from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
+from metaraft.protocol.commands.lifecycle import SetLifecycle
+from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
+from metaraft.protocol.commands.objects import DeleteObject, PutObject, SetTags
+from metaraft.protocol.commands.uploads import CreateUpload
+from metaraft.protocol.locks import BucketLock, Mode, Retention
+from metaraft.protocol.model import Inline, Replicated, Which
+from metaraft.protocol.queries.objects import ListVersions
+
+BUCKETS = ("plain", "versioned", "locked")
+KEYS = ("a/1", "a/b/1", "c/1") * 3 + ("a/2", "a/b/2", "c/2", "a/3", "a/b/3", "c/3")
+"""Some keys change often and collect versions, and others rest for long enough to expire."""
+
+PAUSE_S = 0.1
+"""Mean time between two operations of a client."""
+
+
+class Workload:
+    """The clients of one process."""
+
+    def __init__(self, world: ClockedWorld, meta: MetadataClient) -> None:
+        self._world = world
+        self._random = world.random
+        self._meta = meta
+        self._ids: dict[str, int] = {}
+        weights: dict[Callable[[str, str], Awaitable[object]], int] = {
+            self._put: 30,
+            self._delete: 10,
+            self._delete_version: 16,
+            self._tag: 12,
+            self._lock: 20,
+            self._create_upload: 2,
+            self._set_rules: 3,
+            self._switch_versioning: 1,
+        }
+        self._operations = [operation for operation, weight in weights.items() for _ in range(weight)]
+
+    async def create_buckets(self) -> None:
+        """Create the buckets with their first rules, before any fault."""
+        for name in BUCKETS:
+            command = CreateBucket(name, "", Replicated(3), lock=BucketLock() if name == "locked" else None)
+            self._ids[name] = (await self._commit(command)).bucket.bucket_id
+            await self._set_rules(name, "")
+        await self._commit(SetVersioning("versioned", "enabled"))
+
+    async def run_client(self) -> None:
+        """Do one operation after the other, while the world has some left."""
+        random = self._random
+        while self._world.take_operation():
+            await trio.sleep(2 * PAUSE_S * random.random())
+            with suppress(TrilithError):
+                await random.choice(self._operations)(random.choice(BUCKETS), random.choice(KEYS))
+
+    async def _put(self, bucket: str, key: str) -> None:
+        data = bytes(self._random.randrange(4))
+        await self._commit(
+            PutObject(bucket, self._ids[bucket], key, len(data), "", "", Inline(data), tags=self._tags())
+        )
+
+    async def _delete(self, bucket: str, key: str) -> None:
+        await self._commit(DeleteObject(bucket, key))
+
+    async def _delete_version(self, bucket: str, key: str) -> None:
+        await self._commit(DeleteObject(bucket, key, which=await self._some_version(bucket, key)))
+
+    async def _tag(self, bucket: str, key: str) -> None:
+        await self._commit(SetTags(bucket, key, self._tags(), await self._some_version(bucket, key)))
+
+    async def _lock(self, bucket: str, key: str) -> None:
+        which = await self._some_version(bucket, key)
+        if self._world.chance(0.5):
+            await self._commit(SetLegalHold(bucket, key, self._world.chance(0.4), which))
+        else:
+            mode: Mode = "GOVERNANCE" if self._world.chance(0.5) else "COMPLIANCE"
+            until_ms = self._world.true_ms + self._random.randrange(4 * DAY_MS)
+            await self._commit(SetRetention(bucket, key, Retention(mode, until_ms), which))
+
+    async def _create_upload(self, bucket: str, key: str) -> None:
+        await self._commit(CreateUpload(bucket, key, self._random.randbytes(8), ""))
+
+    async def _switch_versioning(self, _bucket: str, _key: str) -> None:
+        await self._commit(SetVersioning("versioned", "enabled" if self._world.chance(0.7) else "suspended"))
+
+    async def _set_rules(self, bucket: str, _key: str) -> None:
+        rules = [self._rule() for _ in range(self._random.randrange(5))]
+        await self._commit(SetLifecycle(bucket, stored.encode(parse({"Rules": rules})) if rules else None))
+
+    def _rule(self) -> dict[str, object]:
+        choice, chance = self._random.choice, self._world.chance
+        days, newer = {"NoncurrentDays": choice((1, 2))}, {"NewerNoncurrentVersions": choice((1, 2))}
+        expirations: list[object] = [{"Days": choice((1, 1, 2, 3))}] * 3
+        expirations.append({"Date": choice(("2020-01-01", "2035-01-01"))})
+        scope: dict[str, object] = {"Prefix": choice(("", "", "a/", "a/b/", "c/"))}
+        rule: dict[str, object] = {"Status": "Enabled" if chance(0.9) else "Disabled", "Filter": {"And": scope}}
+        if chance(0.3):
+            scope["Tags"] = [{"Key": "kind", "Value": "temp"}]
+        elif chance(0.2):
+            scope[choice(("ObjectSizeGreaterThan", "ObjectSizeLessThan"))] = 2
+        else:
+            expirations += [{"ExpiredObjectDeleteMarker": True}] * 3
+            rule["AbortIncompleteMultipartUpload"] = {"DaysAfterInitiation": choice((1, 3))}
+        actions = [
+            ("Expiration", choice(expirations)),
+            ("NoncurrentVersionExpiration", choice((days, newer, days | newer))),
+        ]
+        return rule | dict(self._random.sample(actions, choice((1, 2))))
+
+    def _tags(self) -> dict[str, str]:
+        return {"kind": self._random.choice(("temp", "kept"))}
+
+    async def _some_version(self, bucket: str, key: str) -> Which | None:
+        found = await self._meta.read(ListVersions(bucket, key), deadline=self._deadline())
+        if not found.versions:
+            return None
+        version = self._random.choice(found.versions)
+        return Which(None if version.null else version.revision)
+
+    async def _commit[R](self, command: Command[R]) -> R:
+        return await self._meta.commit(command, deadline=self._deadline())
+
+    def _deadline(self) -> float:
+        return trio.current_time() + TIMINGS.metadata_deadline_s

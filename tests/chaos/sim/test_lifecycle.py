@@ -1,0 +1,35 @@
+"""The simulator of lifecycle: no seed expires anything early or under lock, and each planted fault is found."""
+
+import os
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from chaos.__main__ import main
+from chaos.sim import mutation_test
+from chaos.sim.campaign import run_each
+from chaos.sim.lifecycle_mutants import LIFECYCLE_MUTANTS
+from chaos.sim.simulate_lifecycle import simulate
+from tests.conftest import SIM_SEED
+
+
+def test_nothing_expires_early_in_fresh_seeds():
+    first = int(os.environ[SIM_SEED])
+    tally = run_each(range(first, first + 2), lambda seed, lines: simulate(seed, transcript=lines), echo=click.echo)
+    assert tally.broken == {}
+    assert tally.counts["expired objects"] + tally.counts["expired old versions"] > 20
+
+
+@pytest.mark.exhaustive
+def test_nothing_expires_early_in_many_fresh_seeds():
+    first = int(os.environ[SIM_SEED]) + 2
+    ended = CliRunner().invoke(main, ["lifecycle", "--seeds", f"{first}-{first + 39}"])
+    assert ended.exit_code == 0, ended.output
+    assert "restart under a wrong clock" in ended.output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", LIFECYCLE_MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_planted_fault_of_a_check_of_expiry_is_found(mutant):
+    assert mutation_test.run(mutant, range(40)).invariant in ("never early", "lock")
