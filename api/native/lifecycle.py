@@ -70,7 +70,10 @@ class LifecycleHandlers:
 
     async def get(self, request: NativeRequest) -> Response:
         """The rules and their latest scan."""
-        configuration, revision, scan = await self._lifecycles.get(request.bucket, request.call)
+        found = await self._lifecycles.get(request.bucket, request.call)
+        if found is None:
+            raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no lifecycle rules")
+        configuration, revision, scan = found
         last = LastScan(iso_time(scan.began_ms), scan.cursor is None, scan.rows, scan.expired, scan.skipped)
         return json_response(200, BucketLifecycle(configuration, revision, last))
 

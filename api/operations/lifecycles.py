@@ -42,14 +42,13 @@ class Lifecycles:
         self._buckets = buckets
         self._cache = stored.RulesCache(day_s)
 
-    async def get(self, bucket: str, call: Call) -> Lifecycle:
-        """Raises Refused (NoSuchBucket, NoSuchLifecycleConfiguration)."""
+    async def get(self, bucket: str, call: Call) -> Lifecycle | None:
+        """The rules of a bucket, if it has some. Raises Refused (NoSuchBucket)."""
         if (await self._buckets.find(bucket, call)).bucket.lifecycle:  # older members lack the next query
             found = await read(self._meta, GetLifecycle(bucket), call)
             if (configuration := stored.decode(found)) is not None and found.scan is not None:
                 return Lifecycle(configuration, found.bucket.lifecycle, found.scan)
-        message = "The lifecycle configuration does not exist"
-        raise Refused("NoSuchLifecycleConfiguration", message, detail={"bucket": bucket})
+        return None
 
     async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: int | None = None) -> None:
         """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that

@@ -307,3 +307,15 @@ def test_aws_s3api_writes_conditionally_and_gets_errors_for_missing_features(aws
     query = {"expression": "select * from s3object", "expression_type": "SQL", **csv}
     aws.api("select-object-content", str(aws.folder / "selected"), refused="NotImplemented", **query, **at)
     aws.api("put-object", body=str(file), object_lock_mode="GOVERNANCE", refused="NotImplemented", **at)
+
+
+def test_lifecycle_rules_are_read_back_as_they_were_set(aws: Aws) -> None:
+    bucket, both = new_name("lifecycle"), {"Prefix": "a/", "Tags": [{"Key": "k", "Value": "v"}]}
+    rules = [
+        {"ID": "a", "Filter": {"And": both}, "Status": "Enabled", "Expiration": {"Days": 30}},
+        {"ID": "b", "Filter": {}, "Status": "Disabled", "NoncurrentVersionExpiration": {"NoncurrentDays": 1}},
+    ]
+    aws.api("create-bucket", bucket=bucket)
+    aws.api("put-bucket-lifecycle-configuration", bucket=bucket, lifecycle_configuration={"Rules": rules})
+    assert aws.api("get-bucket-lifecycle-configuration", bucket=bucket)["Rules"] == rules
+    assert 'rule-id="a"' in aws.api("put-object", bucket=bucket, key="a/1", tagging="k=v")["Expiration"]

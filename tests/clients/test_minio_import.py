@@ -76,7 +76,7 @@ def test_buckets_and_users_of_minio_are_imported(programs: Programs, minio: str)
 
     operator = programs.store.roles.access(operator=True).endpoint
     importing("iam", "old-iam-info.zip", "--endpoint", endpoint, "--operator-endpoint", operator)
-    assert "lifecycle rules" in importing("s3", minio, "--endpoint", endpoint, "--plan")
+    assert "lifecycle rules" not in importing("s3", minio, "--endpoint", endpoint, "--plan")
     assert importing("s3", minio, "--endpoint", endpoint).startswith("4 objects copied")
     assert importing("s3", minio, "--endpoint", endpoint).startswith("0 objects copied")
 
@@ -91,3 +91,32 @@ def test_buckets_and_users_of_minio_are_imported(programs: Programs, minio: str)
     mc("mirror", new, "back")
     for name, key in (("large", "large"), ("text", "ü +.txt")):
         assert (mc.folder / "back" / key).read_bytes() == (mc.folder / name).read_bytes()
+
+
+def test_mc_sets_the_lifecycle_rules_of_minio_and_an_import_copies_them(programs: Programs, minio: str) -> None:
+    mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
+    trilith, access = Client(programs, Path(sys.executable).with_name("trilith")), programs.store.access
+    programs.environ["MC_HOST_new"] = access.endpoint.replace("//", f"//{access.access_key}:{access.secret_key}@")
+    own, imported, from_file = (new_name("ilm") for _ in range(3))
+    places = (f"new/{own}", f"old/{imported}")
+    for place in places:
+        mc("mb", place)
+        for options in (
+            "--expire-days 30",
+            "--prefix logs/ --expire-delete-marker --noncurrent-expire-days 7 --noncurrent-expire-newer 3",
+            "--prefix tmp/ --tags a=1 --size-gt 1KiB --size-lt 1MiB --expire-days 1",
+            "--tags b=2 --noncurrent-expire-newer 2",
+        ):
+            mc("ilm", "rule", "add", *options.split(), place)
+
+    def rules(place: str) -> list[object]:
+        return [rule | {"ID": ""} for rule in json.loads(mc("ilm", "rule", "export", place))["Rules"]]
+
+    expected = rules(f"old/{imported}")
+    (mc.folder / "rules.json").write_text(mc("ilm", "rule", "export", f"old/{imported}"))
+    mc("mb", f"new/{from_file}")
+    trilith("lifecycle", "set", from_file, "rules.json", "--endpoint", access.endpoint)
+    mc("ilm", "rule", "add", "--prefix", "all/", "--expire-days", "9", "--expire-all-object-versions", places[1])
+    assert "ExpiredObjectAllVersions" in trilith("import", "s3", minio, "--endpoint", access.endpoint, "--plan")
+    trilith("import", "s3", minio, "--endpoint", access.endpoint)
+    assert rules(f"new/{own}") == rules(f"new/{from_file}") == rules(f"new/{imported}")[:-1] == expected

@@ -201,7 +201,7 @@ def _maybe_read(client: Client, bucket: str) -> BucketLifecycle | None:
     try:
         return _read(client, bucket)
     except Refused as error:
-        if error.code != "NoSuchLifecycleConfiguration":
+        if error.code != "NoSuchRule":
             raise
         return None
 

@@ -142,7 +142,7 @@ class _Check:
         """The rule with an id, and with its date in S3's form."""
         rule = self._rule
         if len(rule.id) > ID_CHARACTERS_MAX:
-            raise self._error("InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
+            raise self._in_rule("InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
         self._check_filter()
         self._check_actions()
         if rule.expiration is not None:
@@ -153,29 +153,29 @@ class _Check:
     def _check_filter(self) -> None:
         rule, scope = self._rule, self._rule.scope
         if (rule.prefix is None) == (rule.filter is None):
-            raise self._error("MalformedXML", "It needs either a Filter, which may be empty, or a Prefix")
+            raise self._in_rule("MalformedXML", "It needs either a Filter, which may be empty, or a Prefix")
         if rule.filter is not None and sum(one is not None for one in astuple(rule.filter)) > 1:
-            raise self._error("MalformedXML", "A Filter has one condition; put several into And")
+            raise self._in_rule("MalformedXML", "A Filter has one condition; put several into And")
         if len((scope.prefix or "").encode()) > KEY_BYTES_MAX:
-            raise self._error("InvalidRequest", f"The maximum size of a prefix is {KEY_BYTES_MAX}")
+            raise self._in_rule("InvalidRequest", f"The maximum size of a prefix is {KEY_BYTES_MAX}")
         if len({tag.key for tag in scope.tags}) < len(scope.tags):
-            raise self._error("InvalidRequest", "Duplicate Tag Keys are not allowed")
+            raise self._in_rule("InvalidRequest", "Duplicate Tag Keys are not allowed")
         if any(not 0 < len(tag.key) <= 128 or len(tag.value) > 256 for tag in scope.tags):
-            raise self._error("InvalidRequest", "A Tag's Key has 1 to 128 characters, and its Value at most 256")
+            raise self._in_rule("InvalidRequest", "A Tag's Key has 1 to 128 characters, and its Value at most 256")
         above, below = scope.object_size_greater_than, scope.object_size_less_than
         for name, size, least in (("ObjectSizeGreaterThan", above, 0), ("ObjectSizeLessThan", below, 1)):
             if size is not None and not least <= size <= _SIZE_MAX:
-                raise self._error("InvalidRequest", f"'{name}' should be between {least} and {_SIZE_MAX}")
+                raise self._in_rule("InvalidRequest", f"'{name}' should be between {least} and {_SIZE_MAX}")
         if above is not None and below is not None and above >= below:
-            raise self._error("InvalidRequest", "'ObjectSizeLessThan' has to be greater than 'ObjectSizeGreaterThan'")
+            raise self._in_rule("InvalidRequest", "'ObjectSizeLessThan' has to be greater than 'ObjectSizeGreaterThan'")
 
     def _check_actions(self) -> None:
         rule = self._rule
         noncurrent, uploads = rule.noncurrent_version_expiration, rule.abort_incomplete_multipart_upload
         if (rule.expiration, noncurrent, uploads) == (None, None, None):
-            raise self._error("InvalidRequest", "At least one action needs to be specified in a rule")
+            raise self._in_rule("InvalidRequest", "At least one action needs to be specified in a rule")
         if noncurrent == NoncurrentExpiration():
-            raise self._error("MalformedXML", "NoncurrentVersionExpiration needs NoncurrentDays")
+            raise self._in_rule("MalformedXML", "NoncurrentVersionExpiration needs NoncurrentDays")
         if noncurrent is not None:
             action = "NoncurrentVersionExpiration"
             self._check_count("NoncurrentDays", action, noncurrent.noncurrent_days)
@@ -190,7 +190,7 @@ class _Check:
         date, days, markers = astuple(expiration)
         # Some tools always send the flag, and set it to false beside Days or Date.
         if expiration == Expiration() or (date is not None) + (days is not None) + bool(markers) > 1:
-            raise self._error("MalformedXML", "Expiration needs one of Days, Date and ExpiredObjectDeleteMarker")
+            raise self._in_rule("MalformedXML", "Expiration needs one of Days, Date and ExpiredObjectDeleteMarker")
         self._check_count("Days", "Expiration", days)
         if markers:
             self._check_prefix_only("ExpiredObjectDeleteMarker")
@@ -198,21 +198,21 @@ class _Check:
             return expiration
         date_ms = parse_iso_ms(date)
         if date_ms is None:
-            raise self._error("MalformedXML", f"'Date' must be like 2030-01-31T00:00:00Z, not {date[:40]!r}")
+            raise self._in_rule("MalformedXML", f"'Date' must be like 2030-01-31T00:00:00Z, not {date[:40]!r}")
         if date_ms % _DAY_MS or not 0 <= date_ms <= _DATE_MS_MAX:
-            raise self._error("InvalidArgument", f"'Date' must be at midnight GMT, from 1970 on, not {date[:40]!r}")
+            raise self._in_rule("InvalidArgument", f"'Date' must be at midnight GMT, from 1970 on, not {date[:40]!r}")
         return replace(expiration, date=iso_time(date_ms))
 
     def _check_count(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:
         if count is not None and not 0 < count <= most:
             message = f"'{name}' for {action} action must be a positive integer of at most {most}, not {count}"
-            raise self._error("InvalidArgument", message)
+            raise self._in_rule("InvalidArgument", message)
 
     def _check_prefix_only(self, action: str) -> None:
         scope = self._rule.scope
         if scope.tags or scope.object_size_greater_than or scope.object_size_less_than:
             what = "Tags" if scope.tags else "Object Size"
-            raise self._error("InvalidRequest", f"{action} cannot be specified with {what}")
+            raise self._in_rule("InvalidRequest", f"{action} cannot be specified with {what}")
 
-    def _error(self, code: str, message: str) -> Refused:
+    def _in_rule(self, code: str, message: str) -> Refused:
         return Refused(code, f"{_named(self._number, self._rule.id)}: {message}")

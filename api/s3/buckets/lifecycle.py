@@ -9,6 +9,7 @@ from api.s3.formats.lifecycle import MINIMUM_SIZE, ROOT, parse_configuration, wr
 from api.s3.protocol.documents import read_document
 from api.s3.protocol.request import Handler, S3Request
 from api.s3.protocol.responses import empty_response, no_content, xml_response
+from cluster.errors import Refused
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +27,11 @@ class LifecycleHandlers:
         }
 
     async def _get(self, request: S3Request) -> Response:
-        found = (await self.lifecycles.get(request.bucket, request.call)).configuration
+        lifecycle = await self.lifecycles.get(request.bucket, request.call)
+        if lifecycle is None:
+            message = "The lifecycle configuration does not exist"
+            raise Refused("NoSuchLifecycleConfiguration", message, detail={"bucket": request.bucket})
+        found = lifecycle.configuration
         return xml_response(write_configuration(found), (MINIMUM_SIZE, found.transition_default_minimum_object_size))
 
     async def _put(self, request: S3Request) -> Response:

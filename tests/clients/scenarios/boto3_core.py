@@ -168,6 +168,10 @@ def settings() -> None:
         s3.delete_bucket_cors(Bucket=name)
         refused("NoSuchCORSConfiguration", s3.get_bucket_cors, Bucket=name)
         refused("NoSuchLifecycleConfiguration", s3.get_bucket_lifecycle_configuration, Bucket=name)
+        expiry = {"ID": "a", "Filter": {}, "Status": "Enabled", "Expiration": {"Days": 30}}
+        s3.put_bucket_lifecycle_configuration(Bucket=name, LifecycleConfiguration={"Rules": [expiry]})
+        assert s3.get_bucket_lifecycle_configuration(Bucket=name)["Rules"] == [expiry]
+        s3.delete_bucket_lifecycle(Bucket=name)
         refused("NoSuchBucketPolicy", s3.get_bucket_policy, Bucket=name)
         refused("NotImplemented", s3.put_bucket_website, Bucket=name, WebsiteConfiguration={})
         assert s3.get_bucket_request_payment(Bucket=name)["Payer"] == "BucketOwner"

@@ -94,7 +94,7 @@ const Scan = ({ scan }) => html`
 export function Lifecycle({ bucket }) {
   const path = bucketPath(bucket, "/lifecycle");
   const found = useLoaded((signal) => call("GET", path, undefined, { signal }).catch((error) => {
-    if (error.code !== "NoSuchLifecycleConfiguration") throw error;
+    if (error.code !== "NoSuchRule") throw error;
     return NONE;
   }), [path], 10000);
   const [isAdding, setAdding] = useState(false);
