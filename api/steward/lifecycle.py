@@ -78,10 +78,8 @@ class Expiration:
         first, daily = deque[_Scan](), deque[_Scan]()
         # The scans that have examined the fewest rows come first, so none starves if the time ends before its turn.
         for bucket, scan in sorted(found.due, key=lambda one: 0 if one[1].cursor is None else one[1].rows):
-            if scan.cursor is None:
-                daily.append(_Scan(bucket, found.passed_ms, b""))
-            else:
-                (first if scan.first else daily).append(_Scan(bucket, scan.began_ms, scan.cursor))
+            queue = first if scan.first and scan.cursor is not None else daily
+            queue.append(_Scan(bucket, scan.began_ms if scan.cursor else found.passed_ms, scan.cursor or b""))
         while first or daily:
             for queue in filter(None, (first, daily)):
                 next_scan = queue.popleft()

@@ -69,13 +69,15 @@ class UsageCount(msgspec.Struct, frozen=True):
 
 class WrongCounters(msgspec.Struct):
     """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
-    first of these chunks. `access` describes wrong rows of access control, and `quotas` wrong quotas."""
+    first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, and
+    `lifecycle` buckets whose rows of lifecycle rules are missing or left over."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
     usage: list[UsageCount] = []
     access: list[str] = []
     quotas: list[str] = []
+    lifecycle: list[str] = []
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
@@ -91,12 +93,24 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     wrong = sorted(group for group, total in sums.items() if total)
     found = WrongCounters(0, [], list(usage.differences(rows, space)), list(wrong_access_rows(rows)))
     found.quotas += wrong_quotas(rows, space)
+    found.lifecycle += _wrong_lifecycle_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):
             found.wrong_chunks += 1
             if len(found.chunks) < NAMED_MAX:
                 found.chunks.append(one)
     return found
+
+
+def _wrong_lifecycle_rows(rows: Reader, space: int) -> Iterator[str]:
+    start = space_key(space, Kind.BUCKET)
+    buckets = (decode_bucket(value) for _, value in rows.scan(start, successor(start)))
+    expected = {bucket.bucket_id for bucket in buckets if bucket.lifecycle}
+    for kind in (Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN):
+        start = space_key(space, kind)
+        found = {int.from_bytes(key[_SPACE_BYTES:]) for key, _ in rows.scan(start, successor(start))}
+        for bucket_id in sorted(expected ^ found):
+            yield f"the {kind.name} row of bucket {bucket_id} is {'left over' if bucket_id in found else 'missing'}"
 
 
 def _weight(place: bytes) -> int:

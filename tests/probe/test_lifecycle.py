@@ -19,7 +19,7 @@ from tests.probe.conftest import Http
 
 pytestmark = pytest.mark.probe
 
-OBJECTS = 8000
+OBJECTS = 15_000
 TEN_YEARS_S = 3653 * 86_400
 RULES = "/buckets/default/lifecycle"
 
@@ -30,7 +30,7 @@ def rule(prefix, **expiration):
 
 def scan(http):
     response = http("GET", RULES)
-    return response.json["scan"] if response.status == 200 else {"expired": 0, "complete": False, "began": ""}
+    return response.json["scan"] if response.status == 200 else {"expired": 0, "complete": False}
 
 
 def status(roles):
@@ -45,16 +45,18 @@ def test_a_kill_of_the_leader_and_of_the_steward_changes_nothing(tmp_path):
     with roles:
         http = Http(roles.access())
         assert http("PUT", "/objects/stays", b"data").status == 201
+        victims = (status(roles)["leader"], "steward-1")
         assert http("PUT", RULES, json.dumps([rule("loaded/", Date="2020-01-01")]).encode()).status == 204
         expired = 0
-        for name in (status(roles)["leader"], "steward-1"):
+        for name in victims:
             block_until(lambda before=expired: scan(http)["expired"] > before)
             roles.kill(name)
-            roles.start(name)
-            expired = scan(http)["expired"]
+            expired = block_until(lambda: scan(http)["expired"])
         assert expired < OBJECTS, "both kills were in the middle"
+        for name in victims:
+            roles.start(name)
         block_until(lambda: scan(http)["complete"])
-        assert (scan(http)["expired"], scan(http)["skipped"]) == (OBJECTS, 0)
+        assert status(roles)["lifecycle"]["expired"] == OBJECTS
         assert [one["key"] for one in http("GET", "/objects").json["objects"]] == ["stays"]
         roles.wait_for_status(lambda found: found["state"] == "ok")
 

@@ -176,6 +176,7 @@ def _summary(report: Report) -> str:
         "wrong usage counters": len(report.counters.usage),
         "wrong rows of users and policies": len(report.counters.access),
         "wrong counts of quotas": len(report.counters.quotas),
+        "wrong rows of lifecycle rules": len(report.counters.lifecycle),
     }
     found = ", ".join(f"{count} {what}" for what, count in counts.items() if count)
     return f"{report.chunks} chunks: {found}; {report.objects_affected} objects and uploads are affected"
@@ -235,6 +236,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
         )
     yield from counters.access[:_SHOWN_MAX]
     yield from counters.quotas[:_SHOWN_MAX]
+    yield from counters.lifecycle[:_SHOWN_MAX]
 
 
 def _some(names: list[str], count: int) -> str:

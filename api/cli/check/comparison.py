@@ -109,7 +109,7 @@ class Report(msgspec.Struct):
     def equal(self) -> bool:
         """No difference was found."""
         counters = self.counters
-        wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas
+        wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
         return not (self.faulty or self.beyond or self.crowded or self.orphans or wrong)
 
 

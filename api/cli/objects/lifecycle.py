@@ -266,9 +266,11 @@ def _rule(
         raise click.UsageError(
             "give one of --expire-days, --expire-date and --expire-markers; the first also removes such markers"
         )
+    if prefix == "":  # probably a variable of the shell that is not set
+        raise click.UsageError("--prefix is empty; leave it out if the rule is meant for all objects")
     if wrong := [tag for tag in tags if "=" not in tag]:
         raise click.UsageError(f"{wrong[0]!r} is not KEY=VALUE")
-    scope = And(prefix or None, tuple(Tag(*tag.split("=", 1)) for tag in sorted(tags)), larger_than, smaller_than)
+    scope = And(prefix, tuple(Tag(*tag.split("=", 1)) for tag in sorted(tags)), larger_than, smaller_than)
     date = None if expire_date is None else f"{expire_date.date().isoformat()}T00:00:00.000Z"
     expiration = Expiration(date, expire_days, expire_markers or None)
     noncurrent = NoncurrentExpiration(noncurrent_days, keep_versions)

@@ -18,13 +18,16 @@ from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import Expire, SetLifecycle
+from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.commands.uploads import CreateUpload
+from metaraft.protocol.locks import BucketLock, DefaultRetention
 from metaraft.protocol.model import DeleteMarker
 from metaraft.protocol.queries.lifecycle import GetLifecycle, ListScans
 from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
-from metaraft.rows.schema import Kind
+from metaraft.rows.schema import Kind, bucket_key
+from metaraft.snapshot.references import compare
 from tests.api.local_metadata import FakeMetadata
 from tests.api.steward.local_steward import steward
 from tests.metaraft.metadata import COPIES, put
@@ -215,6 +218,26 @@ async def test_rules_go_with_their_bucket_and_equal_rules_let_a_scan_continue():
     assert site.meta.state.ask(GetLifecycle("b")) == first
     site.do(DeleteBucket("b"))
     assert not {key[0] for key, _ in site.meta.state.facts()} & {Kind.LIFECYCLE_RULES, Kind.LIFECYCLE_SCAN}
+
+
+async def test_check_finds_a_missing_row_of_rules():
+    site = Site()
+    site.rules(days(1))
+    rows = site.meta.state.rows
+    assert compare(rows).lifecycle == []
+    rows.delete(bucket_key(1, 1, Kind.LIFECYCLE_SCAN))
+    assert compare(rows).lifecycle == ["the LIFECYCLE_SCAN row of bucket 1 is missing"]
+
+
+async def test_a_locked_version_goes_after_its_retention_in_real_days_however_short_the_day_of_rules_is():
+    site = Site("enabled")
+    site.do(SetBucketLock("b", BucketLock(DefaultRetention("GOVERNANCE", days=2))))
+    site.do(put("k"))
+    site.rules(days(1) | {"NoncurrentVersionExpiration": {"NoncurrentDays": 1}})
+    for day, left, skipped in ((1, 2, 0), (2.49, 2, 1), (2.51, 0, 0)):
+        site.at(day)
+        await Expiration(site.meta, Timings(lifecycle_day_s=10)).work(0)
+        assert (len(site.left()), site.meta.state.ask(GetLifecycle("b")).scan.skipped) == (left, skipped)
 
 
 async def test_the_age_of_abandoned_uploads_yields_to_a_rule(tmp_path):

@@ -101,7 +101,25 @@ def change_settings(visitor: Visitor) -> None:
     visitor.field("Website").fill("https://www.example.com")
     page.locator("form:has(.rule)").get_by_role("button", name="Save").click()
     visitor.see("The rules for websites are saved.")
+    set_lifecycle(visitor)
     page.get_by_role("radio", name="Private").check()
+
+
+def set_lifecycle(visitor: Visitor) -> None:
+    """A lifecycle rule is tried, added, disabled and removed."""
+    visitor.press("Add a rule")
+    visitor.field("Keys that begin with").fill("<b>logs/")
+    visitor.field("Delete objects after days").fill("30")
+    visitor.field("Name").fill("logs")
+    visitor.press("What would it delete?")
+    visitor.see("Today it would delete 0 objects")
+    visitor.finish("New rule", "Add the rule")
+    visitor.see("Objects in <b>logs/")
+    visitor.press("Disable")
+    visitor.see("Disabled")
+    visitor.audit()
+    visitor.press("Remove the rule logs")
+    visitor.see("No rules. A rule deletes")
 
 
 def add_user(visitor: Visitor) -> tuple[str, str]:

@@ -105,6 +105,7 @@ async def test_rules_are_added_shown_and_removed(tmp_path):
         assert json.loads(await lifecycle("show", "--json"))["config"] == json.loads(saved)["config"]
         for wrong in ((), ("--prefix", "a"), ("--expire-days", "0"), (str(tmp_path / "saved"), "--prefix", "a")):
             await lifecycle("set", *wrong, code=2)
+        assert "--prefix is empty" in await lifecycle("set", "--expire-days", "1", "--prefix", "", code=2)
 
 
 async def test_a_plan_lists_what_would_go_and_changes_nothing(monkeypatch):
