@@ -24,6 +24,7 @@ from api.access.policies.decision import Bucket as Rules
 from api.access.policies.document import Policy
 from api.access.policies.listings import READS, decide_listing
 from api.access.principal import Context, Principal, account_id, denied, tag_facts
+from api.http.messages import Notes
 from api.http.records import record
 from api.http.version_ids import which_id
 from cluster.errors import Refused, TrilithError
@@ -119,6 +120,16 @@ class Authorizer:
         check = Check(action, bucket, key, context, version, new, upload)
         decide_for = partial(self._require, check)
         call.authority.add(self._meta, decide_for, await decide_for(call))
+
+    async def allows(self, action: str, name: ObjectName, call: Call, context: Context) -> bool:
+        """As `require`, for a right that the request can do without. The logs do not show a refusal."""
+        try:
+            await self.require(action, name.bucket, name.key, replace(call, notes=Notes()), context, name.which)
+        except Refused as error:
+            if error.code not in ("AccessDenied", "Unauthorized"):
+                raise
+            return False
+        return True
 
     async def require_if_match(self, bucket: str, key: str, call: Call, context: Context) -> None:
         """Raises as `require` unless the caller may read the object, because the response to a write with If-Match

@@ -20,6 +20,7 @@ _MODULES = {
     **dict.fromkeys(("find", "du"), ".objects.search"),
     **dict.fromkeys(("tag", "cors"), ".objects.settings"),
     "lifecycle": ".objects.lifecycle",
+    "lock": ".objects.locks",
     "sync": ".objects.sync",
     "uploads": ".objects.uploads",
     "user": ".users.users",

@@ -35,6 +35,9 @@ def dir_option[F: Callable[..., Any]](
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 plan_option = click.option("--plan", is_flag=True, help="Print what would happen, and change nothing.")
+bypass_option = click.option(
+    "--bypass", is_flag=True, help="Override governance retention, if your key has that right."
+)
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 

@@ -108,7 +108,8 @@ _ONE_OBJECT = frozenset({"NoGoodCopy", "NoCopyReached", "BrokenBody", "ObjectGon
 class Skipped:
     """The objects that a command skipped after an error, while it continued with the other objects."""
 
-    def __init__(self) -> None:
+    def __init__(self, what: str = "could not be transferred") -> None:
+        self._what = what
         self.errors: dict[str, TrilithError] = {}
 
     @contextlib.contextmanager
@@ -130,7 +131,7 @@ class Skipped:
     def finish(self) -> None:
         """List the errors on standard error, and end the command with INCOMPLETE if there are any."""
         if self.errors:
-            say(f"trilith: {len(self.errors)} could not be transferred:")
+            say(f"trilith: {len(self.errors)} {self._what}:")
             for name, error in self.errors.items():
                 say(f"  {shown(name)}: {error.code}: {shown(error.message)}")
             sys.exit(CommandExit.INCOMPLETE)

@@ -185,9 +185,10 @@ def copy(client: Client, source: Name, target: Name) -> dict[str, Any]:
     return decode(client.call("PUT", object_path(target), headers=copy_headers(source)), dict[str, Any])
 
 
-def remove(client: Client, name: Name) -> None:
-    """Delete an object, or a version permanently; a missing one is not an error."""
-    client.call("DELETE", object_path(name), query=version_query(name)).body()
+def remove(client: Client, name: Name, *, bypass: bool = False) -> None:
+    """Delete an object, or a version permanently; a missing one is not an error. `bypass` overrides a retention of
+    the mode GOVERNANCE."""
+    client.call("DELETE", object_path(name), query=version_query(name) | ({"bypass": "true"} if bypass else {})).body()
 
 
 def stat(client: Client, name: Name) -> dict[str, Any]:

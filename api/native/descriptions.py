@@ -12,8 +12,11 @@ from api.native.schema import (
     BucketCopies,
     BucketEntry,
     BucketMetadata,
+    DefaultRetention,
     ObjectEntry,
+    ObjectLock,
     ObjectMetadata,
+    ObjectRetention,
     ObjectStored,
     PartEntry,
     QuotaEntry,
@@ -22,6 +25,7 @@ from api.native.schema import (
     VersionEntry,
 )
 from api.operations.values import PartStored, Written, shown_version, upload_id
+from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import (
     Bucket,
     Checksum,
@@ -52,9 +56,10 @@ def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
     return f"sha-256=:{base64.b64encode(found.value).decode()}:"
 
 
-def metadata(key: str, found: ObjectFound) -> ObjectMetadata:
-    """A version with all its metadata."""
-    version = found.version
+def metadata(key: str, found: ObjectFound, lock: Lock | None) -> ObjectMetadata:
+    """A version with all its metadata. `lock` is the part of its lock that the caller may read."""
+    version, lock = found.version, lock or Lock()
+    retention = lock.retention
     return ObjectMetadata(
         bucket=found.bucket.name,
         key=key,
@@ -70,6 +75,8 @@ def metadata(key: str, found: ObjectFound) -> ObjectMetadata:
         revision=version.revision,
         version_id=shown_version(found.bucket, version),
         parts=parts_count(version),
+        retention=ObjectRetention(retention.mode, iso_time(retention.until_ms)) if retention else msgspec.UNSET,
+        legal_hold=msgspec.UNSET if lock.hold is None else lock.hold,
     )
 
 
@@ -118,8 +125,9 @@ def version_entry(listed: ListedVersion) -> VersionEntry:
 
 def bucket_entry(bucket: Bucket) -> BucketEntry:
     """A bucket without its usage."""
+    locked = msgspec.UNSET if bucket.lock is None else True
     return BucketEntry(
-        bucket.name, iso_time(bucket.created_ms), bucket.owner, _copies(bucket.scheme), bucket.versioning
+        bucket.name, iso_time(bucket.created_ms), bucket.owner, _copies(bucket.scheme), bucket.versioning, locked
     )
 
 
@@ -143,6 +151,12 @@ def quota_entry(quota: Quota) -> QuotaEntry:
 def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
     """The number of replicas in a bucket."""
     return BucketCopies(_copies(found.bucket.scheme), found.converting, disks)
+
+
+def bucket_lock(lock: BucketLock | None) -> ObjectLock:
+    """The object lock of a bucket."""
+    default = None if lock is None else lock.default
+    return ObjectLock(lock is not None, default and DefaultRetention(default.mode, default.days, default.years))
 
 
 def _copies(scheme: Scheme) -> int | None:

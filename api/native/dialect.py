@@ -25,6 +25,7 @@ from api.native.headers import (
 )
 from api.native.lifecycle import LifecycleHandlers
 from api.native.listings import ListingHandlers
+from api.native.locks import LockHandlers
 from api.native.objects import ObjectHandlers
 from api.native.quotas import QuotaHandlers
 from api.native.request import NativeRequest
@@ -45,7 +46,10 @@ type Table = Mapping[Target, Mapping[str, tuple[str, Handler, tuple[str, ...]]]]
 _OF_VERSION = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s3:DeleteObjectVersion"}
 """The action if the request names a version."""
 
-_KEY_IN_QUERY = frozenset({"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload"})
+_OF_LOCKS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
+"""Actions that their handlers authorize, when they know the lock."""
+
+_KEY_IN_QUERY = frozenset({"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", *_OF_LOCKS})
 
 _BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
 """Condition keys by query parameter."""
@@ -122,7 +126,10 @@ class NativeDialect:
         require, headers, call, context = self._authorizer.require, request.headers, request.call, request.context
         bucket, key = request.bucket, request.key
         try:
-            await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))
+            if action in _OF_LOCKS:
+                await self._authorizer.require_any((action,), bucket, call)
+            else:
+                await require(action, bucket, key, call, context, version, upload=maybe_upload_id(request.upload))
         except Refused as error:
             if error.code == "NoSuchBucket" and call.principal.kind == "anonymous":  # wget waits for a challenge
                 raise denied(call.principal, "") from None
@@ -159,7 +166,7 @@ def _bucket_name(raw: bytes) -> str:
 
 def _key_in(query: Mapping[str, str]) -> str:
     if "key" not in query:
-        raise Refused("InvalidArgument", "query parameter 'key' is missing: it names the object that the upload is for")
+        raise Refused("InvalidArgument", "query parameter 'key' is missing: it names the object")
     return decode_key(query["key"].encode())
 
 
@@ -174,6 +181,7 @@ def compose_native(
     uploads = UploadHandlers(operations, cursors, limits)
     quotas = QuotaHandlers(operations, limits)
     lifecycle = LifecycleHandlers(operations.lifecycles, access.authorizer, cursors)
+    locks = LockHandlers(operations, access.authorizer, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,
@@ -210,13 +218,22 @@ def compose_native(
                 "DELETE": ("s3:PutLifecycleConfiguration", lifecycle.delete, ()),
             },
             "plan": {"POST": ("s3:PutLifecycleConfiguration", lifecycle.plan, ("days", "cursor"))},
+            "lock": {
+                "GET": ("s3:GetBucketObjectLockConfiguration", locks.get, ()),
+                "PUT": ("s3:PutBucketObjectLockConfiguration", locks.put, ()),
+            },
+            "retention": {
+                "PUT": ("s3:PutObjectRetention", locks.put_retention, ("key", "version", "bypass")),
+                "DELETE": ("s3:PutObjectRetention", locks.delete_retention, ("key", "version", "bypass")),
+            },
+            "hold": dict.fromkeys(("PUT", "DELETE"), ("s3:PutObjectLegalHold", locks.set_hold, ("key", "version"))),
             "listing": {"GET": ("s3:ListBucket", listings.objects, (*page, "after"))},
             "versions": {"GET": ("s3:ListBucketVersions", listings.versions, page)},
             "object": {
                 "PUT": ("s3:PutObject", objects.put, ()),
                 "GET": ("s3:GetObject", objects.get, ("metadata", "version")),
                 "HEAD": ("s3:GetObject", objects.get, ("metadata", "version")),
-                "DELETE": ("s3:DeleteObject", objects.delete, ("version",)),
+                "DELETE": ("s3:DeleteObject", objects.delete, ("version", "bypass")),
             },
             "uploads": {
                 "GET": ("s3:ListBucketMultipartUploads", listings.uploads, page),

@@ -182,3 +182,11 @@ def known_parameters(query: Mapping[str, str], *names: str) -> None:
         if name not in names:
             allowed = ", ".join(names) or "none"
             raise Refused("InvalidArgument", f"query parameter {name[:80]!r} is not known here; allowed: {allowed}")
+
+
+def asks_bypass(query: Mapping[str, str]) -> bool:
+    """Whether a request asks to bypass a retention of the mode GOVERNANCE. Raises Refused (InvalidArgument)."""
+    text = query.get("bypass", "false")
+    if text not in ("", "true", "false"):
+        raise Refused("InvalidArgument", f"query parameter 'bypass' is {text[:40]!r}; it must be true or false")
+    return text != "false"

@@ -3,6 +3,7 @@
 from functools import partial
 
 from api.access.authorizer import Authorizer
+from api.access.locks import may_bypass, visible_lock
 from api.http.conditions import (
     CONDITION_HEADERS,
     decide_read,
@@ -19,6 +20,7 @@ from api.native.bodies import json_response, refuse_body, version_headers, writt
 from api.native.headers import (
     COPY_SOURCE,
     METADATA_PREFIX,
+    asks_bypass,
     body_size,
     copied,
     description,
@@ -108,7 +110,9 @@ class ObjectHandlers:
                         break
         if as_json:
             tag = ("etag", f'"{version.etag}"')
-            return json_response(200, descriptions.metadata(key, found), tag, *_version_headers(found))
+            named = ObjectName(request.bucket, key, named_version(request.query))
+            lock = await visible_lock(self._authorizer, named, version.lock, request.call, request.context)
+            return json_response(200, descriptions.metadata(key, found, lock), tag, *_version_headers(found))
         span: Span | None = None
         if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
             span = parse_range(headers["range"], version.size)
@@ -130,12 +134,11 @@ class ObjectHandlers:
     async def delete(self, request: NativeRequest) -> Response:
         """Delete the object, or create a delete marker if the bucket has versions; delete `?version=ID` permanently.
         204, also if there was none."""
+        name, call = ObjectName(request.bucket, request.key, named_version(request.query)), request.call
+        asks = asks_bypass(request.query) and name.which is not None
+        bypass = asks and await may_bypass(self._authorizer, name, call, request.context)
         deleted = await self._objects.delete(
-            request.bucket,
-            request.key,
-            parse_conditions(request.headers),
-            request.call,
-            version=named_version(request.query),
+            name.bucket, name.key, parse_conditions(request.headers), call, version=name.which, bypass=bypass
         )
         marker = [("x-delete-marker", "true")] if deleted.delete_marker else []
         return Response(204, (*marker, *version_headers(deleted.version_id)))

@@ -16,6 +16,9 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/quota                         its quota
     /buckets/{bucket}/lifecycle                     its lifecycle rules
     /buckets/{bucket}/lifecycle/plan                what given rules would delete
+    /buckets/{bucket}/lock                          its object lock
+    /buckets/{bucket}/retention?key=                the retention of an object
+    /buckets/{bucket}/hold?key=                     the legal hold of an object
     /buckets/{bucket}/uploads                       list its multipart uploads, create one
     /buckets/{bucket}/uploads/{id}?key=             an upload
     /buckets/{bucket}/uploads/{id}/parts/{n}?key=   a part of it
@@ -30,13 +33,16 @@ type Target = Literal[
     "buckets",
     "bucket",
     "copies",
+    "hold",
     "lifecycle",
     "listing",
+    "lock",
     "object",
     "part",
     "plan",
     "policy",
     "quota",
+    "retention",
     "upload",
     "uploads",
     "versioning",
@@ -58,6 +64,9 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"quota": "quota",
     b"lifecycle": "lifecycle",
     b"lifecycle/plan": "plan",
+    b"lock": "lock",
+    b"retention": "retention",
+    b"hold": "hold",
     b"uploads": "uploads",
 }
 

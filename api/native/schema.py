@@ -38,8 +38,15 @@ class ObjectPage(msgspec.Struct):
     cursor: str | None
 
 
+class ObjectRetention(msgspec.Struct):
+    """The retention of a version. It may have ended."""
+
+    mode: str
+    until: str
+
+
 class ObjectMetadata(msgspec.Struct):
-    """All metadata of an object."""
+    """All metadata of an object. It has `retention` and `legal_hold` if they are set and the caller may read them."""
 
     bucket: str
     key: str
@@ -55,6 +62,8 @@ class ObjectMetadata(msgspec.Struct):
     revision: int
     version_id: str | None
     parts: int | None
+    retention: ObjectRetention | msgspec.UnsetType = msgspec.UNSET
+    legal_hold: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionEntry(msgspec.Struct, kw_only=True):
@@ -94,13 +103,14 @@ class ObjectStored(msgspec.Struct):
 
 
 class BucketEntry(msgspec.Struct):
-    """A bucket in a listing, and after it was created."""
+    """A bucket in a listing, and after it was created. It has `object_lock` only if that is enabled."""
 
     name: str
     created: str
     owner: str = ""
     copies: int | None = None
     versioning: str = "off"
+    object_lock: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class BucketMetadata(BucketEntry, kw_only=True):
@@ -152,6 +162,21 @@ class BucketVersioning(msgspec.Struct):
     """The versioning state of a bucket: `off`, `enabled` or `suspended`."""
 
     versioning: str
+
+
+class DefaultRetention(msgspec.Struct, omit_defaults=True):
+    """The retention that new versions get, in `days` or `years`."""
+
+    mode: str
+    days: int = 0
+    years: int = 0
+
+
+class ObjectLock(msgspec.Struct):
+    """Whether a bucket has object lock, and its default retention."""
+
+    enabled: bool
+    default: DefaultRetention | None
 
 
 class BucketPage(msgspec.Struct):

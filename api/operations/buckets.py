@@ -13,7 +13,9 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetScheme, SetVersioning
+from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Bucket, Replicated, Scheme, Upload
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
@@ -55,15 +57,17 @@ class Buckets:
         *,
         region: str = "",
         settings: dict[str, bytes] | None = None,
+        lock: BucketLock | None = None,
     ) -> Bucket:
         """Create a bucket. `scheme` None: the default of the cluster; `region`: the one that the client named, if any;
-        `settings`: those that it starts with.
+        `settings` and `lock`: those that it starts with.
 
-        Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a region or settings).
+        Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a region, settings or a lock).
         """
         check_bucket(name)
-        command = CreateBucket(name, call.principal.name, scheme or self._scheme, region, settings or {})
-        content = (command.scheme, region) if region else command.scheme
+        command = CreateBucket(name, call.principal.name, scheme or self._scheme, region, settings or {}, lock)
+        content: object = (command.scheme, region) if region else command.scheme
+        content = content if lock is None else (content, lock)
         done = await commit(self._meta, command, call, call.commit_key("CreateBucket", name, "", content))
         return done.bucket
 
@@ -100,7 +104,7 @@ class Buckets:
         return await read(self._meta, ListBuckets(after=after, limit=limit, prefix=prefix, owner=owner), call)
 
     async def set_versioning(self, name: str, versioning: Literal["enabled", "suspended"], call: Call) -> None:
-        """Enable or suspend versioning. Raises Refused (NoSuchBucket)."""
+        """Enable or suspend versioning. Raises Refused (NoSuchBucket, InvalidBucketState)."""
         _check_may_exist(name)
         command = SetVersioning(bucket=name, versioning=versioning)
         await commit(self._meta, command, call, call.commit_key("SetVersioning", name, "", versioning))
@@ -108,12 +112,32 @@ class Buckets:
     async def set_copies(self, name: str, copies: int, call: Call) -> None:
         """Change the number of replicas of each chunk: at once for new objects, in the background for the others.
 
-        Raises Refused (NoSuchBucket, InvalidScheme, LevelTooLow).
+        Raises Refused (NoSuchBucket, InvalidScheme, InvalidBucketState, LevelTooLow).
         """
         _check_may_exist(name)
         command = SetScheme(bucket=name, scheme=Replicated(copies))
         await commit(self._meta, command, call, call.commit_key("SetScheme", name, "", copies))
         self.forget(name)
+
+    async def set_lock(self, name: str, lock: BucketLock, call: Call) -> None:
+        """Enable object lock, and replace the default retention.
+
+        Raises Refused (NoSuchBucket, InvalidBucketState, InvalidRetentionPeriod, LevelTooLow).
+        """
+        _check_may_exist(name)
+        await commit(self._meta, SetBucketLock(name, lock), call, call.commit_key("SetBucketLock", name, "", lock))
+
+    async def has_lock(self, name: str, call: Call) -> bool:
+        """Whether a bucket has object lock. It never loses that, so only a cached row without it is read again."""
+        if (await self.for_writing(name, call)).lock is not None:
+            return True
+        self.forget(name)
+        return (await self.for_writing(name, call)).lock is not None
+
+    async def require_lock(self, name: str, call: Call) -> None:
+        """Raises Refused (NoSuchBucket, NoObjectLock) unless a bucket has object lock."""
+        if not await self.has_lock(name, call):
+            raise Refused("NoObjectLock", f"the bucket {name!r} does not have object lock enabled")
 
     async def disks(self, call: Call) -> int:
         """The number of disks that new chunks can be stored on."""

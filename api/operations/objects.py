@@ -1,4 +1,4 @@
-"""Operations on objects: find, read, write, copy, delete, and set tags or an ACL.
+"""Operations on objects: find, read, write, copy, delete, and set tags, an ACL or a lock.
 
 A write reads the bucket's row, stores the body and then commits once. Only the commit decides conditions. A request
 that is certain to fail is refused before its body is read. A request with a client's idempotency key is the exception,
@@ -26,6 +26,7 @@ from api.operations.values import Changes, Deleted, Description, NewObject, Sour
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import (
     Condition,
     CopyObject,
@@ -36,7 +37,9 @@ from metaraft.protocol.commands.objects import (
     SetAcl,
     SetTags,
 )
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import Retention
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import ObjectDone
@@ -181,6 +184,7 @@ class Objects(Reads):
                 replace_tags=tags,
                 checksums=checksums,
                 acl=new.acl,
+                lock=new.lock,
             )
             try:
                 if anew and found is not None:
@@ -208,7 +212,7 @@ class Objects(Reads):
         row = await self._buckets.for_writing(copy.bucket, call)
         described = copy.replace or (source.content_type, source.headers, source.user_metadata)
         tags = source.tags if copy.replace_tags is None else copy.replace_tags
-        new = NewObject(Description(*described, tags), copy.acl)
+        new = NewObject(Description(*described, tags), copy.acl, copy.lock)
         expected = ExpectedDigests(algorithms=tuple(copy.checksums | source.checksums))
         content = self.content(found, Span(0, source.size), call)
         assert not isinstance(content, bytes), "only a body in chunks can lack replicas"
@@ -246,16 +250,27 @@ class Objects(Reads):
         return {algorithm: Checksum(digests.values[algorithm])}
 
     async def delete(
-        self, bucket: str, key: str, condition: Condition, call: Call, *, version: Which | None = None
+        self,
+        bucket: str,
+        key: str,
+        condition: Condition,
+        call: Call,
+        *,
+        version: Which | None = None,
+        bypass: bool = False,
     ) -> Deleted:
         """Delete the current version, or permanently the one named. A missing version is no error.
 
-        Raises Refused (NoSuchBucket, PreconditionFailed).
+        `bypass` overrides a retention of the mode GOVERNANCE. Raises Refused (NoSuchBucket, PreconditionFailed,
+        ObjectLocked).
         """
+        # A bucket without object lock needs no bypass, and its cluster may be below the level that has one.
+        bypass = bypass and await self._buckets.has_lock(bucket, call)
+        content = (condition, version, bypass) if bypass else (condition, version)
         done = await self._commits.commit(
-            DeleteObject(bucket=bucket, key=key, condition=condition, which=version, owner=call.principal.name),
+            DeleteObject(bucket, key, condition, version, call.principal.name, bypass),
             call,
-            call.commit_key("DeleteObject", bucket, key, (condition, version)),
+            call.commit_key("DeleteObject", bucket, key, content),
         )
         shown = done_version(done) if version is None else which_id(version)
         return Deleted(shown, done.delete_marker, done.existed)
@@ -304,7 +319,23 @@ class Objects(Reads):
         command = SetAcl(bucket=bucket, key=key, acl=acl, which=version)
         return await self._set(command, call, call.commit_key("SetAcl", bucket, key, (acl, version)))
 
-    async def _set(self, command: SetTags | SetAcl, call: Call, commit_key: bytes | None) -> str | None:
+    async def set_retention(
+        self, name: ObjectName, retention: Retention | None, call: Call, *, bypass: bool
+    ) -> str | None:
+        """Replace or remove a retention. Result and errors as `set_tags`, and NoObjectLock, ObjectLocked."""
+        await self._buckets.require_lock(name.bucket, call)
+        command = SetRetention(name.bucket, name.key, retention, name.which, bypass)
+        return await self._set(command, call, call.commit_key("SetRetention", name.bucket, name.key, command))
+
+    async def set_hold(self, name: ObjectName, hold: bool, call: Call) -> str | None:
+        """Set or lift a legal hold. Result and errors as `set_tags`, and NoObjectLock."""
+        await self._buckets.require_lock(name.bucket, call)
+        command = SetLegalHold(name.bucket, name.key, hold, name.which)
+        return await self._set(command, call, call.commit_key("SetLegalHold", name.bucket, name.key, command))
+
+    async def _set(
+        self, command: SetTags | SetAcl | SetRetention | SetLegalHold, call: Call, commit_key: bytes | None
+    ) -> str | None:
         version = command.which
         try:
             done = await self._commits.commit(command, call, commit_key)
@@ -312,7 +343,7 @@ class Objects(Reads):
             if error.code != "VersionIsDeleteMarker":
                 raise
             detail = {"delete_marker": "true"} | ({} if version is None else {"version_id": which_id(version)})
-            raise Refused("MethodNotAllowed", "a delete marker has no tags and no ACL", detail=detail) from error
+            raise Refused("MethodNotAllowed", "a delete marker has no tags, ACL or lock", detail=detail) from error
         return done_version(done)
 
 
@@ -344,4 +375,5 @@ def _put_command(row: Bucket, key: str, new: NewObject, stored: Stored, conditio
         condition=condition,
         tags=description.tags,
         acl=new.acl,
+        lock=new.lock,
     )

@@ -11,6 +11,7 @@ from api.http.records import record
 from api.http.version_ids import version_id
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
 from metaraft.protocol.results import ObjectDone
 
@@ -46,12 +47,15 @@ class NewObject[D: (Description, Changes) = Description]:
 
     description: D
     acl: Acl | None = None
+    lock: Lock | None = None
 
     def key_suffix(self) -> tuple[object, ...]:
         """What the fields after `description` add to an idempotency key.
 
         A field that is not set adds nothing, so that a release without that field computes the same key.
         """
+        if self.lock is not None:
+            return self.acl, self.lock
         return () if self.acl is None else (self.acl,)
 
 

@@ -21,6 +21,7 @@ from api.s3.objects.attributes import AttributesHandler
 from api.s3.objects.copy import CopyHandler
 from api.s3.objects.delete_many import DeleteObjectsHandler
 from api.s3.objects.get import DownloadHandlers
+from api.s3.objects.locks import LockHandlers
 from api.s3.objects.parts import PartHandlers
 from api.s3.objects.post import FormPosts
 from api.s3.objects.put import ObjectHandlers
@@ -117,8 +118,8 @@ def object_handlers(
     """The handlers for objects and uploads by operation. `domains` are those of virtual-hosted-style requests."""
     authorizer, new_objects = acls.access.authorizer, NewObjects(acls)
     lifecycles = operations.lifecycles
-    objects = ObjectHandlers(operations.objects, new_objects, limits, lifecycles)
-    downloads = DownloadHandlers(operations.objects, lifecycles)
+    objects = ObjectHandlers(operations.objects, authorizer, new_objects, limits, lifecycles)
+    downloads = DownloadHandlers(operations.objects, lifecycles, authorizer)
     tagging = TaggingHandlers(operations.objects, authorizer)
     object_acls = ObjectAclHandlers(operations.objects, acls)
     uploads = UploadHandlers(
@@ -146,4 +147,5 @@ def object_handlers(
         "CompleteMultipartUpload": uploads.complete,
         "AbortMultipartUpload": uploads.abort,
         "ListParts": uploads.list_parts,
+        **LockHandlers(operations.buckets, operations.objects, authorizer).table(),
     }

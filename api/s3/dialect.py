@@ -40,6 +40,13 @@ from api.s3.protocol.unsupported_headers import not_implemented, refuse_unsuppor
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.model import Which
 
+_DECIDED_BY_BODY = {
+    "PutObjectTagging": ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
+    "PutObjectRetention": ("s3:PutObjectRetention",),
+    "PutObjectLegalHold": ("s3:PutObjectLegalHold",),
+}
+"""Operations on an object that their handlers authorize when they know the body, with the actions they may need."""
+
 
 @dataclass(frozen=True, slots=True)
 class Components:
@@ -159,8 +166,8 @@ class S3Dialect:
             call.notes.attempt("s3:DeleteObject", f"arn:aws:s3:::{bucket}")
             await authorizer.require_any(("s3:DeleteObject", "s3:DeleteObjectVersion"), bucket, call)
             return
-        if operation.name == "PutObjectTagging":  # so do these two, when they know the body
-            await authorizer.require_any(("s3:PutObjectTagging", "s3:PutObjectVersionTagging"), bucket, call)
+        if operation.name in _DECIDED_BY_BODY:
+            await authorizer.require_any(_DECIDED_BY_BODY[operation.name], bucket, call)
             return
         if operation.name == "CreateBucket" and call.principal.kind != "anonymous":
             call.notes.attempt("s3:CreateBucket", f"arn:aws:s3:::{bucket}")

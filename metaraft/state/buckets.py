@@ -132,7 +132,6 @@ def set_bucket_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) 
     if bucket.lock == command.lock:
         return Done(counters.revision(bucket.space))
     counters.put_bucket(msgspec.structs.replace(bucket, lock=command.lock))
-    counters.revise_access()  # API processes keep the bucket with its access rules, and decide by its lock
     return Done(counters.revise(bucket.space))
 
 

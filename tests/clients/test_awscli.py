@@ -306,7 +306,7 @@ def test_aws_s3api_writes_conditionally_and_gets_errors_for_missing_features(aws
     csv: Any = {"input_serialization": {"CSV": {}}, "output_serialization": {"CSV": {}}}
     query = {"expression": "select * from s3object", "expression_type": "SQL", **csv}
     aws.api("select-object-content", str(aws.folder / "selected"), refused="NotImplemented", **query, **at)
-    aws.api("put-object", body=str(file), object_lock_mode="GOVERNANCE", refused="NotImplemented", **at)
+    aws.api("put-object", body=str(file), object_lock_mode="GOVERNANCE", refused="InvalidArgument", **at)
 
 
 def test_lifecycle_rules_are_read_back_as_they_were_set(aws: Aws) -> None:

@@ -96,12 +96,7 @@ async def test_s22_a_deletion_with_internal_headers_is_an_ordinary_one() -> None
 
 # ---- S23, S29
 
-OBJECT_LOCK = {
-    "x-amz-object-lock-mode": "COMPLIANCE",
-    "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z",
-    "x-amz-object-lock-legal-hold": "ON",
-    "x-amz-bypass-governance-retention": "true",
-}
+EVENT_HOLD = {"x-amz-object-lock-event-hold": "ON", "x-amz-object-lock-event-hold-duration-days": "1"}
 ENCRYPTION = {
     "x-amz-server-side-encryption": "AES256",
     "x-amz-server-side-encryption-aws-kms-key-id": "key",
@@ -143,29 +138,23 @@ async def refuse_all(on: TwoUsers, headers: dict[str, str], data: bytes) -> None
     assert await keys(on) == ["k"]
 
 
-async def test_s23_a_write_that_asks_for_object_lock_stores_nothing() -> None:
+async def test_s23_a_write_that_asks_for_a_lock_that_it_cannot_get_stores_nothing() -> None:
     """Nobody takes an object for protected that is not."""
     async with two_users() as on:
-        await refuse_all(on, OBJECT_LOCK, b"x")
-        locked = await on.ann("PUT", "/locked", headers={"x-amz-bucket-object-lock-enabled": "true"})
-        assert (locked.status, code(locked)) == (501, "NotImplemented")
-        assert (await on.ann("HEAD", "/locked")).status == 404
-        for target in ("/anns?object-lock", "/anns/k?retention", "/anns/k?legal-hold"):
-            answer = await on.ann("PUT", target, b"<a/>", {"content-md5": md5(b"<a/>")})
-            assert (answer.status, code(answer)) == (501, "NotImplemented"), target
-        assert code(await on.ann("GET", "/anns?object-lock")) == "ObjectLockConfigurationNotFoundError"
+        await refuse_all(on, EVENT_HOLD, b"x")
+        upload = await on.begin(on.ann, "/anns/new")
+        async for answer in writes_with(on, upload, b"x", {"x-amz-object-lock-legal-hold": "ON"}):
+            assert code(answer) in ("InvalidRequest", "NotImplemented")
+        assert await keys(on) == ["k"]
 
 
-async def test_s23_a_deletion_that_bypasses_a_lock_deletes_nothing() -> None:
-    """Whoever sends it; and what a policy denies stays denied with it."""
+async def test_s23_a_bypass_of_a_lock_gives_no_right_to_delete() -> None:
     bypass = {"x-amz-bypass-governance-retention": "true"}
     document = b"<Delete><Object><Key>k</Key></Object></Delete>"
     async with two_users() as on:
-        for client, status in ((on.ann, 501), (on.bob, 403)):
-            assert (await client("DELETE", "/anns/k", headers=bypass)).status == status
-            assert (await client("DELETE", "/anns/k?versionId=null", headers=bypass)).status == status
-            many = await client("POST", "/anns?delete", document, {"content-md5": md5(document), **bypass})
-            assert many.status == status
+        assert (await on.bob("DELETE", "/anns/k", headers=bypass)).status == 403
+        assert (await on.bob("DELETE", "/anns/k?versionId=null", headers=bypass)).status == 403
+        assert (await on.bob("POST", "/anns?delete", document, {"content-md5": md5(document), **bypass})).status == 403
         assert (await on.ann("GET", "/anns/k")).body == ANN_DATA
 
 

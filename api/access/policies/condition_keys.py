@@ -73,9 +73,9 @@ _SUPPLIED = {
     s3:x-amz-content-sha256
     """: "s3:*",
     "s3:delimiter s3:max-keys s3:prefix": "s3:ListBucket* s3:ListAllMyBuckets",
-    "s3:ExistingObjectTag/": "s3:*Object*",
+    "s3:ExistingObjectTag/": "s3:*Object* s3:BypassGovernanceRetention",
     "s3:RequestObjectTag/ s3:RequestObjectTagKeys": "s3:PutObject*",
-    "s3:versionid": "s3:*ObjectVersion*",
+    "s3:versionid": "s3:*ObjectVersion* s3:*ObjectRetention s3:*ObjectLegalHold s3:BypassGovernanceRetention",
     "s3:if-match s3:if-none-match": "s3:GetObject* s3:PutObject* s3:DeleteObject*",
     """
     s3:x-amz-acl s3:x-amz-grant-full-control s3:x-amz-grant-read s3:x-amz-grant-read-acp s3:x-amz-grant-write
@@ -86,6 +86,10 @@ _SUPPLIED = {
     s3:x-amz-server-side-encryption-aws-kms-key-id s3:x-amz-server-side-encryption-customer-algorithm
     s3:x-amz-storage-class s3:x-amz-website-redirect-location
     """: "s3:PutObject*",
+    """
+    s3:object-lock-legal-hold s3:object-lock-mode s3:object-lock-remaining-retention-days
+    s3:object-lock-retain-until-date
+    """: "s3:PutObject* s3:BypassGovernanceRetention",
     "s3:LocationConstraint s3:x-amz-bucket-namespace s3:x-amz-object-ownership": "s3:CreateBucket",
     "iam:PermissionsBoundary": "iam:*User* iam:*Role* iam:*AccessKey*",
     "iam:PassedToService": "iam:PassRole",

@@ -40,7 +40,9 @@ _CHUNKS_SHOWN_MAX = 3
     help="First have the disks verify the stored bytes: of all objects, or of those named.",
 )
 @click.option("--repair", is_flag=True, help="First make missing replicas, and add unknown ones to the metadata.")
-@click.option("--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks.")
+@click.option(
+    "--delete-lost", is_flag=True, help="Delete the versions and uploads that have lost chunks, unless locked."
+)
 @yes_option
 @json_option
 @command
@@ -116,8 +118,11 @@ def _delete(config: Config, comparison: Comparison, accepted: list[Affected], *,
         deleted.append(one)
         (say if as_json else click.echo)(f"deleted {_name(one)}")
 
+    def on_locked(one: Affected, reason: str) -> None:
+        say(f"kept {_name(one)}: {reason}")
+
     async def act(meta: MetaClient, nodes: Nodes) -> None:
-        await delete_lost(meta, nodes, config.timings, comparison.lost, accepted, on_deleted)
+        await delete_lost(meta, nodes, config.timings, comparison.lost, accepted, on_deleted, on_locked)
 
     operate(config, act)
     return deleted

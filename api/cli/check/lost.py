@@ -6,6 +6,7 @@ Rules:
 * Just before the deletion, all disks are searched for the chunks again. A chunk is lost only if one of its blocks is
   valid on no disk.
 * Nothing is deleted while a daemon does not respond, because that daemon may have a replica.
+* A locked version stays, and does not stop the others.
 * The references of the deleted objects are removed at once, so that the lost chunks no longer count.
 """
 
@@ -54,8 +55,10 @@ async def delete_lost(
     chunks: AbstractSet[Place],
     accepted: Iterable[Affected],
     on_deleted: Callable[[Affected], object],
+    on_locked: Callable[[Affected, str], object],
 ) -> None:
-    """Delete each accepted object that references one of `chunks`, if that chunk is still lost.
+    """Delete each accepted object that references one of `chunks`, if that chunk is still lost. `on_locked` gets
+    each version that object lock keeps, with the reason.
 
     Raises Unavailable (DaemonsDown) and the errors of the metadata client. `on_deleted` has then been called for each
     object that was deleted before the error.
@@ -75,8 +78,13 @@ async def delete_lost(
         require_all(check.silent)
         for reference, places in batch:
             one = affected(reference, places, faults)
-            if one.lost and await _delete(meta, reference, timings):
-                on_deleted(one)
+            try:
+                if one.lost and await _delete(meta, reference, timings):
+                    on_deleted(one)
+            except Refused as error:
+                if error.code != "ObjectLocked":
+                    raise
+                on_locked(one, error.message)
     more = bool(found)
     while more:
         async with throttled():

@@ -1,13 +1,14 @@
 """`trilith mb`, `rb`, `ls`, `versioning` and `bucket`: buckets and listings."""
 
 import io
+from itertools import groupby
 from typing import Any
 
 import click
 import msgspec
 
-from api.cli.options import BUCKET, client_of, reaches_cluster
-from api.cli.output import command, human_bytes, print_json
+from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
+from api.cli.output import Skipped, command, human_bytes, print_json
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, multipart, names
@@ -23,11 +24,11 @@ _MODES = ("private", "public-read", "authenticated-read")
 _COPIES = click.IntRange(min=1)
 
 
-def _put(client: Client, path: str, **fields: str | int | None) -> Response:
+def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
     """PUT a JSON object."""
     data = msgspec.json.encode(fields)
     headers = {"Content-Type": "application/json"}
-    return client.call("PUT", path, headers=headers, body=lambda: io.BytesIO(data), size=len(data))
+    return client.call("PUT", path, query=query, headers=headers, body=lambda: io.BytesIO(data), size=len(data))
 
 
 @click.command()
@@ -39,30 +40,58 @@ def mb(bucket: str, copies: int | None, directory: str | None, endpoint: str | N
     """Make a bucket."""
     with client_of(directory, endpoint) as client:
         path = bucket_path(bucket)
-        made = decode(client.call("PUT", path) if copies is None else _put(client, path, copies=copies), dict[str, Any])
+        made = decode(
+            client.call("PUT", path) if copies is None else put_json(client, path, copies=copies), dict[str, Any]
+        )
     print_json(made) if as_json else click.echo(f"made {shown(bucket)}")
 
 
 @click.command()
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.option("-r", "--recursive", is_flag=True, help="Delete all objects, versions and uploads in it first.")
+@bypass_option
 @reaches_cluster
 @command
-def rb(bucket: str, recursive: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Remove a bucket. It must be empty, unless --recursive."""
+def rb(bucket: str, recursive: bool, bypass: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove a bucket. It must be empty, unless --recursive.
+
+    With --recursive, a locked version does not stop the others. It stays with the bucket, and the exit code is 8.
+    """
+    locked = Skipped("locked versions stay, and so does the bucket")
     with client_of(directory, endpoint) as client:
-        removed = _empty(client, names.Name(bucket, "")) if recursive else 0
-        client.call("DELETE", bucket_path(bucket)).body()
-    print_json({"bucket": bucket, "objects_removed": removed}) if as_json else click.echo(f"removed {shown(bucket)}")
+        removed = _empty(client, names.Name(bucket, ""), locked, bypass=bypass) if recursive else 0
+        if not locked.errors:
+            client.call("DELETE", bucket_path(bucket)).body()
+    if as_json:
+        print_json(
+            {"bucket": bucket, "objects_removed": removed} | ({"failed": locked.as_json()} if locked.errors else {})
+        )
+    else:
+        click.echo(f"removed {removed} versions" if locked.errors else f"removed {shown(bucket)}")
+    locked.finish()
 
 
-def _empty(client: Client, bucket: names.Name) -> int:
-    """Delete everything in a bucket. Returns the number of versions, without delete markers."""
+def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool) -> int:
+    """Delete everything in a bucket that is not locked. Returns the number of versions, without delete markers."""
     removed = 0
-    for page in listings.versions(client, bucket):
-        for entry in page.versions:
-            store.remove(client, names.Name(bucket.bucket, entry.key, entry.version_id))
-            removed += not entry.delete_marker
+    listed = (entry for page in listings.versions(client, bucket) for entry in page.versions)
+    for key, entries in groupby(listed, lambda entry: entry.key):
+        markers, locked_before = [], len(locked.errors)
+        for entry in entries:
+            name = names.Name(bucket.bucket, key, entry.version_id)
+            if entry.delete_marker:
+                markers.append(name)
+                continue
+            try:
+                store.remove(client, name, bypass=bypass)
+                removed += 1
+            except Refused as error:
+                if error.code != "ObjectLocked":
+                    raise
+                locked.errors[f"{bucket.bucket}/{key} version {entry.version_id}"] = error
+        if len(locked.errors) == locked_before:  # otherwise a deleted object would come back
+            for name in markers:
+                store.remove(client, name)
     for upload in listings.uploads(client, bucket):
         multipart.abort(client, names.Name(bucket.bucket, upload.key), upload.upload_id)
     return removed
@@ -140,7 +169,7 @@ def versioning(bucket: str, change: str | None, directory: str | None, endpoint:
     """Show, enable or suspend versioning of BUCKET."""
     path = bucket_path(bucket) + "/versioning"
     with client_of(directory, endpoint) as client:
-        response = client.call("GET", path) if change is None else _put(client, path, versioning=_STATES[change])
+        response = client.call("GET", path) if change is None else put_json(client, path, versioning=_STATES[change])
         found = decode(response, dict[str, Any])
     print_json({"bucket": bucket, **found}) if as_json else click.echo(f"versioning is {shown(found['versioning'])}")
 
@@ -163,11 +192,9 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
         except Refused as error:
             if error.code != "NoSuchPath":  # an older release has no quotas
                 raise
-        try:
-            found |= decode(client.call("GET", f"{bucket_path(name)}/access"), dict[str, Any])
-        except Refused as error:
-            if error.code != "AccessDenied":  # a user who may list a bucket may lack the right to read its access mode
-                raise
+        found |= _if_allowed(client, f"{bucket_path(name)}/access")
+        if found.get("object_lock"):
+            found["lock"] = {"enabled": True} | _if_allowed(client, f"{bucket_path(name)}/lock")
     if as_json:
         print_json(found)
         return
@@ -175,8 +202,32 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     _print_quotas(found)
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
+    if "lock" in found:
+        click.echo(f"  {describe_lock(found['lock'])}")
     if "access" in found:
         _print_access(found)
+
+
+def _if_allowed(client: Client, path: str) -> dict[str, Any]:
+    """A setting of a bucket. It is empty for a user who may list the bucket, but not read that setting."""
+    try:
+        return decode(client.call("GET", path), dict[str, Any])
+    except Refused as error:
+        if error.code != "AccessDenied":
+            raise
+        return {}
+
+
+def describe_lock(found: dict[str, Any]) -> str:
+    """One line for the object lock of a bucket."""
+    if not found["enabled"]:
+        return "object lock is off"
+    if (default := found.get("default")) is None:
+        return f"object lock is on{', without a default retention' if 'default' in found else ''}"
+    unit = "year" if "years" in default else "day"
+    count = default[f"{unit}s"]
+    period = f"{count} {unit}{'s' * (count != 1)}"
+    return shown(f"object lock is on; new versions get {default['mode'].lower()} retention for {period}")
 
 
 @bucket.command("set")
@@ -207,11 +258,11 @@ def set_bucket(
     found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
         if limits:
-            found |= decode(_put(client, f"{bucket_path(name)}/quota", **limits), dict[str, Any])
+            found |= decode(put_json(client, f"{bucket_path(name)}/quota", **limits), dict[str, Any])
         if access is not None:
-            found |= decode(_put(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
+            found |= decode(put_json(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
         if copies is not None:
-            found |= decode(_put(client, f"{bucket_path(name)}/copies", copies=copies), dict[str, Any])
+            found |= decode(put_json(client, f"{bucket_path(name)}/copies", copies=copies), dict[str, Any])
     if as_json:
         print_json({"bucket": name, **found})
         return

@@ -8,7 +8,7 @@ from typing import Any
 
 import click
 
-from api.cli.options import Size, client_of, reaches_cluster
+from api.cli.options import Size, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, command, human_bytes, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
@@ -357,10 +357,17 @@ def _copies_below(client: Client, origin: names.Name, goal: names.Name) -> Itera
 @click.argument("name", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="All keys that begin with BUCKET/PREFIX.")
 @click.option("--version", metavar="ID", help="Delete this version permanently.")
+@bypass_option
 @reaches_cluster
 @command
 def rm(
-    name: str, recursive: bool, version: str | None, directory: str | None, endpoint: str | None, as_json: bool
+    name: str,
+    recursive: bool,
+    version: str | None,
+    bypass: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
 ) -> None:
     """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay."""
     _refuse_version_of_many(version, recursive=recursive)
@@ -372,7 +379,7 @@ def rm(
         else:
             targets = [names.with_key(name, version)]
         for target in targets:
-            objects.remove(client, target)
+            objects.remove(client, target, bypass=bypass)
             removed.append(str(target))
     if as_json:
         print_json({"removed": removed})
@@ -392,5 +399,7 @@ def stat(name: str, version: str | None, directory: str | None, endpoint: str | 
     if as_json:
         print_json(facts)
         return
+    if "retention" in facts:
+        facts["retention"] = "{mode} until {until}".format(**facts["retention"])
     for fact, value in facts.items():
         click.echo(f"{fact:<16} {shown(str(value))}")

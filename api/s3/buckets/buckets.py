@@ -90,11 +90,13 @@ class BucketHandlers:
         access = await self.new_buckets.authorize(request, constraint, tags)
         region = self.regions.parse_constraint(constraint)
         try:
-            await self.buckets.create(request.bucket, request.call, region=region, settings=access.settings)
+            await self.buckets.create(
+                request.bucket, request.call, region=region, settings=access.settings, lock=access.lock
+            )
         except Refused as error:
             if error.code != "BucketAlreadyExists":
                 raise
-            await self._check_existing(request.bucket, request.call, configured=bool(region or tags))
+            await self._check_existing(request.bucket, request.call, configured=bool(region or tags or access.lock))
         if tags:
             await TAGS.put(self.buckets, request.bucket, tags, request.call)
         await self.new_buckets.apply(request, access)
@@ -102,7 +104,7 @@ class BucketHandlers:
 
     async def _check_existing(self, name: str, call: Call, *, configured: bool) -> None:
         """Raises Refused unless the caller may create this existing bucket again. `configured`: the request has a
-        region or tags, which only a new bucket can get."""
+        region, tags or object lock, which only a new bucket can get."""
         try:
             existing = (await self.buckets.find(name, call)).bucket
         except Refused as error:

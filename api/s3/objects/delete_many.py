@@ -20,6 +20,7 @@ import trio
 from api.access.authority import Authority
 from api.access.authorizer import Authorizer
 from api.access.call import STEPS_S_MAX, Call
+from api.access.locks import may_bypass
 from api.access.principal import denied
 from api.http.conditions import parse_tags
 from api.http.messages import Notes, ObjectNote, Response
@@ -28,9 +29,10 @@ from api.operations.names import decode_key
 from api.operations.objects import Objects
 from api.operations.values import Deleted
 from api.s3.formats.headers import parse_byte_count, parse_time_ms
+from api.s3.formats.locks import BYPASS, parse_flag
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
-from api.s3.protocol.errors import s3_code, s3_message
+from api.s3.protocol.errors import logged_code, s3_code, s3_message
 from api.s3.protocol.lookup import delete_version, refused_delete
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
@@ -90,6 +92,7 @@ class _Deletions:
         self._objects = objects
         self._authorizer = authorizer
         self._request = request
+        self._asks_bypass = parse_flag(request.headers, BYPASS)
         self._until = trio.current_time() + STEPS_S_MAX
         self._begun: dict[Entry, Notes] = {}
         self._failure: TrilithError | None = None
@@ -111,7 +114,7 @@ class _Deletions:
         noted = []
         for entry, notes in self._begun.items():
             outcome = self.outcomes.get(entry, self._failure if isinstance(self._failure, Refused) else None)
-            code = "" if isinstance(outcome, Deleted) else "OutcomeUnknown" if outcome is None else s3_code(outcome)
+            code = "" if isinstance(outcome, Deleted) else "OutcomeUnknown" if outcome is None else logged_code(outcome)
             noted.append(ObjectNote(entry.key, entry.version_id or "", code, str(notes.decision or "")))
         return noted
 
@@ -155,7 +158,7 @@ class _Deletions:
         deletion, call = await self._authorize(entry, Authority())
         request = replace(self._request, call=call)
         self.outcomes[entry] = await delete_version(
-            self._objects, request, deletion.key, deletion.condition, deletion.which
+            self._objects, request, deletion.key, deletion.condition, deletion.which, bypass=deletion.bypass
         )
 
     async def _authorize(self, entry: Entry, authority: Authority[Call]) -> tuple[Deletion, Call]:
@@ -165,6 +168,9 @@ class _Deletions:
         action = "s3:DeleteObject" if deletion.which is None else "s3:DeleteObjectVersion"
         context = request.context.with_facts({"s3:if-match": entry.etag or ()})  # the header has no effect here
         await self._authorizer.require(action, request.bucket, deletion.key, call, context, deletion.which)
+        if self._asks_bypass and deletion.which is not None:
+            name = ObjectName(request.bucket, deletion.key, deletion.which)
+            deletion = msgspec.structs.replace(deletion, bypass=await may_bypass(self._authorizer, name, call, context))
         return deletion, call
 
     def _step(self, authority: Authority[Call]) -> Call:

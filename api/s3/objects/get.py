@@ -5,6 +5,8 @@ A request is evaluated in the order of RFC 9110 13.2.2: the version, its conditi
 
 from dataclasses import dataclass
 
+from api.access.authorizer import Authorizer
+from api.access.locks import visible_lock
 from api.data.segments import part_span, parts_count
 from api.http.conditions import (
     CONDITION_HEADERS,
@@ -22,12 +24,14 @@ from api.operations.objects import Objects
 from api.operations.values import shown_version
 from api.s3.formats.headers import object_headers, override_headers, version_headers
 from api.s3.formats.lifecycle import expiration_headers
+from api.s3.formats.locks import lock_headers
 from api.s3.protocol.checksums import headers_of, primary_checksum
 from api.s3.protocol.errors import invalid_argument
-from api.s3.protocol.lookup import find_version
+from api.s3.protocol.lookup import find_version, requested_version
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.queries.objects import ObjectFound
 
 _SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
@@ -42,6 +46,7 @@ class DownloadHandlers:
 
     objects: Objects
     lifecycles: Lifecycles
+    authorizer: Authorizer
 
     async def get(self, request: S3Request) -> Response:
         """GetObject, and HeadObject without a body."""
@@ -71,6 +76,9 @@ class DownloadHandlers:
     async def _response(
         self, found: ObjectFound, request: S3Request, headers: list[tuple[str, str]], span: Span | None, *, head: bool
     ) -> Response:
+        if (lock := found.version.lock) is not None:
+            name = ObjectName(request.bucket, request.key, requested_version(request.query))
+            headers += lock_headers(await visible_lock(self.authorizer, name, lock, request.call, request.context))
         if found.bucket.lifecycle:
             headers += expiration_headers(await self.lifecycles.of_found(request.key, found, request.call))
         size = found.version.size

@@ -89,8 +89,9 @@ class FormPosts:
         context = Context(request.client, facts).with_facts(tag_facts(_tags(fields)))
         await self.authorizer.require("s3:PutObject", bucket, fields.get("key", ""), call, context)
         await require_owner(self.buckets, bucket, request.headers.get(EXPECTED_OWNER), call)
-        for name, value in (*request.headers.items(), *fields.items()):
-            refuse_header(name, value)
+        for operation, named in ((BY_NAME["PostObject"], request.headers), (_PUT, fields)):
+            for name, value in named.items():
+                refuse_header(name, value, operation)
         key, description = _key(fields), self._description(fields)
         new = await self.new_objects.authorize(as_headers, description, (bucket, key), call, context)
         written = await self.objects.put(

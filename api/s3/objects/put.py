@@ -5,6 +5,8 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
+from api.access.authorizer import Authorizer
+from api.access.locks import may_bypass
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.operations.lifecycles import Lifecycles
@@ -19,17 +21,23 @@ from api.s3.formats.headers import (
     version_headers,
 )
 from api.s3.formats.lifecycle import expiration_headers
+from api.s3.formats.locks import BYPASS, parse_flag
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.permissions.new_objects import NewObjects
-from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of
+from api.s3.protocol.checksums import DEFAULT, expected_digests, headers_of, is_checked
 from api.s3.protocol.lookup import delete_version, no_such_key, requested_version
 from api.s3.protocol.request import Payload, S3Request
 from api.s3.protocol.responses import empty_response, no_content
 from cluster.errors import Refused
 from cluster.limits import Limits
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.locks import Lock
 
 _IF_MADE = "x-amz-if-match-last-modified-time"
 _IF_SIZE = "x-amz-if-match-size"
+_NEEDS_CHECKSUM = (
+    "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,6 +45,7 @@ class ObjectHandlers:
     """Handlers that write or delete one object."""
 
     objects: Objects
+    authorizer: Authorizer
     new_objects: NewObjects
     limits: Limits
     lifecycles: Lifecycles
@@ -49,6 +58,8 @@ class ObjectHandlers:
         description = describe(headers, self.limits)
         expected = expected_digests(headers, request.payload, DEFAULT)
         new = await self.new_objects.authorize(headers, description, target, request.call, request.context)
+        if new.lock not in (None, Lock(hold=False)) and not is_checked(headers, request.payload):
+            raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
         try:
             written = await self.objects.put(
                 *target,
@@ -73,7 +84,9 @@ class ObjectHandlers:
             if_size=parse_byte_count(_IF_SIZE, headers.get(_IF_SIZE)),
         )
         version = requested_version(request.query)
-        deleted = await delete_version(self.objects, request, request.key, condition, version)
+        name, asks = ObjectName(request.bucket, request.key, version), parse_flag(headers, BYPASS)
+        bypass = asks and version is not None and await may_bypass(self.authorizer, name, request.call, request.context)
+        deleted = await delete_version(self.objects, request, request.key, condition, version, bypass=bypass)
         marker = [("x-amz-delete-marker", "true")] if deleted.delete_marker else []
         return no_content(*version_headers(deleted.version_id), *marker)
 

@@ -7,10 +7,12 @@ keys'. The authorizer keeps only the keys of the action that it decides on.
 from collections.abc import Mapping
 from contextlib import suppress
 
+from api.access.locks import lock_facts
 from api.access.policies.condition_keys import SUPPLIED
 from api.access.principal import Facts, common_facts, tag_facts
 from api.http.messages import Request
 from api.s3.formats.copy_source import parse_source
+from api.s3.formats.locks import parse_lock_headers
 from api.s3.formats.tagging import parse_tagging_header
 from api.s3.protocol.request import Signature
 from cluster.errors import Refused
@@ -51,6 +53,8 @@ def request_facts(
             facts[f"s3:{_COPY_SOURCE}"] = f"{source.bucket}/{source.key}"
     if operation in _CREATES_OBJECT:
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[operation]
+        with suppress(Refused):  # the handler refuses an invalid lock
+            facts |= lock_facts(parse_lock_headers(headers, now), now)
     return facts | tag_facts(_header_tags(operation, headers))
 
 

@@ -1,4 +1,4 @@
-"""Authorizes the creation of a bucket with an access control list and object ownership, and sets them.
+"""Authorizes the creation of a bucket with an access control list, object ownership and object lock.
 
 Source: S3 API reference, 'CreateBucket'. A new bucket exists for a moment before its ACL and ownership are set. During
 that moment only its owner has access. A private ACL needs no right of its own, because a new bucket has it anyway.
@@ -14,12 +14,14 @@ from api.access.policies.condition_keys import request_tag_keys
 from api.access.policies.public_access import blocks_acl
 from api.operations.permissions.bucket_access import WITH_ACLS
 from api.s3.formats.acl import acl_in_headers
+from api.s3.formats.locks import ENABLED, parse_flag
 from api.s3.permissions.acls import Acls
 from api.s3.permissions.bucket_tags import require_tagging
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Acl, Ownership
+from metaraft.protocol.locks import BucketLock
 
 _OWNERSHIP = "x-amz-object-ownership"
 
@@ -27,11 +29,12 @@ _OWNERSHIP = "x-amz-object-ownership"
 @dataclass(frozen=True, slots=True)
 class NewAccess:
     """The ownership and ACL that a request asks for in a new bucket. None means the default. `settings` are the rules
-    that the bucket is created with."""
+    that the bucket is created with, and `lock` is its object lock."""
 
     ownership: Ownership | None
     acl: Acl | None
     settings: dict[str, bytes]
+    lock: BucketLock | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,10 +58,13 @@ class NewBuckets:
         ownership = _ownership(request.headers)
         if ownership is not None:
             await require("s3:PutBucketOwnershipControls", bucket, "", call, context, new=True)
+        lock = BucketLock() if parse_flag(request.headers, ENABLED) else None
+        for action in () if lock is None else ("s3:PutBucketObjectLockConfiguration", "s3:PutBucketVersioning"):
+            await require(action, bucket, "", call, context, new=True)
         settings = self.acls.access.first_settings(ownership)
         requested = acl_in_headers(request.headers)
         if requested is None:
-            return NewAccess(ownership, None, settings)
+            return NewAccess(ownership, None, settings, lock)
         owner = call.principal.name
         if not requested.canned or canned_acl(requested.canned, owner) != canned_acl("private", owner):
             await require("s3:PutBucketAcl", bucket, "", call, context, new=True)
@@ -69,7 +75,7 @@ class NewBuckets:
         if blocks_acl(block_of(settings), acl):
             message = f"Bucket cannot have public ACLs set with BlockPublicAccess enabled. {WITH_ACLS}"
             raise Refused("InvalidBucketAclWithBlockPublicAccessError", message)
-        return NewAccess(ownership, acl, settings)
+        return NewAccess(ownership, acl, settings, lock)
 
     async def apply(self, request: S3Request, new: NewAccess) -> None:
         """Set the ownership and ACL of the bucket that was just created.

@@ -1,12 +1,13 @@
-"""Authorizes what a request gives to a new object besides its data: tags and an access control list.
+"""Authorizes what a request gives to a new object besides its data: tags, an access control list and a lock.
 
-The permission for PutObject covers a private ACL, which the object would have anyway, but neither another ACL nor tags
+The permission for PutObject covers a private ACL, which the object would have anyway, but no other ACL, tags or lock
 (S3: 'Required permissions for Amazon S3 API operations').
 
 While the bucket's owner owns all objects (BucketOwnerEnforced), ACLs have no effect. An ACL that grants nothing to
 others is then accepted, because many clients always send one. Any other ACL is refused.
 """
 
+import time
 from collections.abc import Mapping
 from dataclasses import dataclass
 
@@ -17,27 +18,46 @@ from api.access.principal import Context
 from api.operations.permissions.bucket_access import accept_acl
 from api.operations.values import Changes, Description, NewObject
 from api.s3.formats.acl import acl_in_headers
+from api.s3.formats.locks import parse_lock_headers
 from api.s3.permissions.acls import Acls
 from cluster.errors import Unavailable
 from metaraft.protocol.iam.model import Acl
+from metaraft.protocol.locks import Lock
 
 
 @dataclass(frozen=True, slots=True)
 class NewObjects:
-    """Builds the `NewObject` of a request, if the caller may give it those tags and that ACL."""
+    """Builds the `NewObject` of a request, if the caller may give it those tags, that ACL and that lock."""
 
     acls: Acls
 
     async def authorize[D: (Description, Changes)](
         self, headers: Mapping[str, str], description: D, target: tuple[str, str], call: Call, context: Context
     ) -> NewObject[D]:
-        """Authorize the tags in `description` and the ACL in `headers` for the object `target` (bucket, key).
+        """Authorize the tags in `description`, and the ACL and lock in `headers`, for `target` (bucket, key).
 
-        Raises Refused (AccessDenied, and as `_acl`), Unavailable.
+        Raises Refused (AccessDenied, and as `_acl` and `_lock`), Unavailable.
         """
         if description.tags:
             await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
-        return NewObject(description, await self._acl(headers, target, call, context))
+        acl = await self._acl(headers, target, call, context)
+        return NewObject(description, acl, await self._lock(headers, target, call, context))
+
+    async def _lock(
+        self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context
+    ) -> Lock | None:
+        """The lock that a request asks for. Raises Refused (InvalidArgument, NoObjectLock, AccessDenied)."""
+        lock, access = parse_lock_headers(headers, time.time()), self.acls.access
+        if lock is None:
+            return None
+        if lock == Lock(hold=False):  # some clients send this with every write, and it needs no right
+            return lock if await access.buckets.has_lock(target[0], call) else None
+        if lock.retention is not None:
+            await access.authorizer.require("s3:PutObjectRetention", *target, call, context, new=True)
+        if lock.hold:
+            await access.authorizer.require("s3:PutObjectLegalHold", *target, call, context, new=True)
+        await access.buckets.require_lock(target[0], call)
+        return lock
 
     async def _acl(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context

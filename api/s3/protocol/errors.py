@@ -36,6 +36,7 @@ STATUS: dict[str, int] = {
     "InvalidBucketAclWithBlockPublicAccessError": 400,
     "InvalidBucketAclWithObjectOwnership": 400,
     "InvalidBucketName": 400,
+    "InvalidBucketState": 409,
     "InvalidChunkSizeError": 403,
     "InvalidDigest": 400,
     "InvalidLocationConstraint": 400,
@@ -46,6 +47,7 @@ STATUS: dict[str, int] = {
     "InvalidRange": 416,
     "InvalidRedirectLocation": 400,
     "InvalidRequest": 400,
+    "InvalidRetentionPeriod": 400,
     "InvalidSecurity": 403,
     "InvalidStorageClass": 400,
     "InvalidTag": 400,
@@ -70,6 +72,7 @@ STATUS: dict[str, int] = {
     "NoSuchConfiguration": 404,
     "NoSuchKey": 404,
     "NoSuchLifecycleConfiguration": 404,
+    "NoSuchObjectLockConfiguration": 404,
     "NoSuchPublicAccessBlockConfiguration": 404,
     "NoSuchTagSet": 404,
     "NoSuchUpload": 404,
@@ -109,7 +112,9 @@ S3_CODES: dict[str, str] = {
     "LevelTooLow": "NotImplemented",
     "LogFull": "InsufficientStorage",
     "MalformedTrailer": "MalformedTrailerError",
+    "NoObjectLock": "InvalidRequest",
     "NoSpace": "InsufficientStorage",
+    "ObjectLocked": "AccessDenied",
     "Overloaded": "SlowDown",
     "RequestHeadTooLarge": "MetadataTooLarge",
     "RequestTargetTooLong": "RequestHeaderSectionTooLarge",
@@ -133,6 +138,9 @@ MESSAGES: dict[str, str] = {
 }
 """S3's own message by code, for the errors whose message clients compare. Other elements have the details."""
 
+LOCKED = "Access Denied because object protected by object lock"
+"""Begins the message that tells a lock from a missing right, as in S3."""
+
 _OF_KIND: dict[Kind, str] = {
     "refused": "InvalidRequest",
     "unavailable": "ServiceUnavailable",
@@ -151,10 +159,19 @@ def s3_code(error: TrilithError) -> str:
     return code if code in STATUS else _OF_KIND[error.kind]
 
 
+def logged_code(error: TrilithError) -> str:
+    """The code in logs and metrics. It is that of the response, but tells a lock from a missing right."""
+    return error.code if error.code == "ObjectLocked" else s3_code(error)
+
+
 def s3_message(error: TrilithError) -> str:
     """The message in the response."""
     if error.code == "Unauthorized":  # its own message names the headers of the REST API
         return "Access Denied"
+    if error.code == "ObjectLocked":
+        return f"{LOCKED}: {error.message}"
+    if error.code == "NoObjectLock":
+        return "Bucket is missing Object Lock Configuration"
     return MESSAGES.get(s3_code(error), error.message)
 
 
@@ -187,7 +204,7 @@ def error_response(
         xml.element("HostId", host_id),
     ]
     body = xml.document("Error", elements, namespace=False)
-    return Response(status, tuple(headers), body, length=len(body), error_code=code)
+    return Response(status, tuple(headers), body, length=len(body), error_code=logged_code(error))
 
 
 _DETAIL_HEADERS = {

@@ -49,11 +49,11 @@ async def find_version(
 
 
 async def delete_version(
-    objects: Objects, request: S3Request, key: str, condition: Condition, version: Which | None
+    objects: Objects, request: S3Request, key: str, condition: Condition, version: Which | None, *, bypass: bool
 ) -> Deleted:
     """Delete a version of a key, or the current one (None)."""
     try:
-        return await objects.delete(request.bucket, key, condition, request.call, version=version)
+        return await objects.delete(request.bucket, key, condition, request.call, version=version, bypass=bypass)
     except Refused as error:
         outcome = refused_delete(error, key, version)
     if isinstance(outcome, Refused):

@@ -44,6 +44,9 @@ _METADATA = (
     "expires",
     *_ACL,
     "x-amz-meta-*",
+    "x-amz-object-lock-legal-hold",
+    "x-amz-object-lock-mode",
+    "x-amz-object-lock-retain-until-date",
     "x-amz-storage-class",
     "x-amz-tagging",
     "x-amz-website-redirect-location",
@@ -56,6 +59,8 @@ _SOURCE = (
     "x-amz-source-expected-bucket-owner",
 )
 """Headers about the source of a copy."""
+
+_BYPASS = "x-amz-bypass-governance-retention"
 
 _ACL_ERRORS = (
     "AccessControlListNotSupported",
@@ -78,6 +83,7 @@ _METADATA_ERRORS = (
     "MetadataTooLarge",
 )
 _VERSION_ERRORS = ("InvalidArgument", "MethodNotAllowed", "NoSuchKey", "NoSuchVersion")
+_LOCK_ERRORS = ("InvalidRequest", "NoSuchObjectLockConfiguration", *_VERSION_ERRORS)
 _DOCUMENT_ERRORS = ("BadDigest", "InvalidDigest", "MalformedXML", "MaxMessageLengthExceeded", "MissingRequestBodyError")
 
 
@@ -135,7 +141,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "PUT",
         "versioning",
         understood=_DIGESTS,
-        errors=("IllegalVersioningConfigurationException", "InvalidRequest", *_DOCUMENT_ERRORS),
+        errors=("IllegalVersioningConfigurationException", "InvalidBucketState", "InvalidRequest", *_DOCUMENT_ERRORS),
     ),
     _bucket("GetBucketTagging", "GET", "tagging", errors=("NoSuchTagSet",)),
     _bucket("PutBucketTagging", "PUT", "tagging", understood=_DIGESTS, errors=("InvalidTag", *_DOCUMENT_ERRORS)),
@@ -247,10 +253,12 @@ OPERATIONS: tuple[Operation, ...] = (
         "DeleteObject",
         "DELETE",
         parameters=("versionId",),
-        understood=(*_CONDITIONS, "x-amz-if-match-last-modified-time", "x-amz-if-match-size"),
-        errors=("InvalidArgument", "NoSuchKey", "PreconditionFailed"),
+        understood=(*_CONDITIONS, "x-amz-if-match-last-modified-time", "x-amz-if-match-size", _BYPASS),
+        errors=("AccessDenied", "InvalidArgument", "NoSuchKey", "PreconditionFailed"),
     ),
-    _bucket("DeleteObjects", "POST", "delete", understood=_DIGESTS, errors=("InvalidRequest", *_DOCUMENT_ERRORS)),
+    _bucket(
+        "DeleteObjects", "POST", "delete", understood=(*_DIGESTS, _BYPASS), errors=("InvalidRequest", *_DOCUMENT_ERRORS)
+    ),
     _object(
         "GetObjectAttributes",
         "GET",
@@ -297,6 +305,33 @@ OPERATIONS: tuple[Operation, ...] = (
             "PreconditionFailed",
             *_METADATA_ERRORS,
         ),
+    ),
+    # ---- object lock
+    _bucket("GetObjectLockConfiguration", "GET", "object-lock", errors=("ObjectLockConfigurationNotFoundError",)),
+    _bucket(
+        "PutObjectLockConfiguration",
+        "PUT",
+        "object-lock",
+        understood=_DIGESTS,
+        errors=("InvalidBucketState", "InvalidRetentionPeriod", *_DOCUMENT_ERRORS),
+    ),
+    _object("GetObjectRetention", "GET", "retention", parameters=("versionId",), errors=_LOCK_ERRORS),
+    _object(
+        "PutObjectRetention",
+        "PUT",
+        "retention",
+        parameters=("versionId",),
+        understood=(*_DIGESTS, _BYPASS),
+        errors=("AccessDenied", "InvalidRequest", *_DOCUMENT_ERRORS, *_VERSION_ERRORS),
+    ),
+    _object("GetObjectLegalHold", "GET", "legal-hold", parameters=("versionId",), errors=_LOCK_ERRORS),
+    _object(
+        "PutObjectLegalHold",
+        "PUT",
+        "legal-hold",
+        parameters=("versionId",),
+        understood=_DIGESTS,
+        errors=("InvalidRequest", *_DOCUMENT_ERRORS, *_VERSION_ERRORS),
     ),
     # ---- multipart uploads
     _object(

@@ -70,7 +70,6 @@ UNIMPLEMENTED: tuple[Operation, ...] = (
     *_unconfigured(
         "BucketMetricsConfiguration", "metrics", error="NoSuchConfiguration", listed="ListMetricsConfigurationsResult"
     ),
-    *_unconfigured("ObjectLockConfiguration", "object-lock", error="ObjectLockConfigurationNotFoundError", delete=""),
     _unsupported("GetBucketDefaultStorageClass", "GET", "bucket", "default-storage-class"),
     _unsupported("PutBucketDefaultStorageClass", "PUT", "bucket", "default-storage-class"),
     _unsupported("GetBucketAbac", "GET", "bucket", "abac"),
@@ -90,10 +89,6 @@ UNIMPLEMENTED: tuple[Operation, ...] = (
     _unsupported("ListObjectAnnotations", "GET", "object", "annotation"),
     _unsupported("PutObjectAnnotation", "PUT", "object", "annotation"),
     _unsupported("DeleteObjectAnnotation", "DELETE", "object", "annotation"),
-    _unsupported("GetObjectLegalHold", "GET", "object", "legal-hold"),
-    _unsupported("PutObjectLegalHold", "PUT", "object", "legal-hold"),
-    _unsupported("GetObjectRetention", "GET", "object", "retention"),
-    _unsupported("PutObjectRetention", "PUT", "object", "retention"),
     _unsupported("GetObjectTorrent", "GET", "object", "torrent"),
     _unsupported("GetPart", "GET", "object", "part"),
     _unsupported("RenameObject", "PUT", "object", "renameObject"),

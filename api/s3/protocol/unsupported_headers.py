@@ -9,10 +9,9 @@ from cluster.errors import Refused
 _FEATURES: Mapping[str, str] = {
     "x-amz-server-side-encryption": "server-side encryption",
     "x-amz-copy-source-server-side-encryption": "server-side encryption",
-    "x-amz-object-lock-": "object lock",
+    "x-amz-object-lock-event-hold": "an event hold",
+    "x-amz-object-lock-": "this header of object lock in this operation",
     "x-amz-bucket-namespace": "a bucket in the namespace of an account",
-    "x-amz-bucket-object-lock-": "object lock",
-    "x-amz-bypass-governance-retention": "object lock",
     "x-amz-write-offset-bytes": "appending to objects",
     "x-amz-rename-source": "renaming objects",
 }
@@ -22,8 +21,7 @@ _PREFIXES = tuple(_FEATURES)
 
 _NO_EFFECT: Mapping[str, str] = {
     "x-amz-bucket-namespace": "global",
-    "x-amz-bucket-object-lock-enabled": "false",
-    "x-amz-bypass-governance-retention": "false",
+    "x-amz-object-lock-event-hold": "off",
     "x-amz-object-lock-legal-hold": "off",
     "x-amz-server-side-encryption-bucket-key-enabled": "false",
 }
@@ -46,18 +44,18 @@ def refuse_unsupported(operation: Operation, request: Request) -> None:
         raise Refused("InvalidRequest", "Content-Range is not allowed with PUT: an object can only be written whole")
     for name, value in request.headers.items():
         if name.startswith("x-amz-"):
-            refuse_header(name, value)
+            refuse_header(name, value, operation)
             if name.startswith("x-amz-if-") and not operation.acts_on(name) and operation.method not in ("GET", "HEAD"):
                 raise not_implemented(f"the condition {name[:80]!r} of {operation.name}")
 
 
-def refuse_header(name: str, value: str) -> None:
-    """Raises Refused for one header, or for the form field of that name."""
+def refuse_header(name: str, value: str, operation: Operation) -> None:
+    """Raises Refused for one header of an operation, or for the form field of that name."""
     if name == "x-amz-mfa":
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
     if name == "x-amz-storage-class" and value != STORAGE_CLASS:
         raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STORAGE_CLASS}")
-    if not name.startswith(_PREFIXES):
+    if not name.startswith(_PREFIXES) or operation.acts_on(name):
         return
     for prefix, feature in _FEATURES.items():
         if name.startswith(prefix) and value.lower() != _NO_EFFECT.get(name):

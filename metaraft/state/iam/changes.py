@@ -7,7 +7,6 @@ the removal or renaming of a user need not name its keys.
 
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
-from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.iam.changes import Subjects, bucket_subject, entity_subject, key_subject, user_subject
 from metaraft.protocol.iam.model import AccessKey, Entity
@@ -17,12 +16,7 @@ from metaraft.rows.access import entity_of
 def changed_subjects(command: AnyCommand) -> Subjects:
     """The subjects of a command that has raised the access revision. Without any, it voids all decisions."""
     match command:
-        case (
-            CreateBucket(name=name)
-            | DeleteBucket(name=name)
-            | SetBucketSetting(bucket=name)
-            | SetBucketLock(bucket=name)
-        ):
+        case CreateBucket(name=name) | DeleteBucket(name=name) | SetBucketSetting(bucket=name):
             return (bucket_subject(name),)
         case access.AddUser(user=user, key=key):
             return user_subject(user.name), key_subject(key.access_key)

@@ -45,11 +45,14 @@ class Example:
 
 
 async def prepare(s3: Caller) -> dict[str, str]:
-    """Create an object `key`, a deleted one `gone`, uploads of both with parts, and another bucket.
+    """Create a locked object `key`, a deleted one `gone`, uploads of both with parts, and another bucket.
 
     Returns the values of the placeholders."""
     await s3.versioning()
     await s3.put("key", "content")
+    for name in ("PutObjectLockConfiguration", "PutObjectRetention", "PutObjectLegalHold"):
+        ask = EXAMPLES[name]
+        assert (await s3.call(ask.method, ask.target, ask.body)).status == 200
     await s3.put("gone", "content")
     words = {"MARKER": (await s3.delete("gone")).headers["x-amz-version-id"]}
     words["UPLOAD"], words["OTHER"] = await s3.begin("key"), await s3.begin("gone")
@@ -81,6 +84,10 @@ POLICY = (
 OWNERSHIP = "<OwnershipControls><Rule><ObjectOwnership>{}</ObjectOwnership></Rule></OwnershipControls>"
 NO_BLOCK = "<PublicAccessBlockConfiguration><BlockPublicAcls>false</BlockPublicAcls></PublicAccessBlockConfiguration>"
 
+LOCK = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{}</ObjectLockConfiguration>"
+RETENTION = "<Retention><Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>"
+HOLD = "<LegalHold><Status>{}</Status></LegalHold>"
+
 _DELETE_NEW = DELETE.replace("key", "new")
 _COPY = {"x-amz-copy-source": "bucket/key"}
 
@@ -110,13 +117,18 @@ _MORE: dict[str, Example] = {
         "/bucket/new",
         headers=_COPY | {"x-amz-metadata-directive": "REPLACE", "x-amz-tagging-directive": "REPLACE"},
     ),
-    "DeleteObject": Example("DELETE", "/bucket/new"),
+    "DeleteObject": Example("DELETE", "/bucket/new", headers={"x-amz-bypass-governance-retention": "true"}),
     "DeleteObjects": Example("POST", "/bucket?delete", _DELETE_NEW, {"content-md5": md5(_DELETE_NEW.encode())}),
     "GetObjectAttributes": Example(
         "GET", "/bucket/key?attributes", headers={"x-amz-object-attributes": "ObjectParts,Checksum"}
     ),
     "PutObjectTagging": Example("PUT", "/bucket/key?tagging", TAGS.format("a")),
     "PutObjectAcl": Example("PUT", "/bucket/key?acl", headers={"x-amz-acl": "private"}),
+    "PutObjectLockConfiguration": Example("PUT", "/bucket?object-lock", LOCK.format("")),
+    "PutObjectRetention": Example(
+        "PUT", "/bucket/key?retention", RETENTION.format("GOVERNANCE", "2100-01-01T00:00:00Z")
+    ),
+    "PutObjectLegalHold": Example("PUT", "/bucket/key?legal-hold", HOLD.format("OFF")),
     "PostObject": Example(
         "POST",
         "/bucket",

@@ -16,7 +16,9 @@ HEADERS = [
     ({"x-amz-copy-source": "default/key"}, "AccessDenied"),
     ({"x-amz-expected-bucket-owner": "111122223333"}, "AccessDenied"),
     ({"x-amz-acl": "public-read"}, "AccessControlListNotSupported"),
-    ({"x-amz-object-lock-mode": "COMPLIANCE"}, "NotImplemented"),
+    ({"x-amz-object-lock-mode": "COMPLIANCE"}, "InvalidArgument"),
+    ({"x-amz-object-lock-legal-hold": "ON"}, "AccessDenied"),
+    ({"x-amz-object-lock-event-hold": "ON"}, "NotImplemented"),
     ({"if-none-match": "*"}, "PreconditionFailed"),
 ]
 

@@ -70,7 +70,7 @@ async def test_a_method_that_s3_does_not_support_is_not_allowed() -> None:
         ("x-amz-bucket-namespace", "account-regional", 501),
         ("x-amz-bucket-object-lock-enabled", "False", 200),
         ("x-amz-bypass-governance-retention", "false", 200),
-        ("x-amz-bypass-governance-retention", "true", 501),
+        ("x-amz-object-lock-event-hold", "ON", 501),
         ("x-amz-server-side-encryption-bucket-key-enabled", "false", 200),
         ("x-amz-server-side-encryption-bucket-key-enabled", "true", 501),
         ("x-amz-object-lock-legal-hold", "OFF", 200),

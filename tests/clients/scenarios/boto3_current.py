@@ -171,7 +171,7 @@ def not_implemented() -> None:
         s3.put_object(Body=b"a,b\n", **at)
         refused("NotImplemented", s3.select_object_content, **select, **forms, **at)
         refused("NotImplemented", s3.put_object, Body=b"", WriteOffsetBytes=4, **at)
-        refused("NotImplemented", s3.put_object_legal_hold, LegalHold={"Status": "ON"}, **at)
+        refused("InvalidRequest", s3.put_object_legal_hold, LegalHold={"Status": "ON"}, **at)
         refused(
             "NotImplemented", s3.put_bucket_encryption, Bucket=name, ServerSideEncryptionConfiguration={"Rules": []}
         )

@@ -75,6 +75,11 @@ ENCRYPTION = {
     "x-amz-server-side-encryption-customer-algorithm": "AES256",
 }
 OF_BUCKET = {"x-amz-object-ownership": "ObjectWriter", "x-amz-bucket-namespace": "global"}
+RETENTION: Keys = {
+    "s3:object-lock-mode": "GOVERNANCE",
+    "s3:object-lock-remaining-retention-days": ("NumericGreaterThan", "10000"),
+    "s3:object-lock-retain-until-date": ("DateEquals", "2100-01-01T00:00:00Z"),
+}
 CLAIMS: Keys = {
     "{provider}:sub": "ann",
     "{provider}:aud": "files",
@@ -199,6 +204,22 @@ TABLE: dict[str, Row] = {
     "storage class": of_headers({"x-amz-storage-class": "STANDARD"}, named("s3:PutObject s3:PutObject*Acl")),
     "redirect": of_headers({"x-amz-website-redirect-location": "/elsewhere"}, named("s3:PutObject")),
     "encryption": of_headers(ENCRYPTION, named("s3:PutObject"), "PostObject"),  # a form with these fields is refused
+    "retention": Row(
+        RETENTION,
+        named("s3:PutObject"),
+        headers={"x-amz-object-lock-mode": "GOVERNANCE", "x-amz-object-lock-retain-until-date": "2100-01-01T00:00:00Z"},
+        without=PARTS,
+    ),
+    "new retention": Row(
+        RETENTION,
+        named("s3:PutObjectRetention"),
+    ),
+    "legal hold": Row(
+        {"s3:object-lock-legal-hold": "OFF"},
+        named("s3:PutObject s3:PutObjectLegalHold"),
+        headers={"x-amz-object-lock-legal-hold": "OFF"},
+        without=PARTS,
+    ),
     "new bucket": of_headers(OF_BUCKET, named("s3:CreateBucket")),
     "region": Row({"s3:LocationConstraint": "eu-west-1"}, named("s3:CreateBucket")),
     "added tags": Row({"aws:RequestTag/Project": "moon"}, TAGGING),

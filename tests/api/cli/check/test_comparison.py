@@ -21,7 +21,9 @@ from cluster.limits import BLOCK_BYTES
 from metaraft.protocol.commands.buckets import SetVersioning
 from metaraft.protocol.commands.chunks import Ack, AddHolders, DropHolder, DropSurplus, StoredChunk, SurplusReplica
 from metaraft.protocol.commands.disks import ChangeDisk, RegisterDisk
+from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold
 from metaraft.protocol.commands.objects import CopyObject
+from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Replicated, UnderReplicated, Usage
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, SpaceFound
 from metaraft.snapshot.references import ChunkCount, UsageCount, WrongCounters
@@ -281,13 +283,31 @@ async def test_wrong_counters_are_traced_to_objects(tmp_path: Path) -> None:
 # ---- lost objects
 
 
-async def accept(o: LocalOperations, comparison: Comparison) -> list[Affected]:
-    """Delete what the comparison has named as lost."""
+async def accept(o: LocalOperations, comparison: Comparison, locked: dict[str, str] | None = None) -> list[Affected]:
+    """Delete what the comparison has named as lost. `locked` gets the reason for each key that stays."""
     deleted: list[Affected] = []
     accepted = [one for one in comparison.report.objects if one.lost]
     timings = o.disks.config.timings
-    await delete_lost(o.meta, o.disks.nodes, timings, comparison.lost, accepted, deleted.append)
+
+    def on_locked(one: Affected, reason: str) -> None:
+        locked[one.key] = reason
+
+    await delete_lost(o.meta, o.disks.nodes, timings, comparison.lost, accepted, deleted.append, on_locked)
     return deleted
+
+
+async def test_a_lost_version_under_lock_stays_and_does_not_stop_the_others(tmp_path: Path) -> None:
+    async with running_operations(tmp_path) as o:
+        for command in (SetVersioning("bucket", "enabled"), SetBucketLock("bucket", BucketLock())):
+            await o.meta.commit(command, deadline=trio.current_time() + 60)
+        for key in ("held", "plain"):
+            await stored(o, key)
+            await lose(o, key)
+        await o.meta.commit(SetLegalHold("bucket", "held", hold=True), deadline=trio.current_time() + 60)
+        locked: dict[str, str] = {}
+        assert [one.key for one in await accept(o, await compare(o), locked)] == ["plain"]
+        assert locked == {"held": "the version is under a legal hold"}
+        assert [one.key for one in (await compare(o)).report.objects] == ["held"]
 
 
 async def test_exactly_the_lost_versions_and_uploads_are_deleted(tmp_path: Path) -> None:

@@ -186,7 +186,7 @@ async def test_an_invalid_bucket_name_is_refused(name: str) -> None:
 
 async def test_a_new_bucket_with_unsupported_features_is_refused() -> None:
     s3 = MemoryDialect()
-    assert (await s3.call("PUT", "/bucket", x_amz_bucket_object_lock_enabled="true")).code == "NotImplemented"
+    assert (await s3.call("PUT", "/bucket", x_amz_bucket_object_lock_enabled="maybe")).code == "InvalidArgument"
     refused = await s3.call("PUT", "/bucket", x_amz_acl="public-read")
     assert refused.code == "InvalidBucketAclWithObjectOwnership"
     refused = await s3.call("PUT", "/bucket", x_amz_acl="public-read", x_amz_object_ownership="ObjectWriter")

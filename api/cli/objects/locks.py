@@ -1,0 +1,250 @@
+"""`trilith lock`: object lock of buckets, and the retention and legal holds of versions."""
+
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import click
+
+from api.cli.objects.buckets import describe_lock, put_json
+from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster, yes_option
+from api.cli.output import Skipped, command, confirm, print_json, say
+from api.cli.shell.names import complete_bucket, complete_name
+from api.client import listings, names, objects
+from api.client.http import Client, decode
+from api.client.paths import bucket_path, version_query
+from api.client.progress import shown
+from api.http.timestamps import iso_time, parse_iso_ms
+from cluster.errors import Refused
+from metaraft.protocol.locks import DAYS_MAX, YEARS_MAX, DefaultRetention, Mode
+
+_version = click.option("--version", metavar="ID", help="This version, not the current one.")
+_recursive = click.option("-r", "--recursive", is_flag=True, help="All versions of the keys below BUCKET/PREFIX.")
+_days = click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Length of the retention in days.")
+_years = click.option("--years", type=click.IntRange(1, YEARS_MAX), help="Length of the retention in years.")
+_compliance = click.option("--compliance", is_flag=True, help="Nobody can bypass it. Default: the mode governance.")
+
+
+@click.group()
+def lock() -> None:
+    """Protect versions from deletion, for a time or until further notice."""
+
+
+@lock.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@_days
+@_years
+@_compliance
+@yes_option
+@reaches_cluster
+@command
+def enable(
+    bucket: str,
+    days: int | None,
+    years: int | None,
+    compliance: bool,
+    yes: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Enable object lock and versioning of BUCKET, for good.
+
+    With --days or --years, each new version gets that retention. Existing versions do not change.
+    """
+    if (days and years) or (compliance and not (days or years)):
+        raise click.UsageError("give either --days or --years")
+    path = bucket_path(bucket)
+    default = {"mode": _mode(compliance), "days": days or 0, "years": years or 0} if days or years else None
+    with client_of(directory, endpoint) as client:
+        found = decode(client.call("GET", f"{path}/lock"), dict[str, Any])
+    if not yes and (compliance or not found["enabled"]):
+        if not found["enabled"]:
+            say(f"Object lock and versioning of {shown(bucket)} can never be turned off again.")
+        if compliance:
+            say("Nobody can delete a version under compliance retention, or shorten that retention.")
+        confirm()
+    with client_of(directory, endpoint) as client:
+        if not found["enabled"]:
+            put_json(client, f"{path}/versioning", versioning="enabled").body()
+        if default or not found["enabled"]:
+            found = decode(put_json(client, f"{path}/lock", default=default), dict[str, Any])
+    _print_bucket(bucket, found, as_json=as_json)
+
+
+@lock.command()
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@_version
+@reaches_cluster
+@command
+def show(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Show the default retention of a bucket, or the retention and legal hold of an object."""
+    where = names.parse(name) if version is None else names.with_key(name, version)
+    with client_of(directory, endpoint) as client:
+        if not where.key:
+            found = decode(client.call("GET", f"{bucket_path(where.bucket)}/lock"), dict[str, Any])
+            _print_bucket(where.bucket, found, as_json=as_json)
+            return
+        found = objects.stat(client, where)
+    retention, hold = found.get("retention"), found.get("legal_hold", False)
+    if as_json:
+        print_json({"name": name, "version_id": found["version_id"], "retention": retention, "legal_hold": hold})
+        return
+    click.echo(
+        shown(f"{retention['mode'].lower()} retention until {retention['until']}" if retention else "no retention")
+    )
+    click.echo("legal hold" if hold else "no legal hold")
+
+
+@lock.command("set")
+@click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
+@_days
+@_years
+@click.option("--until", metavar="TIME", help="End of the retention, such as 2040-01-31. UTC unless it names a zone.")
+@_compliance
+@bypass_option
+@_recursive
+@_version
+@yes_option
+@reaches_cluster
+@command
+def set_retention(
+    name: str,
+    days: int | None,
+    years: int | None,
+    until: str | None,
+    compliance: bool,
+    bypass: bool,
+    recursive: bool,
+    version: str | None,
+    yes: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Set or extend the retention of an object. --days and --years count from now."""
+    if sum(given is not None for given in (days, years, until)) != 1:
+        raise click.UsageError("give one of --days, --years and --until")
+    where, mode = _target(name, version, recursive=recursive), _mode(compliance)
+    period = DefaultRetention(mode, days or 0, years or 0)
+    until_ms = period.starting(int(time.time()) * 1000).until_ms if until is None else parse_iso_ms(until)
+    if until_ms is None:
+        raise click.UsageError(f"--until {until!r} is not a time such as 2040-01-31 or 2040-01-31T12:00:00Z")
+    end = iso_time(until_ms)
+    if compliance and not yes:
+        say(f"Nobody can delete {shown(name)} before {end}, or shorten this retention.")
+        confirm()
+
+    def change(client: Client, one: names.Name) -> None:
+        path, query = f"{bucket_path(one.bucket)}/retention", _query(one, bypass=bypass)
+        put_json(client, path, query, mode=mode, until=end).body()
+
+    with client_of(directory, endpoint) as client:
+        done = f"set {mode.lower()} retention until {end} on"
+        _change_each(client, where, change, done, recursive=recursive, as_json=as_json)
+
+
+@lock.command()
+@click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
+@bypass_option
+@_recursive
+@_version
+@reaches_cluster
+@command
+def clear(
+    name: str,
+    bypass: bool,
+    recursive: bool,
+    version: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Remove the default retention of a bucket, or the retention of an object."""
+
+    def change(client: Client, one: names.Name) -> None:
+        client.call("DELETE", f"{bucket_path(one.bucket)}/retention", query=_query(one, bypass=bypass)).body()
+
+    with client_of(directory, endpoint) as client:
+        if recursive or version is not None or (where := names.parse(name)).key:
+            where = _target(name, version, recursive=recursive)
+            _change_each(client, where, change, "removed the retention of", recursive=recursive, as_json=as_json)
+            return
+        path = f"{bucket_path(where.bucket)}/lock"
+        found = decode(client.call("GET", path), dict[str, Any])
+        if found["default"]:  # a PUT would enable object lock on a bucket without it
+            found = decode(put_json(client, path, default=None), dict[str, Any])
+    _print_bucket(where.bucket, found, as_json=as_json)
+
+
+def _hold_command(command_name: str, method: str, done: str, text: str) -> None:
+    @lock.command(command_name, help=text)
+    @click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
+    @_recursive
+    @_version
+    @reaches_cluster
+    @command
+    def change_hold(
+        name: str, recursive: bool, version: str | None, directory: str | None, endpoint: str | None, as_json: bool
+    ) -> None:
+        def change(client: Client, one: names.Name) -> None:
+            client.call(method, f"{bucket_path(one.bucket)}/hold", query=_query(one, bypass=False)).body()
+
+        where = _target(name, version, recursive=recursive)
+        with client_of(directory, endpoint) as client:
+            _change_each(client, where, change, done, recursive=recursive, as_json=as_json)
+
+
+_hold_command("hold", "PUT", "set a legal hold on", "Set a legal hold on an object. It lasts until `release`.")
+_hold_command("release", "DELETE", "lifted the legal hold of", "Lift the legal hold of an object.")
+
+
+def _mode(compliance: bool) -> Mode:
+    return "COMPLIANCE" if compliance else "GOVERNANCE"
+
+
+def _target(name: str, version: str | None, *, recursive: bool) -> names.Name:
+    if recursive and version is not None:
+        raise click.UsageError("--version selects one version of one key; leave out --recursive")
+    return names.parse(name) if recursive else names.with_key(name, version)
+
+
+def _query(name: names.Name, *, bypass: bool) -> dict[str, str]:
+    return {"key": name.key, **version_query(name), **({"bypass": "true"} if bypass else {})}
+
+
+def _change_each(
+    client: Client,
+    where: names.Name,
+    change: Callable[[Client, names.Name], None],
+    done: str,
+    *,
+    recursive: bool,
+    as_json: bool,
+) -> None:
+    """Change one version, or all versions below a prefix. Among many, a locked one does not stop the others."""
+    changed, skipped = 0, Skipped("could not be changed")
+    for one in _versions_below(client, where) if recursive else (where,):
+        try:
+            change(client, one)
+            changed += 1
+        except Refused as error:
+            if not recursive or error.code not in ("ObjectLocked", "AccessDenied", "NoSuchVersion"):
+                raise
+            skipped.errors[f"{one.bucket}/{one.key} version {one.version}"] = error
+    if as_json:
+        print_json({"changed": changed, "failed": skipped.as_json()})
+    else:
+        click.echo(f"{done} {f'{changed} versions' if recursive else shown(str(where))}")
+    skipped.finish()
+
+
+def _versions_below(client: Client, prefix: names.Name) -> Iterator[names.Name]:
+    for page in listings.versions(client, prefix):
+        yield from (
+            names.Name(prefix.bucket, one.key, one.version_id) for one in page.versions if not one.delete_marker
+        )
+
+
+def _print_bucket(bucket: str, found: dict[str, Any], *, as_json: bool) -> None:
+    print_json({"bucket": bucket, **found}) if as_json else click.echo(describe_lock(found))
