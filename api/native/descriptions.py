@@ -155,8 +155,9 @@ def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
 
 def bucket_lock(lock: BucketLock | None) -> ObjectLock:
     """The object lock of a bucket."""
-    default = None if lock is None else lock.default
-    return ObjectLock(lock is not None, default and DefaultRetention(default.mode, default.days, default.years))
+    if lock is None or (default := lock.default) is None:
+        return ObjectLock(lock is not None, None)
+    return ObjectLock(enabled=True, default=DefaultRetention(default.mode, default.days, default.years))
 
 
 def _copies(scheme: Scheme) -> int | None:

@@ -67,9 +67,9 @@ def _side_by_side(
 class Import:
     """Imports buckets.
 
-    With `deletes`, a copy is deleted when the source has deleted its original. With `tags`, the tags of earlier copies
-    are compared too, which takes extra requests because listings do not show tags. `opaque_etags` is passed to
-    `Transfer`.
+    With `deletes`, a copy is deleted when the source has deleted its original. With `tags`, the tags and locks of
+    earlier copies are compared too, which takes extra requests because listings do not show them. `opaque_etags` is
+    passed to `Transfer`.
     """
 
     def __init__(
@@ -127,6 +127,7 @@ class Import:
             switch(kept)
         if state and kept != state:
             self._report.settings.append(f"{name}: versioning: it is {state} at the source, and stays {kept} here")
+        has_lock = kept == "Enabled" and self._settings.enable_lock(name)
         is_enabled = False
 
         def before_change() -> None:
@@ -136,14 +137,14 @@ class Import:
                 switch("Enabled")
                 is_enabled = True
 
-        self._copy_objects(inventory, before_change)
+        self._copy_objects(inventory, before_change, has_lock=has_lock)
         if is_enabled:
             switch("Suspended")
         self._report.hides_versions |= inventory.hides_versions
         self._report.settings += inventory.notes
         self._report.settings += self._settings.copy(name, partial(self._foreign_key, inventory))
 
-    def _copy_objects(self, inventory: Inventory, before_change: Callable[[], None]) -> None:
+    def _copy_objects(self, inventory: Inventory, before_change: Callable[[], None], *, has_lock: bool) -> None:
         """Copy the keys that differ, and add the bucket's count to the report."""
         name, report = inventory.bucket, self._report
         equal_before, copied_before = report.equal, report.copied
@@ -152,7 +153,7 @@ class Import:
         @cache
         def copier() -> KeyCopier:
             has_acls = has_object_acls(self._source, name)
-            return KeyCopier(inventory, self._record, report, self._deletes, has_acls, self._opaque_etags)
+            return KeyCopier(inventory, self._record, report, self._deletes, has_acls, self._opaque_etags, has_lock)
 
         count, is_changed = Count(), False
         for each in compared(inventory, keys(self._target, name), self._record):

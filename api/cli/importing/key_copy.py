@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from api.cli.importing.alignment import Difference, compare, mark_of_copy, mark_of_source, version_id_in
 from api.cli.importing.inventory import UNLISTED, Inventory
 from api.cli.importing.listing import NULL, Version, Versions, versions_of
+from api.cli.importing.locks import copy_lock
 from api.cli.importing.metadata import copy_tags
 from api.cli.importing.record import Record
 from api.cli.importing.report import Report
@@ -18,6 +19,7 @@ from api.cli.importing.source import is_from_source
 from api.cli.importing.transfer import Stores, Transfer
 from api.client.http import status_of
 from api.client.s3 import path_of
+from api.s3.protocol.errors import LOCKED
 from cluster.errors import Corrupt, Refused, TrilithError
 
 ATTEMPTS = 6
@@ -47,8 +49,8 @@ _CHANGED = frozenset({"PreconditionFailed", "NoSuchKey", "NoSuchVersion", "Metho
 class KeyCopier:
     """Copies keys of one bucket. Thread-safe.
 
-    With `deletes`, a copy is deleted when the source has deleted its original. `has_acls` and `opaque_etags` are passed
-    to `Transfer`.
+    With `deletes`, a copy is deleted when the source has deleted its original. `has_acls`, `opaque_etags` and
+    `has_lock` are passed to `Transfer`.
     """
 
     inventory: Inventory
@@ -57,6 +59,7 @@ class KeyCopier:
     deletes: bool
     has_acls: bool
     opaque_etags: bool
+    has_lock: bool
 
     def copy(self, key: str, source: Versions, target: Versions, stores: Stores) -> None:
         """Copy a key that was listed with these versions. Raises the errors that further keys would get too."""
@@ -84,18 +87,19 @@ class KeyCopier:
         self._retry(key, stores, attempt)
 
     def copy_tags(self, source: Version, copy: Version, stores: Stores) -> None:
-        """Make the tags of a copy equal to the source's. Raises the same errors as `copy`."""
+        """Make the tags of a copy equal to the source's, and its lock as strong. Raises the same errors as `copy`."""
         bucket, versioned = self.inventory.bucket, self.inventory.versioned
 
         def attempt(_: bool) -> None:
             try:
-                if copy_tags(stores.source, stores.target, bucket, source, copy, versioned=versioned):
+                changed = copy_tags(stores.source, stores.target, bucket, source, copy, versioned=versioned)
+                if (self.has_lock and copy_lock(stores.source, stores.target, bucket, source, copy)) or changed:
                     self.report.add_retagged()
             except Refused as error:
-                if error.code not in ("NoSuchKey", "NoSuchVersion"):  # deleted after it was listed
+                if error.code not in ("NoSuchKey", "NoSuchVersion", "Http404"):  # deleted after it was listed
                     raise
 
-        self._retry(source.key, stores, attempt, "its tags: ")
+        self._retry(source.key, stores, attempt, "its tags or lock: " if self.has_lock else "its tags: ")
 
     def _retry(self, key: str, stores: Stores, attempt: Callable[[bool], None], about: str = "") -> None:
         for number in range(1, ATTEMPTS + 1):
@@ -142,6 +146,7 @@ class KeyCopier:
                 on_bytes=self.report.transferred,
                 opaque_etags=self.opaque_etags,
                 has_acls=self.has_acls,
+                has_lock=self.has_lock,
             )
             copied = transfer.run()
             self.record.add(self.inventory.bucket, key, [(copied.mark, mark_of_source(version))])
@@ -166,7 +171,14 @@ class KeyCopier:
             if not is_replaced:
                 path, query = path_of(bucket, key), {"versionId": version.version_id}
                 headers = _unchanged((version,)) if version.version_id == NULL and version.etag else {}
-                stores.target.call("DELETE", path, query=query, headers=headers).body()
+                try:
+                    stores.target.call("DELETE", path, query=query, headers=headers).body()
+                except Refused as error:
+                    if LOCKED not in error.message:
+                        raise
+                    reason = f"ObjectLocked: it is gone at the source, but stays here{error.message.split(LOCKED)[-1]}"
+                    self.report.add_failed(f"{bucket}/{key} version {version.version_id}", reason)
+                    continue
                 self.report.add_deleted()
             self.record.remove(bucket, key, mark, copies[mark])
 

@@ -1,14 +1,16 @@
-"""What an object has besides its bytes: headers and tags, which are copied, and features that are only reported."""
+"""What an object has besides its bytes: headers, tags and lock are copied, and other features are reported."""
 
 import contextlib
 from collections.abc import Iterator, Mapping
 from urllib.parse import quote, urlencode
 
 from api.cli.importing.listing import Version
+from api.cli.importing.locks import lock_in
 from api.cli.importing.source_settings import read_acl
 from api.client.http import Response, status_of
 from api.client.s3 import S3Client, forwarded_header, path_of
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
+from api.s3.formats.locks import lock_headers
 from api.s3.protocol import xml
 from cluster.errors import Corrupt, Refused
 
@@ -16,16 +18,21 @@ ENCRYPTION = "x-amz-server-side-encryption"
 
 
 def describe(
-    response: Response, client: S3Client, path: str, which: dict[str, str], *, has_acls: bool
+    response: Response, client: S3Client, path: str, which: dict[str, str], *, has_acls: bool, has_lock: bool
 ) -> tuple[dict[str, str], list[str]]:
     """Return the headers for the copy, and the object's features that are not copied.
 
     `response` is the source's response to a GET of `path` with the query `which`. `client` reads tags and the ACL.
+    `has_lock` means that the bucket in this cluster has object lock.
     """
     given = {name.lower(): value for name, value in response.headers.items()}
     names = ("content-type", *CONTENT_HEADERS, REDIRECT)
     headers = dict(forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA))
-    lost = list(_lost(given))
+    lost, lock = list(_lost(given)), lock_headers(lock_in(given))
+    if has_lock:
+        headers.update(lock)
+    elif lock:
+        lost.append("retention and legal holds of objects")
     if given.get("x-amz-tagging-count", "0") != "0":
         with _if_shown("tags of objects", lost):
             headers["x-amz-tagging"] = urlencode(_tags(client, path, which), quote_via=quote)
@@ -73,8 +80,6 @@ def _lost(headers: Mapping[str, str]) -> Iterator[str]:
     """Features of an object that this cluster does not have."""
     if ENCRYPTION in headers:
         yield "server-side encryption of objects"
-    if "x-amz-object-lock-mode" in headers or headers.get("x-amz-object-lock-legal-hold") == "ON":
-        yield "retention and legal holds of objects"
     if "x-amz-missing-meta" in headers:
         yield "user metadata that the source cannot send in headers"
     if headers.get("x-amz-storage-class", "STANDARD") != "STANDARD":

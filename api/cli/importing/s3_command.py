@@ -43,7 +43,7 @@ _KEYS_BYTES_MAX = 32 * 1024
 @click.argument("buckets", nargs=-1, type=BUCKET)
 @click.option("--plan", is_flag=True, help="Print what would be copied, and change nothing.")
 @click.option("--follow", is_flag=True, help="Keep copying what is stored, changed and deleted there, until Ctrl-C.")
-@click.option("--tags", is_flag=True, help="Also compare the tags of what is copied already: two requests per object.")
+@click.option("--tags", is_flag=True, help="Also compare tags and locks of what is copied already, object by object.")
 @click.option(
     "--opaque-etags",
     is_flag=True,
@@ -260,7 +260,7 @@ def _print_report(report: Report, *, as_json: bool) -> None:
         print_json(document)
         return
     deleted = f", {report.deleted:,} deleted" if report.deleted else ""
-    retagged = f", {report.retagged:,} of them got other tags" if report.retagged else ""
+    retagged = f", {report.retagged:,} of them got other tags or locks" if report.retagged else ""
     copied = f"{report.copied:,} objects copied ({human_bytes(report.copied_bytes)})"
     click.echo(f"{copied}, {report.equal:,} equal already{retagged}{deleted}")
     count = report.count

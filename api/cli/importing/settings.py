@@ -8,6 +8,7 @@
 Settings are compared by their values (`_value`), because stores write the same document in different ways.
 """
 
+import contextlib
 import io
 import json
 from collections.abc import Callable, Iterator
@@ -21,8 +22,10 @@ from api.cli.importing.record import CopiedSetting, Record
 from api.cli.importing.source_settings import (
     BLOCK,
     GROUPS,
+    LOCK,
     OWNERSHIP,
     SETTINGS,
+    WITH_ACLS,
     Acl,
     Grant,
     SourceSettings,
@@ -34,14 +37,20 @@ from api.client.http import decode, status_of
 from api.client.paths import bucket_path
 from api.client.s3 import S3Client, path_of, root_of
 from api.native.schema import QuotaList
+from api.s3.formats.headers import NEW_BUCKETS
+from api.s3.formats.locks import write_configuration
 from api.s3.protocol import xml
 from api.s3.protocol.operations import OPERATIONS
-from cluster.errors import Refused
+from cluster.errors import Corrupt, Refused
+from metaraft.protocol.locks import BucketLock
 
 type Versioning = Literal["", "Enabled", "Suspended"]
 """The state of versioning, in S3's words. It is empty until versioning is first enabled."""
 
 _KEPT = "it was set or removed in this cluster, and stays so; the source has another value"
+
+_BARE_LOCK = write_configuration(BucketLock())
+"""Object lock without a default retention."""
 
 _UNSUPPORTED = frozenset(
     name for each in OPERATIONS if each.method == "PUT" and each.support == "not implemented" for name in each.query
@@ -93,6 +102,21 @@ class Settings:
         set_versioning(self._target, bucket, state)
         if is_copy:
             self._record.set_setting(bucket, "versioning", CopiedSetting(state, state))
+
+    def enable_lock(self, bucket: str) -> bool:
+        """Enable object lock if the source has it, and return whether both stores have it then.
+
+        `copy` sets the default retention after the objects are copied, so that it does not apply to them. It also
+        reports why the lock was refused.
+        """
+        try:
+            if self._source.document(path_of(bucket), {LOCK: ""}).value("ObjectLockEnabled") != "Enabled":
+                return False
+            if not self._document(bucket, LOCK):
+                self._target.send("PUT", path_of(bucket), _BARE_LOCK, {LOCK: ""}).body()
+        except (Refused, Corrupt):
+            return False
+        return True
 
     def copy(self, bucket: str, foreign_key: Callable[[], str | None]) -> Iterator[str]:
         """Copy all settings, and yield a line for each setting that was not copied.
@@ -153,8 +177,19 @@ class Settings:
 
     def _is_replaceable(self, bucket: str, name: str, present: str) -> bool:
         copied = self._record.setting(bucket, name)
-        default = SETTINGS[name].default if name in SETTINGS else ""
-        return present == (default if copied is None else copied.copy)
+        if copied is not None:
+            return present == copied.copy
+        return present == self._default(bucket, name) or (name == LOCK and present == _value(LOCK, _BARE_LOCK))
+
+    def _default(self, bucket: str, name: str) -> str:
+        """The value of a setting in a new bucket of this cluster."""
+        if name in WITH_ACLS:
+            with contextlib.suppress(Refused):
+                response = self._target.call("GET", path_of(bucket), query={OWNERSHIP: ""})
+                response.body()
+                if response.headers.get(NEW_BUCKETS) == "acls":
+                    return WITH_ACLS[name]
+        return SETTINGS[name].default if name in SETTINGS else ""
 
     def _is_current(self, bucket: str, name: str, wanted: str, present: str) -> bool:
         """Whether the setting needs no change. A value that no import has set is not recorded as the import's own, even

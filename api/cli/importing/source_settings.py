@@ -18,8 +18,8 @@ from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 
 
 class Setting(NamedTuple):
-    """`default` is the value in a new bucket of this cluster. `withdrawn` means that the copy is deleted when the
-    source no longer has the setting."""
+    """`default` is the value in a new bucket of a cluster with default settings. `withdrawn` means that the copy is
+    deleted when the source no longer has the setting."""
 
     title: str
     default: str = ""
@@ -28,6 +28,7 @@ class Setting(NamedTuple):
 
 BLOCK = "publicAccessBlock"
 OWNERSHIP = "ownershipControls"
+LOCK = "object-lock"
 
 SETTINGS = {
     # These two are never withdrawn, because that would open the bucket.
@@ -38,7 +39,7 @@ SETTINGS = {
     "requestPayment": Setting("the payer of requests", "Payer(BucketOwner)"),
     "lifecycle": Setting("lifecycle rules", withdrawn=True),
     "encryption": Setting("default encryption"),
-    "object-lock": Setting("object lock"),
+    LOCK: Setting("object lock"),
     "notification": Setting("notifications"),
     "replication": Setting("replication"),
     "website": Setting("the website"),
@@ -51,6 +52,9 @@ SETTINGS = {
     "policy": Setting("the policy", withdrawn=True),
 }
 """By query parameter, in the order in which they are copied. The policy is last, because it may forbid the others."""
+
+WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", BLOCK: ""}
+"""The defaults that differ in a cluster with `new_buckets = "acls"`."""
 
 GROUPS = "http://acs.amazonaws.com/groups/"
 

@@ -84,7 +84,7 @@ class Transfer:
     `versioned` means that the source's bucket has or had versioning. `condition` has the conditional headers for the
     write that makes the copy visible. `on_bytes` is called with the size of each piece. `opaque_etags` means that the
     source's ETags may not be MD5s, even if they look like MD5s. With `has_acls`, the object's ACL is read, so that
-    the report can name it.
+    the report can name it. With `has_lock`, the copy gets the object's retention and legal hold.
     """
 
     def __init__(
@@ -99,7 +99,9 @@ class Transfer:
         on_bytes: Callable[[int], None],
         opaque_etags: bool = False,
         has_acls: bool = False,
+        has_lock: bool = False,
     ) -> None:
+        self._has_lock = has_lock
         self._has_acls = has_acls
         self._opaque_etags = opaque_etags
         self._stores = stores
@@ -193,7 +195,9 @@ class Transfer:
         return response
 
     def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
-        return describe(response, self._stores.extra, self._path, self._which, has_acls=self._has_acls)
+        return describe(
+            response, self._stores.extra, self._path, self._which, has_acls=self._has_acls, has_lock=self._has_lock
+        )
 
     def _mismatch(self, why: str) -> Corrupt:
         return Corrupt("ChecksumMismatch", f"{self._bucket}/{self._version.key} was not copied: {why}")

@@ -31,6 +31,9 @@ OVERRIDES = {f"response-{name}": name for name in ("content-type", *CONTENT_HEAD
 REDIRECT_BYTES_MAX = 2048
 """S3: 'Configuring a webpage redirect' has 2 KB."""
 
+NEW_BUCKETS = "x-trilith-new-buckets"
+"""Comes with the ownership of a bucket if new buckets accept ACLs. An import must tell a default from a choice."""
+
 _COUNT_IF_EMPTY = frozenset({"content-md5", "x-amz-copy-source"})
 """Without these headers a request would store an unverified or an empty body, so their handlers refuse them empty."""
 

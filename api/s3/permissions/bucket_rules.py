@@ -11,6 +11,7 @@ from api.access.policies.public_access import effective_acl, is_public
 from api.http.messages import Response
 from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX
 from api.s3.formats.acl import write_acl
+from api.s3.formats.headers import NEW_BUCKETS
 from api.s3.permissions.acls import ACL_BYTES_MAX, Acls, requested_acl
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_body, read_document
@@ -104,7 +105,8 @@ class BucketRuleHandlers:
             message = "The bucket ownership controls were not found"
             raise Refused("OwnershipControlsNotFoundError", message, detail={"bucket": request.bucket})
         rule = xml.group("Rule", xml.element("ObjectOwnership", ownership))
-        return xml_response(xml.document("OwnershipControls", [rule]))
+        defaults = [(NEW_BUCKETS, "acls")] if self.acls.access.new_with_acls else []
+        return xml_response(xml.document("OwnershipControls", [rule]), *defaults)
 
     async def set_ownership(self, request: S3Request) -> Response:
         """Change who owns the objects. Raises Refused (MalformedXML, InvalidBucketAclWithObjectOwnership)."""

@@ -24,7 +24,7 @@ WHOLE = "/bucket/key?uploadId=UPLOAD"
 
 @dataclass(frozen=True)
 class Example:
-    """A request. ETAG, MARKER, UPLOAD and OTHER in target, body and headers are placeholders."""
+    """A request. ETAG, LOCKED, FORMER, MARKER, UPLOAD and OTHER in target, body and headers are placeholders."""
 
     method: str
     target: str
@@ -49,12 +49,12 @@ async def prepare(s3: Caller) -> dict[str, str]:
 
     Returns the values of the placeholders."""
     await s3.versioning()
-    await s3.put("key", "content")
+    words = {"LOCKED": (await s3.put("key", "content")).headers["x-amz-version-id"]}
     for name in ("PutObjectLockConfiguration", "PutObjectRetention", "PutObjectLegalHold"):
         ask = EXAMPLES[name]
         assert (await s3.call(ask.method, ask.target, ask.body)).status == 200
-    await s3.put("gone", "content")
-    words = {"MARKER": (await s3.delete("gone")).headers["x-amz-version-id"]}
+    words["FORMER"] = (await s3.put("gone", "content")).headers["x-amz-version-id"]
+    words["MARKER"] = (await s3.delete("gone")).headers["x-amz-version-id"]
     words["UPLOAD"], words["OTHER"] = await s3.begin("key"), await s3.begin("gone")
     for number in (1, 2):
         words["ETAG"] = (await s3.put(f"key?partNumber={number}&uploadId={words['UPLOAD']}", "x")).headers["etag"]

@@ -141,8 +141,8 @@ def test_removing_a_bucket_recursively_deletes_all_versions_and_uploads_first() 
     assert json.loads(done.stdout) == {"bucket": "box", "objects_removed": 1}
     assert requests(script) == [
         "GET /buckets/box/versions?limit=1000",
-        "DELETE /buckets/box/objects/a?version=02",
         "DELETE /buckets/box/objects/a?version=01",
+        "DELETE /buckets/box/objects/a?version=02",
         "GET /buckets/box/uploads?limit=1000",
         "DELETE /buckets/box/uploads/cafe?key=b",
         "DELETE /buckets/box",

@@ -10,10 +10,12 @@ from api.s3.protocol.errors import STATUS
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.operations import BY_NAME, Operation
 from tests.api.local_metadata import access_over
-from tests.api.s3.example_requests import DELETE, LIMITS, PART, TAGS, WHOLE, Example, prepare
+from tests.api.s3.example_requests import DELETE, HOLD, LIMITS, LOCK, PART, TAGS, WHOLE, Example, prepare
 from tests.api.s3.local_dialect import DOMAINS, completion, md5, running_dialect
+from tests.api.s3.objects.test_locks import default
 
 ACL = "<AccessControlPolicy><Owner>{}</Owner><AccessControlList/></AccessControlPolicy>"
+NO_DAYS = default("<Mode>GOVERNANCE</Mode><Days>0</Days>")
 NO_VERSION = "00000000000000ff"
 
 
@@ -63,6 +65,18 @@ def document_errors(method: str, target: str, body: str) -> dict[str, Example]:
         "MaxMessageLengthExceeded": Example(method, target, "", {"content-md5": md5(b"")}, length=1 << 30),
         "MissingRequestBodyError": Example(method, target, "", {"content-md5": md5(b"")}),
     }
+
+
+def lock_read_errors(part: str) -> dict[str, Example]:
+    return version_errors("GET", part) | {
+        "InvalidRequest": Example("GET", f"/spare/key?{part}"),
+        "NoSuchObjectLockConfiguration": Example("GET", f"/bucket/gone?{part}&versionId=FORMER"),
+    }
+
+
+def lock_write_errors(part: str, body: str) -> dict[str, Example]:
+    without_lock = {"InvalidRequest": Example("PUT", f"/spare/key?{part}", body)}
+    return version_errors("PUT", part, body) | document_errors("PUT", f"/bucket/key?{part}", body) | without_lock
 
 
 def read_errors(method: str) -> dict[str, Example]:
@@ -125,6 +139,7 @@ EXAMPLES: dict[str, dict[str, Example]] = {
     "GetObject": read_errors("GET"),
     "HeadObject": read_errors("HEAD"),
     "DeleteObject": {
+        "AccessDenied": Example("DELETE", "/bucket/key?versionId=LOCKED"),
         "InvalidArgument": Example("DELETE", "/bucket/key?versionId=x"),
         "NoSuchBucket": Example("DELETE", "/missing/key"),
         "NoSuchKey": Example("DELETE", "/bucket/gone", headers={"if-match": "*"}),
@@ -194,6 +209,21 @@ EXAMPLES: dict[str, dict[str, Example]] = {
             "DELETE", WHOLE, headers={"x-amz-if-match-initiated-time": "2001-01-01T00:00:00Z"}
         ),
     },
+    "GetObjectLockConfiguration": {
+        "NoSuchBucket": Example("GET", "/missing?object-lock"),
+        "ObjectLockConfigurationNotFoundError": Example("GET", "/spare?object-lock"),
+    },
+    "PutObjectLockConfiguration": document_errors("PUT", "/bucket?object-lock", LOCK.format("")) | {
+        "InvalidBucketState": Example("PUT", "/spare?object-lock", LOCK.format("")),
+        "InvalidRetentionPeriod": Example("PUT", "/bucket?object-lock", NO_DAYS),
+        "NoSuchBucket": Example("PUT", "/missing?object-lock", LOCK.format("")),
+    },
+    "GetObjectRetention": lock_read_errors("retention"),
+    "GetObjectLegalHold": lock_read_errors("legal-hold"),
+    "PutObjectRetention": lock_write_errors("retention", "<Retention/>") | {
+        "AccessDenied": Example("PUT", "/bucket/key?retention", "<Retention/>"),
+    },
+    "PutObjectLegalHold": lock_write_errors("legal-hold", HOLD.format("ON")),
     "ListParts": {
         "InvalidArgument": Example("GET", f"{WHOLE}&max-parts=x"),
         "NoSuchBucket": Example("GET", WHOLE.replace("/bucket", "/missing")),

@@ -8,7 +8,7 @@ from api.http.timestamps import parse_iso_ms
 from metaraft.protocol.locks import DAY_MS
 from tests.api.s3 import browser_forms
 from tests.api.s3.example_requests import HOLD, LOCK, RETENTION
-from tests.api.s3.local_dialect import completion, md5
+from tests.api.s3.local_dialect import completion, md5, sha256
 from tests.api.s3.permissions.users import allow, root_of, user
 from tests.api.s3.signed_client import Client, code
 from tests.api.whole_cluster import running_cluster
@@ -110,8 +110,8 @@ async def test_each_way_to_write_gets_the_default_or_its_own_lock_and_never_that
             await root("PUT", "/box/copy", headers=headers | {"x-amz-copy-source": "box/source"})
             await root("POST", f"/box/parts?uploadId={upload}", completion((1, etag)).encode())
             await root.cluster.call("POST", "/box", form, {"content-type": browser_forms.CONTENT_TYPE}, key=None)
-            link = root.presign("PUT", "/box/link", headers)
-            await root.cluster.call("PUT", link, b"x", {"content-md5": md5(b"x")}, key=None)
+            link = root.presign("PUT", "/box/link", headers | {"x-amz-checksum-sha256": sha256(b"x")})
+            await root.cluster.call("PUT", link, b"x", key=None)
             for key in ("put", "copy", "parts", "form", "link"):
                 yield await lock_of(root, f"/box/{key}")
 
