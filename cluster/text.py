@@ -1,7 +1,7 @@
 """Decodes text files as editors save them: UTF-8, with or without a byte-order mark, and UTF-16 (Notepad, PowerShell).
 
 Errors in JSON name the line; msgspec gives the offset in bytes. JSON that people read has unprintable characters
-escaped.
+escaped. Counts in messages have the right plural.
 """
 
 import codecs
@@ -48,6 +48,11 @@ def printable_json(document: bytes) -> bytes:
     if document.isascii() and b"\x7f" not in document:
         return document
     return _BEYOND_ASCII.sub(_escaped, document.decode("utf-8-sig")).encode()
+
+
+def plural(count: int, one: str, many: str = "") -> str:
+    """A count with the words that follow it, such as `1 chunk` or `2 chunks have`. By default `many` adds an s."""
+    return f"{count} {one if count == 1 else many or one + 's'}"
 
 
 def _escaped(match: re.Match[str]) -> str:

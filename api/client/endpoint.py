@@ -13,13 +13,15 @@ key. Whoever exported them expects to have that user's rights, as with any S3 cl
 
 import os
 import re
+import shlex
 import ssl
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from cluster.config import FILE_NAME, Config, TcpAddress, address, load
-from cluster.errors import Refused
+from cluster.errors import Refused, Unavailable
 from cluster.local.endpoints import read_endpoints
 from cluster.local.hosts import is_this_host, local_nodes_only
 
@@ -74,7 +76,12 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
         url, source = _exported_endpoint()
         if url:
             return replace(with_environment_keys(url, source), confirmed=False)
-    endpoints = read_endpoints(folder)
+    try:
+        endpoints = read_endpoints(folder)
+    except Unavailable as error:
+        if error.code == "NotRunning" and (advice := _advice_while_supervised(folder)):
+            raise Unavailable(error.code, f"no cluster is ready in {folder}; {advice}") from None
+        raise
     endpoint = endpoints.operator if operator else endpoints.object
     config = load(folder / FILE_NAME)
     access = local(local_nodes_only(config) if endpoint.startswith("https:") else config, endpoint)
@@ -83,6 +90,26 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
         if url and _leads_to(url, endpoint, config):
             access = replace(with_environment_keys(endpoint, source), ca_file=None, certificate=access.certificate)
     return replace(access, directory=folder)
+
+
+def how_to_start(folder: Path) -> str:
+    """What to do if the API of the cluster in `folder` does not respond."""
+    return _advice_while_supervised(folder) or f"`trilith up {shlex.quote(str(folder))}` starts it"
+
+
+def _advice_while_supervised(folder: Path) -> str | None:
+    """What to do if a supervisor runs in `folder`, so that `trilith up` would be refused. None if none runs."""
+    from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX  # slow to import, and seldom needed
+    from cluster.process import read_pid
+
+    with suppress(OSError, Refused):
+        if read_pid(folder / RUN_NAME / PID_FILE) is not None:
+            config, quoted = load(folder / FILE_NAME), shlex.quote(str(folder))
+            for api in config.api:
+                if (config.path(config.run) / f"{api.name}{STOPPED_SUFFIX}").exists():
+                    return f"{api.name} was stopped, and `trilith node start {api.name} --dir {quoted}` starts it"
+            return f"its processes are starting or have failed, and `trilith status {quoted}` shows which"
+    return None
 
 
 def _exported_endpoint(*, must_exist: bool = True) -> tuple[str, str]:

@@ -14,7 +14,6 @@ import itertools
 import re
 import secrets
 import select
-import shlex
 import socket
 import ssl
 import time
@@ -27,7 +26,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
-from api.client.endpoint import Access
+from api.client.endpoint import Access, how_to_start
 from api.native.schema import ErrorBody
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.outside_tls import outside_context
@@ -228,9 +227,7 @@ class Client:
                 connection.putheader("Content-Length", str(size or 0))
             connection.endheaders()
         except (OSError, http.client.HTTPException) as error:
-            way_out = (
-                f"; `trilith up {shlex.quote(str(folder))}` starts it" if (folder := self._access.directory) else ""
-            )
+            way_out = f"; {how_to_start(folder)}" if (folder := self._access.directory) else ""
             through = f" through the proxy {self._proxy.host}:{self._proxy.port}" if self._proxy else ""
             message = f"{self._url.geturl()} cannot be reached{through}: {error}{way_out}"
             raise Unavailable("CannotConnect", message) from error

@@ -22,10 +22,10 @@ from api.client.http import Client, decode
 from api.client.listings import LIST_PAGE, pages
 from api.client.names import Name
 from api.client.parts import ATTEMPTS, JOBS, Sender, Upload, part_bytes_for, pieces
-from api.client.paths import upload_path, uploads_path
+from api.client.paths import bucket_path, upload_path, uploads_path
 from api.client.progress import Meter
 from api.client.resume_state import ResumeFile, State
-from api.native.schema import PartEntry, UploadEntry, UploadMetadata
+from api.native.schema import PartEntry, QuotaList, UploadEntry, UploadMetadata
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError
 from cluster.limits import MIB
 
@@ -73,8 +73,9 @@ def put_parts(
 ) -> dict[str, Any]:
     """Store a regular file in parts. Returns the server's description of the object, with `parts` and `resumed_parts`.
 
-    Raises Refused (FileChanged) and the errors of `Client.call`, after calling `note` with advice for the user. The
-    upload then remains and can be resumed. It is aborted instead if the file has changed or resuming is off.
+    Raises Refused (FileChanged, QuotaExceeded) and the errors of `Client.call`, after calling `note` with advice for
+    the user. The upload then remains and can be resumed. It is aborted instead if the file has changed, if resuming is
+    off, or if a quota is full, because its parts would keep the quota full.
     """
     with (
         file.open("rb") as opened,
@@ -97,6 +98,7 @@ def put_parts(
         )
         upload = None if kept is None else _resumed(client, kept, target, state, options)
         if upload is None:
+            _require_room(client, target, facts.st_size)
             upload = _begin(client, target, described, state.part_bytes)
             if kept is not None and resumes:
                 kept.write(msgspec.structs.replace(state, upload_id=upload.upload_id))
@@ -109,7 +111,7 @@ def put_parts(
             _refuse_changed(file, opened, facts)
             stored = _complete(client, upload, sender.etags)
         except BaseException as error:
-            if resumes and not _is_changed(error):
+            if resumes and not _is_final(error):
                 note(f"{len(sender.etags)} of {len(wanted)} parts are stored; run the same command again to continue")
             else:
                 _abandon(client, kept, upload, note)
@@ -162,6 +164,19 @@ def _parts(client: Client, target: Name, upload_id: str) -> dict[int, PartEntry]
         return None
 
 
+def _require_room(client: Client, target: Name, size: int) -> None:
+    """Raises Refused (QuotaExceeded) if a quota has no room for all parts."""
+    try:
+        quotas = decode(client.call("GET", f"{bucket_path(target.bucket)}/quota"), QuotaList).quotas
+    except Refused:  # the user may not read the quotas, or the server is of an older release
+        return
+    for quota in quotas:
+        if quota.bytes_max is not None and quota.bytes + size > quota.bytes_max:
+            figures = f"{quota.bytes_max} bytes; {quota.bytes} are used, and the file adds {size}"
+            message = f"the quota of the {quota.kind} {quota.name!r} is {figures}"
+            raise Refused("QuotaExceeded", message)
+
+
 def _begin(client: Client, target: Name, headers: dict[str, str], part_bytes: int) -> Upload:
     response = client.call("POST", uploads_path(target.bucket), query={"key": target.key}, headers=headers)
     return Upload(target, decode(response, UploadEntry).upload_id, part_bytes, {})
@@ -195,8 +210,8 @@ def _refuse_changed(file: Path, opened: BinaryIO, before: os.stat_result) -> Non
         raise Refused("FileChanged", f"{file} changed while it was stored")
 
 
-def _is_changed(error: BaseException) -> bool:
-    return isinstance(error, Refused) and error.code == "FileChanged"
+def _is_final(error: BaseException) -> bool:
+    return isinstance(error, Refused) and error.code in ("FileChanged", "QuotaExceeded")
 
 
 def _abandon(client: Client, kept: ResumeFile | None, upload: Upload, note: Callable[[str], None]) -> None:

@@ -21,7 +21,7 @@ from cluster.config import address
 from cluster.local.hints import set_zone
 from cluster.ports import host_of
 from cluster.volumes import Capacity
-from metaraft.protocol.model import Scheme, SpaceInfo
+from metaraft.protocol.model import Disk, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.zones import Zones
 
@@ -127,6 +127,25 @@ def capacity_of(nodes: Nodes) -> Capacity:
     """The space of the disks in use whose daemons respond."""
     responding = {node.disk_id for node in nodes.responding()}
     return capacity(node.status for node in nodes.status() if node.status and node.disk_id in responding)
+
+
+def usable_bytes(disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, reserve: int) -> int | None:
+    """How many more bytes of objects fit if each has `copies` replicas in different zones, or on different disks if the
+    zones are too few. Each file system keeps `reserve` bytes free. None if too few disks take chunks."""
+
+    def room(some: Iterable[NodeStatus]) -> int:
+        found = capacity(some)
+        return max(0, found.bytes_free - reserve * found.file_systems)
+
+    is_by_zone = Zones.of(disks).count >= copies
+    active = [disk for disk in disks if disk.state == "active" and disk.weight]
+    domains = {disk.disk_id: disk.zone if is_by_zone else disk.node for disk in active}
+    taking = [status for status in statuses if status.disk_id in domains]
+    rooms = sorted(map(room, grouped(taking, lambda status: domains[status.disk_id]).values()), reverse=True)
+    if len(rooms) < copies:
+        return None
+    # The largest zones take only one replica each, so the other zones must have room for the other replicas.
+    return min(room(taking) // copies, *(sum(rooms[largest:]) // (copies - largest) for largest in range(copies)))
 
 
 def name_order(name: str) -> list[str]:

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence, Set
 
 from cluster.errors import Unavailable
+from cluster.text import plural
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.zones import Zones
 
@@ -35,7 +36,8 @@ def too_few(zones: Zones, scheme: Scheme, states: Mapping[bytes, str]) -> Unavai
     full = [disk_id for disk_id, state in states.items() if state == "full"]
     counts = sorted(Counter(states.values()).items())
     bad = ", ".join(f"{count} {state.replace('_', '-')}" for state, count in counts if state != "ok")
-    text = f"{len(states)} disks are up{bad and f', of them {bad}'}; a write needs {scheme.write_quorum}"
+    up = plural(len(states), "disk is", "disks are")
+    text = f"{up} up{bad and f', of them {bad}'}; a write needs {scheme.write_quorum}"
     if len(ok) >= scheme.write_quorum:
         text += f" in more than one zone, and only zone {zones.by_disk[ok[0]]} takes chunks"
     return refusal(text, with_space=zones.is_durable(scheme, ok + full))

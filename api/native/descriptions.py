@@ -142,10 +142,12 @@ def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
     )
 
 
-def quota_entry(quota: Quota) -> QuotaEntry:
+def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:
     """A quota with its usage."""
     used, limit = quota.used, quota.limit
-    return QuotaEntry(quota.kind, quota.name, used.bytes, limit.bytes or None, used.objects, limit.objects or None)
+    return QuotaEntry(
+        quota.kind, quota.name, used.bytes, limit.bytes or None, used.objects, limit.objects or None, upload_bytes
+    )
 
 
 def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:

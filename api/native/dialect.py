@@ -34,6 +34,7 @@ from api.native.uploads import UploadHandlers
 from api.operations.names import decode_key
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
+from api.operations.quotas import require_root
 from api.operations.values import Source, maybe_upload_id
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
@@ -110,6 +111,8 @@ class NativeDialect:
         context = Context(request.client, partial(_facts, request, route.target, action, query))
         upload, part = (unquote_to_bytes(raw).decode("latin-1") for raw in (route.upload, route.part))
         native = NativeRequest(request, bucket, key, upload, part, query, call, context)
+        if (route.target, request.method) == ("quota", "PUT") and principal.kind != "anonymous":
+            require_root(call)  # first, because a refusal that names an action suggests that a policy could allow it
         source = await self._authorize(native, action, version)
         known_parameters(query, *parameters)
         try:

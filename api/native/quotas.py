@@ -24,7 +24,7 @@ class QuotaHandlers:
         """The quota of the bucket, and that of its owner."""
         found = await self._buckets.find(request.bucket, request.call)
         quotas = await self._quotas.of(found.bucket, request.call)
-        return json_response(200, schema.QuotaList(list(map(descriptions.quota_entry, quotas))))
+        return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
     async def put(self, request: NativeRequest) -> Response:
         """Change the limits that the body names."""

@@ -122,8 +122,9 @@ class BucketMetadata(BucketEntry, kw_only=True):
     disks: int
 
 
-class QuotaEntry(msgspec.Struct):
-    """The quota of the `bucket` or `user` with that name, and what counts against it. A limit of None is no limit."""
+class QuotaEntry(msgspec.Struct, omit_defaults=True):
+    """The quota of the `bucket` or `user` with that name, and what counts against it. A limit of None is no limit.
+    `upload_bytes` is the part of `bytes` in unfinished uploads; only the responses about a bucket have it."""
 
     kind: str
     name: str
@@ -131,6 +132,7 @@ class QuotaEntry(msgspec.Struct):
     bytes_max: int | None
     objects: int
     objects_max: int | None
+    upload_bytes: int = 0
 
 
 class QuotaList(msgspec.Struct):

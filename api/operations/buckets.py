@@ -142,7 +142,7 @@ class Buckets:
     async def disks(self, call: Call) -> int:
         """The number of disks that new chunks can be stored on."""
         found = await read(self._meta, GetSpace(), call)
-        return sum(disk.state == "active" for disk in found.space.disks)
+        return sum(disk.state == "active" and disk.weight > 0 for disk in found.space.disks)
 
     async def setting(self, name: str, setting: str, call: Call) -> BucketSettingFound:
         """A bucket with one of its settings, as the bytes that were set. Raises Refused (NoSuchBucket)."""

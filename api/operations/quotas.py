@@ -6,7 +6,7 @@ from api.operations.commits import commit, read
 from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Bucket
-from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas, Quota, SetQuota
+from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas, Quota, QuotasFound, SetQuota
 
 
 class Quotas:
@@ -18,19 +18,26 @@ class Quotas:
 
     async def set(self, change: SetQuota, call: Call) -> None:
         """Raises Refused (AccessDenied, LevelTooLow, and the refusals of the command)."""
-        if call.principal.kind != "root":
-            raise Refused("AccessDenied", "only the root key may change a quota")
+        require_root(call)
         await commit(self._meta, change, call, call.commit_key("SetQuota", "", change.name, change))
         self._buckets.forget_all()
 
-    async def of(self, bucket: Bucket, call: Call) -> tuple[Quota, ...]:
-        """The quotas that apply to a bucket. Other accounts do not see the quota of its owner."""
-        quotas = (await read(self._meta, GetQuotas(bucket.name), call)).quotas if bucket.limited else ()
-        return tuple(quota for quota in quotas if quota.kind == "bucket" or bucket.name not in call.guest_in)
+    async def of(self, bucket: Bucket, call: Call) -> dict[Quota, int]:
+        """The quotas that apply to a bucket, each with the bytes of unfinished uploads that it counts. Other accounts
+        do not see the quota of its owner."""
+        found = await read(self._meta, GetQuotas(bucket.name), call) if bucket.limited else QuotasFound(())
+        pairs = zip(found.quotas, found.upload_bytes, strict=True)
+        return {quota: size for quota, size in pairs if quota.kind == "bucket" or bucket.name not in call.guest_in}
 
     async def list(self, deadline: float) -> list[Quota]:
         """All quotas. Raises Unavailable."""
         return await all_quotas(self._meta, deadline)
+
+
+def require_root(call: Call) -> None:
+    """Raises Refused (AccessDenied) unless the caller may change quotas."""
+    if call.principal.kind != "root":
+        raise Refused("AccessDenied", "only the root key may change a quota")
 
 
 async def check_room(

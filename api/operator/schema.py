@@ -171,6 +171,7 @@ class StatusFacts(msgspec.Struct):
 
     `crowded` counts the chunks that are known to have several replicas on one host or drive. `wrong_zones` names the
     disks whose zones allow that. `capacity` is that of the disks that respond.
+    `usable_bytes` estimates how many more bytes of objects fit with the default number of `copies`; None means unknown.
     `protection` is None while the metadata is unavailable.
 
     `notes` say what an operator should know although it does not affect the state. `clock_unconfirmed_s` is
@@ -199,6 +200,8 @@ class StatusFacts(msgspec.Struct):
     notes: list[str] = []
     clock_unconfirmed_s: int = 0
     lifecycle: LifecycleFacts | None = None
+    copies: int = 0
+    usable_bytes: int | None = None
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

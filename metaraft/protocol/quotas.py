@@ -51,10 +51,12 @@ class SetQuota(Command[Done], frozen=True, tag="set_quota"):
 
 
 class QuotasFound(msgspec.Struct, frozen=True, tag="quotas_found"):
-    """`cursor` is where a listing continues, None at its end."""
+    """`cursor` is where a listing continues, None at its end. For `GetQuotas`, `upload_bytes` has for each quota the
+    part of its used bytes that is in unfinished uploads."""
 
     quotas: tuple[Quota, ...]
     cursor: bytes | None = None
+    upload_bytes: tuple[int, ...] = ()
 
 
 class GetQuotas(Query[QuotasFound], frozen=True, tag="get_quotas"):

@@ -10,13 +10,14 @@ from metaraft.query.key_ranges import scan_after
 from metaraft.query.list_objects import decode_head
 from metaraft.query.objects import named_version, newest_version
 from metaraft.rows.lookups import decode_part_head
-from metaraft.rows.quotas import decode_quota, over_quota, quotas_of
+from metaraft.rows.quotas import decode_quota, over_quota, quotas_of, upload_bytes
 from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, invalid_key, part_key, space_key
 
 
 def get_quotas(rows: Reader, bucket: Bucket, _query: GetQuotas, _rows_max: int) -> QuotasFound:
     """The quotas of a bucket."""
-    return QuotasFound(tuple(quota for _, quota in quotas_of(rows, bucket)))
+    quotas = tuple(quota for _, quota in quotas_of(rows, bucket))
+    return QuotasFound(quotas, upload_bytes=tuple(upload_bytes(rows, bucket, quota) for quota in quotas))
 
 
 def list_quotas(rows: Reader, space: int, query: ListQuotas, rows_max: int) -> QuotasFound | Failed:

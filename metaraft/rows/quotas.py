@@ -8,7 +8,7 @@ from metaraft.protocol.model import Bucket, Usage
 from metaraft.protocol.quotas import OWNERS_QUOTA, Quota
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.lookups import decode_bucket, decode_part_head
-from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, bucket_key, parts_key, space_key, successor
+from metaraft.rows.schema import UPLOAD_ID_BYTES, Kind, Reader, bucket_key, owner_key, parts_key, space_key, successor
 
 decode_quota = msgspec.msgpack.Decoder(Quota).decode
 _decode_usage = msgspec.msgpack.Decoder(Usage).decode
@@ -48,6 +48,13 @@ def over_quota(rows: Reader, bucket: Bucket, size: int, objects: int) -> Failed 
                 figures = f"{used} are used, and the request adds {more}"
                 return refused("QuotaExceeded", f"{which} is {limit} {unit}; {figures}")
     return None
+
+
+def upload_bytes(rows: Reader, bucket: Bucket, quota: Quota) -> int:
+    """The bytes of unfinished uploads that count against one of a bucket's quotas: all that are not in versions."""
+    of_bucket = bucket_key(bucket.space, bucket.bucket_id, Kind.BUCKET_USAGE)
+    row = rows.get(of_bucket if quota.kind == "bucket" else owner_key(bucket.space, bucket.owner))
+    return quota.used.bytes - (0 if row is None else _decode_usage(row).bytes)
 
 
 def buckets_under(rows: Reader, space: int, quota_key: bytes) -> list[Bucket]:

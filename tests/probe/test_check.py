@@ -102,15 +102,15 @@ def test_each_difference_is_named_and_only_lost_objects_are_deleted(folder: Path
             f"default/corrupt version null: chunk {chunk['corrupt']} has 2 of 3 replicas: corrupt on chunk-2",
             f"default/lost version null: chunk {chunk['lost']} lost: missing on chunk-1, chunk-2, chunk-3",
             f"default/missing version null: chunk {chunk['missing']} has 2 of 3 replicas: missing on chunk-1",
-            f"chunk-3: 1 orphans with 4.9 KiB that should have been deleted: {ORPHAN}",
+            f"chunk-3: 1 orphan with 4.9 KiB that should have been deleted: {ORPHAN}",
             NOT_READ,
-            "4 chunks: 1 lost, 2 with too few replicas, 1 orphans; 3 objects and uploads are affected",
+            "4 chunks: 1 lost, 2 with too few replicas, 1 orphan; 3 objects and uploads are affected",
         ]
 
         added.unlink()
         repaired = check(folder, "--repair")
         assert repaired.returncode == CommandExit.INCOMPLETE, repaired
-        assert repaired.stdout.splitlines()[1:] == [NOT_READ, "4 chunks: 1 lost; 1 objects and uploads are affected"]
+        assert repaired.stdout.splitlines()[1:] == [NOT_READ, "4 chunks: 1 lost; 1 object or upload is affected"]
         assert "2 replicas were made" in repaired.stderr
         refused = check(folder, "--delete-lost")
         assert refused.returncode == CommandExit.REFUSED
@@ -203,6 +203,6 @@ def test_stored_bytes_are_verified_on_request_and_after_reads(folder: Path) -> N
             [("a/lost", 1)],
         )
         unknown = check(folder, "--read", "nowhere")
-        assert (unknown.returncode != 0, "NoSuchBucket" in unknown.stderr) == (True, True), unknown
+        assert (unknown.returncode, "NoSuchBucket" in unknown.stderr) == (CommandExit.NOT_FOUND, True), unknown
         assert "a DIRECTORY goes before --read" in check(folder, "--read", str(folder)).stderr
         assert check(folder, "--read", "default", "--delete-lost").returncode == CommandExit.USAGE

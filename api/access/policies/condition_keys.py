@@ -8,6 +8,7 @@ global condition context keys'.
 
 import re
 from collections.abc import Iterable, Mapping
+from difflib import get_close_matches
 from functools import cache
 
 from api.access.policies.actions import actions_of
@@ -117,6 +118,16 @@ def known_key(name: str, level: int) -> bool:
     if name in CONDITION_KEYS or _TAG_KEY.fullmatch(name) or _CLAIM_AT_LEVEL_2.fullmatch(name):
         return True
     return level >= 3 and bool(_CLAIM.fullmatch(name))
+
+
+def spelling_hint(name: str) -> str:
+    """The end of a message that suggests the key which a misspelt name resembles; empty if there is none."""
+    head, slash, _ = name.partition("/")
+    names = {key.lower(): key for key in (_TAGS if slash else _KEYS).split()}
+    near = get_close_matches(head.lower(), names, 1, cutoff=0.8)
+    if not near or near[0] == head.lower():
+        return ""
+    return f"; did you mean {names[near[0]]}{'/...' if slash else ''}?"
 
 
 def is_key_of(action: str, key: str) -> bool:

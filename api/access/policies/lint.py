@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 
 from api.access.policies.actions import matching_actions
-from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED, actions_with
+from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED, actions_with, spelling_hint
 from api.access.policies.document import Policy, place_of
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.statements import Kind, Statement, require_applicable
@@ -68,10 +68,10 @@ def _of_keys(statement: Statement, kind: Kind, providers: Collection[str]) -> It
     for condition in statement.conditions:
         if why := _why_missing(condition.key, statement, kind, providers):
             result = "this condition always holds" if condition.holds({}) else f"this {effect} never applies"
-            yield f"Condition: {shown(condition.written_key)}: {why}, so {result}"
+            yield f"Condition: {shown(condition.written_key)}: {why}, so {result}{spelling_hint(condition.key)}"
     for key in sorted(statement.keys - {condition.key for condition in statement.conditions}):
         if why := _why_missing(key, statement, kind, providers):
-            yield f"the variable {shown(f'${{{key}}}')} of this {effect} never has a value: {why}"
+            yield f"the variable {shown(f'${{{key}}}')} of this {effect} never has a value: {why}{spelling_hint(key)}"
 
 
 def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:

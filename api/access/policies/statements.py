@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 from api.access.policies.actions import ACTIONS, OTHER_SERVICES, actions_of, matching_actions
-from api.access.policies.condition_keys import known_key
+from api.access.policies.condition_keys import known_key, spelling_hint
 from api.access.policies.conditions import Condition
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.json_text import Object, members, text_of, texts
@@ -203,12 +203,13 @@ class StatementReader:
         for condition in conditions:
             if not known_key(condition.key, self.level):
                 message = f"{shown(condition.written_key)} is not a condition key of s3, iam, sts or aws"
-                raise PolicyFault(f"Condition: {condition.operator}: {message}")
+                raise PolicyFault(f"Condition: {condition.operator}: {message}{spelling_hint(condition.key)}")
         of_conditions = frozenset[Variable]().union(*(condition.variables for condition in conditions))
         for variable in sorted(variables, key=lambda each: each.key):
             key, element = variable.key, "Condition" if variable in of_conditions else "Resource"
             if not known_key(key, self.level) or (self.level < 3 and not {*key}.isdisjoint(",'")):
-                raise PolicyFault(f"{element}: the variable {shown(f'${{{key}}}')} names no condition key")
+                message = f"the variable {shown(f'${{{key}}}')} names no condition key{spelling_hint(key)}"
+                raise PolicyFault(f"{element}: {message}")
 
     def _compile(self, resources: list[str]) -> tuple[PatternSet, ArnPatterns | None]:
         plain, arns = [], []

@@ -19,6 +19,7 @@ from api.data.nodes import Nodes
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
+from cluster.text import plural
 from metaraft.protocol.client import MetaClient
 from metaraft.snapshot.references import WrongCounters
 
@@ -50,7 +51,8 @@ def check(directory: str | None, read: str | None, repair: bool, delete_lost: bo
     """Compare objects, replicas and disks of the running cluster of DIRECTORY (default ./data), and print what differs.
 
     \b
-    Exit codes: 0 no differences; 5 a daemon did not respond, or something else could not be compared;
+    Exit codes: 0 no differences; 3 no such bucket;
+    5 a daemon did not respond, or something else could not be compared;
     8 differences, or corrupt replicas without --repair.
     """
     if read and read.startswith(("/", ".")):
@@ -95,7 +97,9 @@ def _read(config: Config, scope: Name | None) -> Reading:
     except Refused as error:
         if error.code != "NoSuchBucket":
             raise
-        raise Refused(error.code, f"{error.message}; a DIRECTORY goes before --read") from error
+        raise Refused(
+            error.code, f"{error.message}; a DIRECTORY goes before --read", detail={"status": "404"}
+        ) from error
 
 
 def _compare(config: Config, reading: Reading | None, *, repair: bool) -> Comparison:
@@ -138,8 +142,8 @@ def _print(report: Report, folder: str) -> None:
         click.echo(f"... and {report.objects_affected - _SHOWN_MAX} more; --json names up to 100,000")
     for orphans in report.orphans:
         click.echo(
-            f"{orphans.node}: {orphans.replicas} orphans with {human_bytes(orphans.bytes)} that should have been "
-            f"deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
+            f"{orphans.node}: {plural(orphans.replicas, 'orphan')} with {human_bytes(orphans.bytes)} that should "
+            f"have been deleted: {_some(orphans.chunk_ids, orphans.replicas)}"
         )
     for line in _counters(report.counters):
         click.echo(line)
@@ -152,11 +156,12 @@ def _print(report: Report, folder: str) -> None:
     for what in report.unchecked:
         say(f"not compared: {what}")
     if report.beyond:
-        say(f"{report.beyond} more chunks lack replicas and were not examined; --repair restores them")
+        say(f"not examined: {plural(report.beyond, 'more chunk')} with too few replicas, which --repair restores")
     if report.added or report.made:
-        say(f"{report.made} replicas were made, {report.added} were added to the metadata")
+        made, added = plural(report.made, "replica was", "replicas were"), plural(report.added, "was", "were")
+        say(f"{made} made, {added} added to the metadata")
     for unread in report.read.unread if report.read else ():
-        say(f"{unread.node} did not verify {unread.replicas} replicas: {shown(unread.reason)}")
+        say(f"{unread.node} did not verify {plural(unread.replicas, 'replica')}: {shown(unread.reason)}")
     click.echo(_bytes_read(report.read))
     click.echo(_summary(report))
 
@@ -165,26 +170,35 @@ def _bytes_read(read: Read | None) -> str:
     if read is None:
         return "no stored bytes were read; --read verifies them"
     scope = f" of {shown(read.scope)}" if read.scope else ""
-    return f"read {read.replicas} replicas{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt"
+    return (
+        f"read {plural(read.replicas, 'replica')}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt"
+    )
 
 
 def _summary(report: Report) -> str:
+    chunks = plural(report.chunks, "chunk")
     if report.equal:
         left = " are left" if report.damaged else ""
-        return f"{report.chunks} chunks: no differences{left}{'' if report.complete else ' in what could be compared'}"
+        return f"{chunks}: no differences{left}{'' if report.complete else ' in what could be compared'}"
     counts = {
         "lost": report.lost,
         "with too few replicas": report.faulty - report.lost + report.beyond,
         "with several replicas on one host or drive": report.crowded,
         "with wrong reference counts": report.counters.wrong_chunks,
-        "orphans": sum(orphans.replicas for orphans in report.orphans),
-        "wrong usage counters": len(report.counters.usage),
-        "wrong rows of users and policies": len(report.counters.access),
-        "wrong counts of quotas": len(report.counters.quotas),
-        "wrong rows of lifecycle rules": len(report.counters.lifecycle),
     }
-    found = ", ".join(f"{count} {what}" for what, count in counts.items() if count)
-    return f"{report.chunks} chunks: {found}; {report.objects_affected} objects and uploads are affected"
+    others = (
+        (sum(orphans.replicas for orphans in report.orphans), "orphan", "orphans"),
+        (len(report.counters.usage), "wrong usage counter", "wrong usage counters"),
+        (len(report.counters.access), "wrong row of users and policies", "wrong rows of users and policies"),
+        (len(report.counters.quotas), "wrong count of a quota", "wrong counts of quotas"),
+        (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
+    )
+    found = [f"{count} {what}" for what, count in counts.items() if count]
+    found += [plural(count, one, many) for count, one, many in others if count]
+    repaired = report.objects_repaired
+    affected = plural(report.objects_affected - repaired, "object or upload is", "objects and uploads are")
+    more = f", and {plural(repaired, 'other is', 'others are')} repaired" if repaired else ""
+    return f"{chunks}: {', '.join(found)}; {affected} affected{more}"
 
 
 def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
@@ -198,7 +212,7 @@ def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
         shown_ids = affected.chunk_ids[:_CHUNKS_SHOWN_MAX]
         chunks = [f"chunk {chunk_id} {wrong.get(chunk_id, '')}".rstrip() for chunk_id in shown_ids]
         if affected.chunks > len(chunks):
-            chunks.append(f"{affected.chunks - len(chunks)} more chunks")
+            chunks.append(plural(affected.chunks - len(chunks), "more chunk"))
         yield f"{_name(affected)}: {'; '.join(chunks)}"
 
 
@@ -225,7 +239,7 @@ def _fault(fault: Fault) -> str:
 
 
 def _count(found: int, stored: int | None) -> str:
-    return f"has {found} references, and {'no row' if stored is None else f'a row that counts {stored}'}"
+    return f"has {plural(found, 'reference')}, and {'no row' if stored is None else f'a row that counts {stored}'}"
 
 
 def _counters(counters: WrongCounters) -> Iterator[str]:
@@ -236,8 +250,8 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     for usage in counters.usage:
         name = f"bucket {shown(usage.bucket)}" if usage.bucket else f"owner {shown(usage.owner)}"
         yield (
-            f"{name}: the usage counts {usage.stored.objects} objects with {usage.stored.bytes} bytes; "
-            f"there are {usage.found.objects} with {usage.found.bytes}"
+            f"{name}: the usage counts {plural(usage.stored.objects, 'object')} with {usage.stored.bytes} bytes; "
+            f"there {'is' if usage.found.objects == 1 else 'are'} {usage.found.objects} with {usage.found.bytes}"
         )
     yield from counters.access[:_SHOWN_MAX]
     yield from counters.quotas[:_SHOWN_MAX]

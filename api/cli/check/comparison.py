@@ -76,7 +76,8 @@ class Report(msgspec.Struct):
     * `made` counts the replicas that a repair made, and `added` the existing replicas that it added to the metadata.
     * `deleted` lists the versions and uploads that were deleted because their chunks are lost.
     * `read` says which stored bytes were verified, and is None if none were. `damaged` lists the first chunks that had
-      corrupt replicas then. Such a chunk is not among `faults` if it has been repaired since.
+      corrupt replicas then. Such a chunk is not among `faults` if it has been repaired since. `objects_repaired` counts
+      those of `objects_affected` that have no other difference.
     """
 
     chunks: int = 0
@@ -89,6 +90,7 @@ class Report(msgspec.Struct):
     objects: list[Affected] = []
     objects_affected: int = 0
     objects_lost: int = 0
+    objects_repaired: int = 0
     orphans: list[Orphans] = []
     orphans_compared: bool = True
     counters: WrongCounters = msgspec.field(default_factory=WrongCounters)
@@ -133,6 +135,7 @@ class Comparison:
         self._counters = counters
         self._faults: Mapping[Place, Fault] = {}
         self._referenced: set[Place] = set()
+        self._differing: set[Place] = set()
         self._corrupt = {} if reading is None else reading.corrupt
         self.report = Report(read=None if reading is None else reading.read)
 
@@ -159,6 +162,8 @@ class Comparison:
         if report.orphans_compared:
             await self._find_orphans()
         report.silent = sorted(check.silent)
+        if report.silent or report.beyond:  # a chunk may then lack replicas without being among the faults
+            report.objects_repaired = 0
         if not report.silent:
             await self._report_count(space)
         return report
@@ -211,7 +216,8 @@ class Comparison:
     async def _trace(self) -> None:
         """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
-        await trace(self._meta, self._faults.keys() | self._corrupt.keys() | counts, self._timings, self._note)
+        self._differing = self._faults.keys() | counts
+        await trace(self._meta, self._differing | self._corrupt.keys(), self._timings, self._note)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
         self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]
         self.report.crowded += sum(bool(fault.crowded) for fault in faults)
@@ -224,6 +230,7 @@ class Comparison:
         found = affected(reference, places, self._faults)
         self.report.objects_affected += 1
         self.report.objects_lost += found.lost > 0
+        self.report.objects_repaired += places.isdisjoint(self._differing)
         if len(self.report.objects) < NAMED_MAX:
             self.report.objects.append(found)
 

@@ -11,6 +11,7 @@ from api.cli.session import operate, silent
 from api.client.progress import shown
 from api.data.nodes import Nodes
 from cluster.exit_codes import CommandExit
+from cluster.text import plural
 from metaraft.protocol.client import MetaClient
 
 _SHOWN_MAX = 1000
@@ -61,17 +62,18 @@ def _print(report: Report) -> None:
     for name in report.silent:
         say(f"{name} did not respond: what it has is unknown")
     if report.untold:
-        say(f"{report.untold} replicas are unknown to the metadata; --repair adds them")
+        say(f"{plural(report.untold, 'replica is', 'replicas are')} unknown to the metadata; --repair adds them")
     if report.untraced:
         say(f"{report.untraced} more chunks with too few replicas were not traced to objects")
     if report.told:
-        say(f"{report.told} replicas were added to the metadata")
+        say(f"{plural(report.told, 'replica was', 'replicas were')} added to the metadata")
     if report.made:
-        say(f"{report.made} copies were made")
+        say(f"{plural(report.made, 'copy was', 'copies were')} made")
     if report.under_replicated:
-        say(f"{report.under_replicated} chunks have fewer replicas than their bucket requires; --repair makes them")
+        have = plural(report.under_replicated, "chunk has", "chunks have")
+        say(f"{have} fewer replicas than the bucket requires; --repair makes them")
     click.echo(
-        f"{report.chunks} chunks: {report.missing} missing, {report.thin} with too few replicas; "
+        f"{plural(report.chunks, 'chunk')}: {report.missing} missing, {report.thin} with too few replicas; "
         f"objects and uploads: {report.objects_missing} with missing chunks, "
         f"{report.objects_thin} with too few replicas"
     )

@@ -23,6 +23,7 @@ from cluster.local.role_logs import last_error
 from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX
 from cluster.ports import is_taken
 from cluster.process import read_pid
+from cluster.text import plural
 
 WATCH_S = 2.0
 
@@ -130,6 +131,9 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
     """Lines about the space of all disks, and about the losses that the layout survives."""
     if facts.capacity is not None and facts.capacity.file_systems:
         yield describe_space(facts.capacity)
+    if facts.usable_bytes is not None:
+        copies = plural(facts.copies, "copy", "copies")
+        yield f"usable: about {human_bytes(facts.usable_bytes)} for new objects with {copies}"
     if facts.protection is not None:
         yield "layout:" if facts.state == "ok" else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)
@@ -146,7 +150,7 @@ def _member(member: MemberFacts) -> str:
 def _chunkd(chunkd: ChunkdFacts) -> str:
     """The state of a chunk daemon that is up."""
     return (
-        f"{chunkd.state:<10} {chunkd.chunks} chunks"
+        f"{chunkd.state:<10} {plural(chunkd.chunks, 'chunk')}"
         f"  {human_bytes(chunkd.bytes_free)} free of {human_bytes(chunkd.bytes_total)}"
         f"{''.join(f'  {fact}' for fact in _disk_facts(chunkd))}{_draining(chunkd)}"
     )
@@ -154,7 +158,7 @@ def _chunkd(chunkd: ChunkdFacts) -> str:
 
 def _repair(repair: RepairFacts) -> Iterator[str]:
     """Lines about the steward's work on the replicas."""
-    if repair.step != "done":
+    if repair.step != "done" and (repair.left or repair.step != "counting"):  # lost chunks keep the step at counting
         left = f"{repair.left} ({human_bytes(repair.left_bytes)}) left"
         rate = f", {human_bytes(repair.bytes_per_s)}/s" if repair.bytes_per_s else ""
         time_left = f", about {human_seconds(repair.seconds_left)}" if repair.seconds_left else ""
@@ -174,7 +178,7 @@ def _disk_facts(chunkd: ChunkdFacts) -> Iterator[str]:
     if chunkd.latency_ms:
         yield f"{chunkd.latency_ms:g} ms"
     if chunkd.errors:
-        yield f"{chunkd.errors} errors"
+        yield plural(chunkd.errors, "error")
     if chunkd.bad:
         yield f"{chunkd.bad} corrupt"
     if chunkd.scrub_seconds_left:
@@ -188,7 +192,7 @@ def _draining(chunkd: ChunkdFacts) -> str:
     if not chunkd.is_draining:
         return ""
     left = chunkd.draining
-    return "  drained" if left == 0 else "  draining" if left is None else f"  draining, {left} chunks left"
+    return "  drained" if left == 0 else "  draining" if left is None else f"  draining, {plural(left, 'chunk')} left"
 
 
 def _because(reason: str) -> str:

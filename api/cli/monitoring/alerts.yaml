@@ -14,7 +14,7 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. See its log, and start it with `trilith up`.
+          summary: An API process ({{ $labels.instance }} {{ $labels.process }}) does not respond. Run `trilith status` on its host, which says why and how to start it.
           runbook_url: docs/troubleshooting.md#common-problems
       - alert: TrilithServiceDown
         expr: max without (instance) (trilith_service_up) == 0

@@ -17,7 +17,7 @@ import trio
 
 from api.cli.local.new_node import add_node, has_disk, plan_node
 from api.cli.nodes.change import WEIGHT
-from api.cli.nodes.movement import deadline, rebalancing
+from api.cli.nodes.movement import deadline, rebalancing, warn_of_zones
 from api.cli.nodes.replace import pid_file, wait_started
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import command, meter, say
@@ -103,6 +103,8 @@ def add_daemon(
                 f"{config.path(node.directory)} is a disk already, which the running cluster must take back; start it, "
                 "and run this again",
             )
+    if plan or info is None:  # otherwise the registration warns
+        warn_of_zones(config, map(_disk, config.chunkd) if info is None else info.disks, _disk(node))
     if plan:
         click.echo(_describe_plan(config, info, node))
         return
@@ -228,6 +230,8 @@ def _register(config: Config, node: ChunkdConfig) -> None:
         info = await nodes.space.read(since=trio.current_time())
         if any(other.node == node.name and other.disk_id != disk.disk_id for other in disks_in_use(info)):
             raise Refused("DiskExists", f"{node.name} has a new disk; {replace_disk(node.name, config.base)} uses it")
+        if all(other.disk_id != disk.disk_id for other in disks_in_use(info)):  # a known disk keeps its zone
+            warn_of_zones(config, info.disks, disk)
         await register(meta, config, info, disk)
         return disk.disk_id
 

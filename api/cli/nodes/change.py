@@ -6,7 +6,7 @@ import click
 import msgspec
 import trio
 
-from api.cli.nodes.movement import deadline, leaving, rebalancing, why_needed
+from api.cli.nodes.movement import deadline, leaving, rebalancing, warn_of_zones, why_needed
 from api.cli.options import Size, config_of, dir_option, plan_option
 from api.cli.output import command, human_bytes, meter
 from api.cli.session import operate
@@ -84,6 +84,8 @@ def change(
             changed = msgspec.structs.replace(
                 disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone
             )
+            if zone is not None:
+                warn_of_zones(config, info.disks, changed)
             if not plan:
                 await meta.commit(ChangeDisk(disk.disk_id, weight=weight, zone=zone), deadline=deadline(config))
                 return [*lines, f"{name} has weight {changed.weight} and zone {changed.zone}"]

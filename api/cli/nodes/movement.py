@@ -6,11 +6,13 @@ from typing import Any
 import msgspec
 import trio
 
-from api.cli.output import human_bytes, human_seconds
+from api.cli.output import human_bytes, human_seconds, say
+from api.data.layout import Layout, Site
 from api.data.nodes import Nodes
 from api.steward.repair.throttle import throttled
-from cluster.config import Config
+from cluster.config import Config, address
 from cluster.placement import place
+from cluster.ports import host_of
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, Replicated, SpaceInfo
 from metaraft.protocol.queries.buckets import ListBuckets
@@ -116,6 +118,25 @@ def loses_zone(info: SpaceInfo, disk: Disk) -> str | None:
         f"no other disk of zone {disk.zone} takes chunks, and with fewer than {ZONES_MIN} zones a write may be "
         "stored in one zone alone"
     )
+
+
+def warn_of_zones(config: Config, disks: Iterable[Disk], changed: Disk) -> None:
+    """Print what the zone of a new or changed disk costs in protection. `disks` are those before the change."""
+    before = [disk for disk in disks if disk.state != "removed"]
+    after = [*(disk for disk in before if disk.disk_id != changed.disk_id), changed]
+    configured = {node.name: node.dial or node.listen for node in config.chunkd}
+    sites = []
+    for disk in after:
+        place = configured.get(disk.node, disk.address)
+        sites.append(Site(disk.node, disk.disk_id, disk.zone, place and host_of(address(place, config.base))))
+    for wrong in Layout(sites).wrong_zones(config.copies):
+        if changed.node in (wrong.name, wrong.beside):
+            say(f"warning: {wrong.describe(config.base)}")
+    if Zones.of(after).count < ZONES_MIN <= Zones.of(before).count:
+        say(
+            f"warning: this leaves fewer than {ZONES_MIN} zones, so a write may be stored in one zone alone and be "
+            "lost with it"
+        )
 
 
 async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import click
@@ -15,14 +16,17 @@ from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
 from api.client.endpoint import find
 from api.client.http import Client, decode
-from api.operator.schema import StatusFacts
+from api.operator.schema import ChunkdFacts, MemberFacts, ServiceFacts, StatusFacts
 from cluster import identity
-from cluster.config import CHUNK_DAEMON, Config, role_of
+from cluster.config import CHUNK_DAEMON, Config, address, role_of
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.local.hosts import local_nodes_only
 from cluster.local.role_logs import last_error
 from cluster.local.supervisor import READY_SUFFIX, RUN_NAME, STOP_SUFFIX, STOPPED_SUFFIX, ask_to_start, ask_to_stop
+from cluster.ports import host_of
 from cluster.process import read_pid
+from metaraft.protocol.model import Replicated
+from metaraft.protocol.zones import Zones
 
 _START_S = 120.0  # as for `trilith up`
 _STATUS_S = 5.0  # timeout of the status request
@@ -102,9 +106,23 @@ def _config_with(name: str, directory: str | None) -> Config:
     """Load the configuration. Raises Refused (NoSuchNode) unless the node belongs to this host."""
     config = config_of(directory)
     here = [node.name for node in local_nodes_only(config).nodes]
-    if name not in here:
-        raise Refused("NoSuchNode", f"{name!r} is no node of this host; these are: {', '.join(here)}")
-    return config
+    if name in here:
+        return config
+    if host := _host_of(config, name):
+        raise Refused("NoSuchNode", f"{name} is a node of the host {host}; run this command there")
+    raise Refused("NoSuchNode", f"{name!r} is no node of this host; these are: {', '.join(here)}")
+
+
+def _host_of(config: Config, name: str) -> str:
+    """The host of a node; empty if it is not known. The configuration lacks the nodes that other hosts have added."""
+    with suppress(TrilithError):
+        facts = _status(config)
+        nodes: list[MemberFacts | ChunkdFacts | ServiceFacts] = [*facts.members, *facts.chunkds, *facts.services]
+        if host := next((node.host for node in nodes if node.name == name), ""):
+            return host
+    places = {node.name: node.dial or node.listen for node in config.member}
+    places |= {node.name: node.dial or node.listen for node in config.chunkd}
+    return host_of(address(places[name], config.base)) if name in places else ""
 
 
 def _stop(config: Config, name: str, *, force: bool) -> None:
@@ -167,8 +185,7 @@ def _refuse_outage(config: Config, name: str) -> None:
     def is_harmless() -> bool:
         nonlocal why
         try:
-            with Client(find(config.base, None, operator=True), timeout_s=_STATUS_S, attempts=1) as client:
-                why = _outage(config, name, decode(client.call("GET", "/status"), StatusFacts))
+            why = _outage(config, name, _status(config))
         except TrilithError as error:
             why = f"the state of the other nodes is not known: {error.message}"
         return why is None
@@ -177,15 +194,36 @@ def _refuse_outage(config: Config, name: str) -> None:
         raise Refused("WouldStopWrites", f"{why}; start the others first, or add --force")
 
 
+def _status(config: Config) -> StatusFacts:
+    with Client(find(config.base, None, operator=True), timeout_s=_STATUS_S, attempts=1) as client:
+        return decode(client.call("GET", "/status"), StatusFacts)
+
+
 def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     """Why writes would stop without a node, or None."""
-    for kind, nodes, count in (
-        ("members", facts.members, len(config.member)),
-        ("chunkds", facts.chunkds, config.copies),
-    ):
-        needed = count // 2 + 1
-        up = [node.name for node in nodes if node.up]
-        others = [other for other in up if other != name and not _file(config, other, STOPPED_SUFFIX).exists()]
-        if len(others) < needed and any(node.name == name for node in nodes):
-            return f"without {name}, {len(others)} of {len(nodes)} {kind} would be up, and writes need {needed}"
-    return None
+
+    def stays(node: MemberFacts | ChunkdFacts) -> bool:
+        return node.up and node.name != name and not _file(config, node.name, STOPPED_SUFFIX).exists()
+
+    if any(member.name == name for member in facts.members):
+        left, needed = sum(map(stays, facts.members)), len(config.member) // 2 + 1
+        text = f"without {name}, {left} of {len(facts.members)} members would be up, and writes need {needed}"
+        return text if left < needed else None
+    own = next((chunkd for chunkd in facts.chunkds if chunkd.name == name), None)
+    if own is None:
+        return None
+    others, verb = list(filter(stays, facts.chunkds)), "be up"
+    if _takes_chunks(own):  # otherwise the node could not be restarted while all disks are full
+        others, verb = list(filter(_takes_chunks, others)), "take new chunks"
+    scheme = Replicated(config.copies)
+    zones = Zones({chunkd.name.encode(): chunkd.zone for chunkd in facts.chunkds})
+    if zones.is_durable(scheme, [chunkd.name.encode() for chunkd in others]):
+        return None
+    if len(others) >= scheme.write_quorum:
+        return f"without {name}, only disks of the zone {others[0].zone} would {verb}, and writes need two zones"
+    count = f"{len(others)} of {len(facts.chunkds)} chunkds"
+    return f"without {name}, {count} would {verb}, and writes need {scheme.write_quorum}"
+
+
+def _takes_chunks(chunkd: ChunkdFacts) -> bool:
+    return chunkd.state == "ok" and chunkd.weight > 0 and not chunkd.is_draining

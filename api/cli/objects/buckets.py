@@ -18,6 +18,7 @@ from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.native.schema import ObjectEntry, QuotaEntry, VersionEntry
 from cluster.errors import Refused
+from cluster.text import plural
 
 _STATES = {"enable": "enabled", "suspend": "suspended"}
 _MODES = ("private", "public-read", "authenticated-read")
@@ -198,7 +199,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     if as_json:
         print_json(found)
         return
-    click.echo(f"{shown(name)}  {found['objects']} objects  {human_bytes(found['bytes'])}")
+    click.echo(f"{shown(name)}  {plural(found['objects'], 'object')}  {human_bytes(found['bytes'])}")
     _print_quotas(found)
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")

@@ -9,7 +9,7 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
-from api.data.layout import Layout, Site, capacity_of, name_order
+from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, is_absent
 from api.operations.quotas import all_quotas
@@ -18,7 +18,7 @@ from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
-from api.operator.status.reasons import learner_reasons, node_reasons, replica_reasons, too_few_disks
+from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
 from api.operator.status.services import services
 from chunkd.protocol.client import NodeStatus
@@ -27,6 +27,7 @@ from cluster.errors import TrilithError
 from cluster.local.hints import replace_disk
 from cluster.ports import host_of
 from cluster.rpc.server import Channel
+from cluster.text import plural
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
@@ -72,6 +73,7 @@ class Status:
         facts = self._of_nodes(members, nodes, space)
         blocked, degraded = too_few_disks(facts.chunkds, space, self._config.copies)
         degraded += (*node_reasons(facts), *learner_reasons(members))
+        facts.notes += next_steps(facts)
         if space is None:
             blocked.insert(0, "no leader has a majority of the members")
         else:
@@ -97,7 +99,7 @@ class Status:
         full.sort(key=lambda quota: -quota.share)
         notes = [f"the quota of {one.kind} {one.name} is {int(100 * one.share)} % full" for one in full[:QUOTAS_NAMED]]
         more = len(full) - len(notes)
-        return [*notes, f"{more} more quotas are nearly full"] if more else notes
+        return [*notes, f"{plural(more, 'more quota is', 'more quotas are')} nearly full"] if more else notes
 
     def _node_states(self, space: SpaceInfo | None) -> list[NodeState]:
         """The daemons by name. A disk in use whose daemon this process does not know counts as down."""
@@ -160,6 +162,9 @@ class Status:
         cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max))
         facts.protection = protection(cluster, await self._single_copy.read(deadline))
         facts.under_replicated, facts.crowded = found.under_replicated, found.crowded
+        statuses = [status for status in serving.values() if status is not None]
+        facts.copies = config.copies
+        facts.usable_bytes = usable_bytes(space.disks, statuses, config.copies, config.limits.disk_reserve_bytes)
         facts.wrong_zones = [wrong.name for wrong in wrong_zones]
         return [*replica_reasons(found, config.base), *(wrong.describe(config.base) for wrong in wrong_zones)]
 

@@ -6,6 +6,7 @@ from api.data.space import disks_in_use
 from api.operator.schema import ChunkdFacts, StatusFacts
 from api.operator.status.replication import Replication
 from cluster.local.hints import check
+from cluster.text import plural
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Replicated, SpaceInfo
 from metaraft.protocol.zones import Zones
@@ -16,19 +17,22 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
     scheme = Replicated(copies)
     up, needed = sum(chunkd.up for chunkd in chunkds), scheme.write_quorum
     if up < needed:
-        return [f"{up} chunk daemons are up; a write needs {needed}"], []
+        return [f"{plural(up, 'chunk daemon is', 'chunk daemons are')} up; a write needs {needed}"], []
     working = [chunkd for chunkd in chunkds if chunkd.up and chunkd.state not in ("failed", "new_disk")]
     if len(working) < needed:
-        return [f"{len(working)} chunk daemons have a working disk; a write needs {needed}"], []
+        have = plural(len(working), "chunk daemon has", "chunk daemons have")
+        return [f"{have} a working disk; a write needs {needed}"], []
     disks = () if space is None else disks_in_use(space)
     closed = {disk.disk_id.hex() for disk in disks if disk.state == "draining" or not disk.weight}
     taking = [chunkd for chunkd in working if chunkd.disk_id not in closed]
-    text = f"{len(taking)} disks take new chunks, and {len(closed)} are draining or have weight 0"
+    are_closed = plural(len(closed), "is draining or has", "are draining or have")
+    text = f"{plural(len(taking), 'disk takes', 'disks take')} new chunks, and {are_closed} weight 0"
     if len(taking) < needed:
         return [f"{text}; a write needs {needed}"], []
     writable = [chunkd for chunkd in taking if chunkd.state not in ("full", "read_only")]
     if len(writable) < needed:
-        return [f"{len(writable)} disks are neither full nor read-only; a write needs {needed}"], []
+        are = plural(len(writable), "disk is", "disks are")
+        return [f"{are} neither full nor read-only; a write needs {needed}"], []
     zones, ids = Zones.of(disks), {bytes.fromhex(chunkd.disk_id) for chunkd in writable}
     if ids <= zones.by_disk.keys() and not zones.is_durable(scheme, ids):
         return [f"only disks of the zone {writable[0].zone} take new chunks; a write needs two zones"], []
@@ -51,6 +55,18 @@ def node_reasons(facts: StatusFacts) -> Iterator[str]:
             yield f"{service.name} is down"
 
 
+def next_steps(facts: StatusFacts) -> Iterator[str]:
+    """For each host with nodes that are down, what to do there. A cluster on one host shows its processes anyway."""
+    nodes = [(node.host, node.name, node.up) for node in facts.members]
+    nodes += [(node.host, node.name, node.up) for node in facts.chunkds]
+    nodes += [(node.host, node.name, node.state != "down") for node in facts.services]
+    hosts = sorted({host for host, _, _ in nodes if host})
+    for host in hosts if len(hosts) > 1 else ():
+        if down := [name for place, name, up in nodes if place == host and not up]:
+            start = f"`trilith node start {down[0] if len(down) == 1 else 'NAME'}` starts a stopped node"
+            yield f"look for {', '.join(down)} on the host {host}: there `trilith status` shows the cause, and {start}"
+
+
 def learner_reasons(members: Iterable[MemberStatus]) -> Iterator[str]:
     """The members that respond, but do not count for the majority."""
     for member in members:
@@ -66,14 +82,20 @@ def replica_reasons(found: Replication, folder: str) -> Iterator[str]:
     elif short is not None and short.chunks is not None:
         about = "at least " if short.at_least else ""
         if short.chunks > short.lost:
-            yield f"{about}{short.chunks - short.lost} chunks have too few replicas"
+            yield f"{about}{_chunks_have(short.chunks - short.lost)} too few replicas"
         if short.unreachable:
-            yield f"{about}{short.unreachable} chunks cannot be read until a disk that has them is back"
+            which = "it" if short.unreachable == 1 else "them"
+            yield f"{about}{plural(short.unreachable, 'chunk')} cannot be read until a disk that has {which} is back"
         if short.lost:
-            yield f"{short.lost} chunks have no replica; {check(folder)} names the affected objects"
+            yield f"{_chunks_have(short.lost)} no replica; {check(folder)} names the affected objects"
     if found.crowded:
         about = "" if found.is_complete else "at least "
-        yield f"{about}{found.crowded} chunks have several replicas on one host or drive; {check(folder)} names them"
+        names = f"{check(folder)} names {'it' if found.crowded == 1 else 'them'}"
+        yield f"{about}{_chunks_have(found.crowded)} several replicas on one host or drive; {names}"
+
+
+def _chunks_have(count: int) -> str:
+    return plural(count, "chunk has", "chunks have")
 
 
 def _because(reason: str) -> str:

@@ -135,11 +135,13 @@ class Count:
 
 @dataclass(slots=True)
 class _Attempt:
-    """The last attempt to repair all chunks: the identity of its disks, its time, and the pause before the next."""
+    """The last attempt to repair all chunks: the identity of its disks, its time, and the pause before the next.
+    `was_short` is true if the metadata had a number of under-replicated chunks when it was last read."""
 
     disks: bytes = b""
     at: float = 0.0
     pause_s: float = PAUSE_S
+    was_short: bool = False
 
 
 class Reconciler:
@@ -205,10 +207,12 @@ class Reconciler:
         interval_s = min(longest_s, DRAINING_S) if disks.draining else longest_s
         is_done = (last.disks, last.step) == (identity, "done") and space.under_replicated is None
         triggered = self._triggers.is_due(trio.current_time(), known_short=not is_done)
+        is_mended = tried.was_short and space.under_replicated is None  # as `trilith check` has found
+        tried.was_short = space.under_replicated is not None
         if is_done:
             due = self._meta.state_time_ms >= last.changed_ms + interval_s * 1000
         else:
-            due = identity != tried.disks or trio.current_time() >= tried.at + tried.pause_s
+            due = is_mended or identity != tried.disks or trio.current_time() >= tried.at + tried.pause_s
         if due or triggered or self._check_soon:
             self._check_soon = False
             is_new = triggered or identity != tried.disks

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import trio
 
+from api.cli.quotas import describe_quota
 from api.client import multipart, objects, resume_state
 from api.client.endpoint import Access
 from api.client.http import Client
@@ -17,6 +18,7 @@ from api.client.multipart import UploadOptions
 from api.client.names import Name
 from api.client.parts import PART_BYTES_MIN
 from api.client.progress import Meter
+from api.native.schema import QuotaEntry
 from cluster.errors import Refused
 from tests.api.local_operations import etag_of
 from tests.api.served_cluster import served
@@ -240,3 +242,21 @@ async def test_a_missing_bucket_is_refused_and_no_state_is_kept(tmp_path: Path) 
             )
         assert refused.value.code == "NoSuchBucket"
         assert (kept_files(), p.notes) == ([], [])
+
+
+async def test_a_file_that_exceeds_a_quota_leaves_no_parts(tmp_path: Path) -> None:
+    async with uploading(tmp_path) as p:
+        await p.cluster.put("/objects/other", b"x")
+        await p.cluster.put("/buckets/default/quota", b'{"bytes_max": %d}' % SIZE)
+        with pytest.raises(Refused, match=f"1 are used, and the file adds {SIZE}"):
+            await p.put(meter=TriggeringMeter(1, fail_to_read))
+        assert (await p.uploads(), p.notes) == ([], [])
+        await p.cluster.put("/buckets/default/quota", b'{"bytes_max": %d}' % (SIZE + 1))
+        await p.interrupt(1)
+        (quota,) = (await p.cluster.get("/buckets/default/quota")).json["quotas"]
+        assert "of which 5.0 MiB in unfinished uploads" in describe_quota(QuotaEntry(**quota))
+        assert quota["upload_bytes"] == PART_BYTES_MIN
+        await p.cluster.put("/buckets/default/quota", b'{"bytes_max": %d}' % (2 * PART_BYTES_MIN))
+        with pytest.raises(Refused, match="the request adds"):
+            await p.put()
+        assert (await p.uploads(), kept_files(), p.notes[-1]) == ([], [], "the upload was aborted")

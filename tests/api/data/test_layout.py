@@ -1,9 +1,9 @@
 """Hosts, drives and file systems, compared with zones, replicas and capacities."""
 
-from api.data.layout import Layout, Site, WrongZone, capacity, name_order
+from api.data.layout import Layout, Site, WrongZone, capacity, name_order, usable_bytes
 from chunkd.protocol.messages import NodeStatus
 from cluster.volumes import Capacity, Volume
-from metaraft.protocol.model import Replicated
+from metaraft.protocol.model import Disk, Replicated
 
 
 def layout(disks: str) -> Layout:
@@ -52,3 +52,21 @@ def test_names_are_sorted_by_their_numbers() -> None:
         "chunk-10",
         "ssd",
     ]
+
+
+def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> None:
+    def usable(words: str, copies: int = 3, reserve: int = 0) -> int | None:
+        """Each word is a disk: its zone, its file system, and its free bytes."""
+        disks, statuses = [], []
+        for number, word in enumerate(words.split()):
+            disks.append(Disk(bytes([number]), f"chunk-{number}", word[0], 100))
+            free = int(word[2:])
+            statuses.append(NodeStatus("", bytes([number]), b"", "ok", "", free, free, 0, 0, volume=Volume(word[1])))
+        return usable_bytes(disks, statuses, copies, reserve)
+
+    assert usable("aa90 bb90 cc90") == usable("aa900 ad900 bb900 cc90") == 90
+    assert usable("aa90 bb90 cc90", reserve=10) == 80
+    assert usable("aa90 bb90 cc90 dd90") == 120
+    assert usable("aa90 ba90 ca90") == usable("aa90 bb10 cc20", copies=2) == 30
+    assert usable("aa90 ab90 ac90") == 90
+    assert usable("aa90 bb90") is None

@@ -87,7 +87,7 @@ async def test_too_few_disks_are_refused_before_the_body_is_read(tmp_path: Path)
         yield b""
 
     async with running_daemons(tmp_path, up=[1]) as w:
-        with pytest.raises(Unavailable, match="1 disks are up") as caught:
+        with pytest.raises(Unavailable, match="1 disk is up") as caught:
             async with w.writer.store(unread(), bucket=BUCKET, size=MIB, expected=ExpectedDigests(), trace_id=""):
                 raise AssertionError("it was stored")
         assert caught.value.code == "TooFewDisks"

@@ -103,3 +103,24 @@ async def test_the_command_does_not_take_a_full_quota_for_a_wrong_key(tmp_path):
         await trilith("bucket", "set", "default", "--quota", "10")
         done = await trilith("put", str(tmp_path / "a"), "default/a", code=CommandExit.REFUSED)
         assert "QuotaExceeded: the quota of the bucket 'default' is 10 bytes" in done.stderr
+
+
+async def test_a_user_without_rights_learns_that_only_root_sets_quotas():
+    async with running_cluster() as cluster:
+        await add_ann_and_bob(cluster)
+        for bucket in ("default", "missing"):
+            answer = await cluster.call("PUT", f"/buckets/{bucket}/quota", b'{"bytes_max": 1}', key=BOB)
+            assert (answer.status, b"only the root key may change a quota" in answer.body) == (403, True)
+
+
+async def test_the_quota_of_an_owner_shows_its_unfinished_uploads():
+    async with running_cluster() as cluster:
+        await add_ann_and_bob(cluster)
+        await operator(cluster, "PUT", "/users/ann/quota", {"bytes_max": 100})
+        for bucket in ("one", "two"):
+            await cluster.call("PUT", f"/buckets/{bucket}", key=ANN)
+            await cluster.call("PUT", f"/buckets/{bucket}/objects/a", b"x" * 10, key=ANN)
+        upload = (await cluster.call("POST", "/buckets/two/uploads?key=b", key=ANN)).json["upload_id"]
+        await cluster.call("PUT", f"/buckets/two/uploads/{upload}/parts/1?key=b", b"x" * 7, key=ANN)
+        (quota,) = (await cluster.call("GET", "/buckets/one/quota", key=ANN)).json["quotas"]
+        assert (quota["bytes"], quota["upload_bytes"]) == (27, 7)

@@ -10,10 +10,11 @@ const GIB = 2 ** 30;
 
 const Used = ({ text, used, most }) => html`<p>${text} <progress aria-label=${text} value=${used} max=${most} /></p>`;
 
-function Usage({ quota: { kind, name, bytes, bytes_max: bytesMax, objects, objects_max: objectsMax } }) {
+function Usage({ quota: { kind, name, bytes, bytes_max: bytesMax, objects, objects_max: objectsMax, upload_bytes: inUploads } }) {
   const where = kind === "user" ? ` in all buckets of ${name}` : "";
+  const uploads = inUploads ? `, of which ${size(inUploads)} in unfinished uploads` : "";
   return html`
-    ${bytesMax && html`<${Used} text=${`${size(bytes)} of ${size(bytesMax)}${where}`} used=${bytes} most=${bytesMax} />`}
+    ${bytesMax && html`<${Used} text=${`${size(bytes)} of ${size(bytesMax)}${where}${uploads}`} used=${bytes} most=${bytesMax} />`}
     ${objectsMax && html`<${Used} text=${`${objects.toLocaleString()} of ${objectsMax.toLocaleString()} objects${where}`} used=${objects} most=${objectsMax} />`}
   `;
 }

@@ -28,6 +28,8 @@ def when(operator: str, key: str) -> dict[str, object]:
         ({"Resource": "arn:aws:s3:us-east-1:111122223333:photos/*"}, "matches nothing"),
         (when("StringEquals", "aws:SourceVpc"), "no request here has this key, so this Deny never applies"),
         (when("StringNotEquals", "aws:SourceVpc"), "no request here has this key, so this condition always holds"),
+        (when("StringEquals", "aws:SorceIp"), "never applies; did you mean aws:SourceIp?"),
+        (when("StringEquals", "aws:PrincpalTag/team"), "did you mean aws:PrincipalTag/...?"),
         (when("StringEquals", "kms:ViaService"), "'kms:ViaService': no request here has this key"),
         (when("StringEquals", "s3:prefix"), "no request for these actions has this key, so this Deny never applies"),
         (when("StringEquals", "login:8443/staff:sub"), "no configured issuer has this name"),

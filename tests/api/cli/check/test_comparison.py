@@ -139,7 +139,7 @@ async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
         named, remedy, *_, summary = capsys.readouterr().out.splitlines()
         assert named.endswith(f"{chunk} has 3 of 3 replicas: one host holds those on {first.name}, {second.name}")
         assert f" node set {second.name} --zone {first.zone} --dir /srv/t`" in remedy
-        assert summary.startswith("1 chunks: 1 with several replicas on one host or drive; 1 objects")
+        assert summary.startswith("1 chunk: 1 with several replicas on one host or drive; 1 object ")
 
 
 async def test_a_difference_that_ends_meanwhile_is_none(tmp_path: Path) -> None:
@@ -465,15 +465,15 @@ def test_each_difference_is_printed_in_a_line(capsys: pytest.CaptureFixture[str]
         "b/v version null: chunk ff has 0 of 2 replicas, but can be read: corrupt on chunk-1, chunk-2",
         "chunk bb has 0 references, and a row that counts 3",
         "bucket b: the usage counts 2 objects with 9 bytes; there are 2 with 10",
-        "owner ann: the usage counts 1 objects with 5 bytes; there are 0 with 0",
+        "owner ann: the usage counts 1 object with 5 bytes; there are 0 with 0",
         "the row MEMBER 47 is missing",
         "no stored bytes were read; --read verifies them",
         "9 chunks: 5 with too few replicas, 2 with wrong reference counts, 2 wrong usage counters, "
-        "1 wrong rows of users and policies; "
+        "1 wrong row of users and policies; "
         "3 objects and uploads are affected",
     ]
     assert err.splitlines() == [
         "chunk-4 did not respond: what it has is unknown",
         "not compared: orphans of chunk-4: gone",
-        "3 more chunks lack replicas and were not examined; --repair restores them",
+        "not examined: 3 more chunks with too few replicas, which --repair restores",
     ]

@@ -3,6 +3,7 @@
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
 from api.cli.check import command, replicas
 from api.cli.check.comparison import Comparison, Report
@@ -50,7 +51,7 @@ async def test_damaged_and_lost_objects_are_named_and_repaired(
             f"bucket/damaged version null: chunk {damaged} was corrupt on n2, and is repaired",
             f"bucket/lost version null: chunk {lost} lost: corrupt on n1, n2, n3",
             "read 9 replicas (175.8 KiB): 4 corrupt",
-            "3 chunks: 1 lost; 2 objects and uploads are affected",
+            "3 chunks: 1 lost; 1 object or upload is affected, and 1 other is repaired",
         ]
         assert [one.key for one in (await check(o)).objects] == ["lost"]
 
@@ -95,3 +96,12 @@ async def test_replicas_of_a_stopped_or_older_daemon_are_counted_as_unread(
             Unread("n1", "it did not respond", 2),
             Unread("n2", "it runs an earlier release, which cannot verify on request; upgrade its host", 2),
         ]
+
+
+def test_a_missing_bucket_has_the_exit_code_for_not_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    def operate(*_):
+        raise Refused("NoSuchBucket", "no bucket 'nosuch'")
+
+    monkeypatch.setattr(command, "operate", operate)
+    monkeypatch.setattr(command, "config_of", lambda _: None)
+    assert CliRunner().invoke(command.check, ["--read", "nosuch"]).exit_code == 3

@@ -10,6 +10,7 @@ from click.testing import CliRunner, Result
 
 from api.cli.local.up import _with_chunkds
 from api.cli.nodes.add import add, find_unfinished, register
+from api.cli.nodes.movement import warn_of_zones
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Unavailable
 from cluster.local.create import Shape
@@ -102,3 +103,25 @@ async def test_a_removed_disk_returns_even_if_the_command_is_interrupted(config:
     meta.before, meta.gone = None, False
     await register(meta, config, await read(), wanted)
     assert (await read()).disks == (wanted,)
+
+
+@pytest.mark.parametrize(
+    ("number", "host", "zone", "warning"),
+    [
+        (7, 1, "z1", ""),
+        (7, 4, "rack-9", ""),
+        (7, 1, "rack-9", "warning: n7 is on the host of n1 but in another zone"),
+        (3, 3, "rack-9", ""),
+        (3, 3, "z2", "warning: this leaves fewer than 3 zones"),
+    ],
+)
+def test_a_zone_that_costs_protection_gets_a_warning(
+    config: Config, capsys: pytest.CaptureFixture[str], number: int, host: int, zone: str, warning: str
+) -> None:
+    def disk(number: int, host: int, zone: str) -> Disk:
+        return Disk(bytes([number]), f"n{number}", zone, 100, address=f"tcp:10.0.0.{host}:{9010 + number}")
+
+    capsys.readouterr()
+    warn_of_zones(config, [disk(each, each, f"z{each}") for each in (1, 2, 3)], disk(number, host, zone))
+    printed = capsys.readouterr().err
+    assert (warning in printed, printed.count("\n")) == (True, bool(warning))

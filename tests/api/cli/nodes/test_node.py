@@ -1,5 +1,6 @@
 """`trilith node stop start restart`, with small programs instead of the roles, and what `trilith status` says of it."""
 
+import os
 from pathlib import Path
 
 import msgspec
@@ -10,11 +11,13 @@ from click.testing import CliRunner, Result
 from api.cli.local.status import processes
 from api.cli.main import main
 from api.cli.nodes import node as nodes
-from api.client.endpoint import Access
+from api.client.endpoint import Access, how_to_start
 from api.operator.schema import ChunkdFacts, MemberFacts, StatusFacts
+from api.operator.status.reasons import next_steps
 from cluster.config import FILE_NAME, dump
 from cluster.errors import Refused
 from cluster.local.supervisor import locked
+from cluster.process import start_time
 from tests.api.cli.status_facts import facts_of, status_of
 from tests.api.client.http_script import answering, scripted
 from tests.cluster.local.test_supervisor import Messages, config, shell, supervisor
@@ -104,3 +107,42 @@ def test_the_state_of_the_others_is_asked_again_before_a_refusal(
     monkeypatch.setattr(nodes, "_SETTLE_S", 0)
     with scripted(*steps[:1]) as script, pytest.raises(Refused, match="add --force"):
         nodes._refuse_outage(config(tmp_path), "chunk-1")
+
+
+def three_hosts(*down: int, full: tuple[int, ...] = ()) -> StatusFacts:
+    """Six disks. Host 1 has the disks 1 and 4, host 2 has 2 and 5, and host 3 has 3 and 6."""
+    chunkds = []
+    for number in range(1, 7):
+        host, state = f"10.0.0.{(number - 1) % 3 + 1}", "down" if number in down else "full" if number in full else "ok"
+        facts = {"up": number not in down, "zone": host, "host": host, "state": state, "weight": 100}
+        chunkds.append(facts_of(ChunkdFacts, name=f"chunk-{number}", **facts))
+    return status_of([], chunkds)
+
+
+def test_a_disk_is_not_stopped_if_only_one_zone_would_take_chunks(tmp_path: Path) -> None:
+    why = "without chunk-6, only disks of the zone 10.0.0.1 would take new chunks, and writes need two zones"
+    assert nodes._outage(config(tmp_path), "chunk-6", three_hosts(2, 5, 3)) == why
+    assert nodes._outage(config(tmp_path), "chunk-6", three_hosts(2, 5, full=(3,))) == why
+    assert nodes._outage(config(tmp_path), "chunk-4", three_hosts(2, 5, 3)) is None
+    assert nodes._outage(config(tmp_path), "chunk-6", three_hosts(full=(1, 2, 3, 4, 5, 6))) is None
+
+
+def test_the_host_of_another_node_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
+    monkeypatch.setattr(nodes, "_status", lambda _: three_hosts(5))
+    assert "chunk-5 is a node of the host 10.0.0.2; run this command there" in node(tmp_path, "start", "chunk-5").stderr
+    assert [*next_steps(three_hosts(5))] == [
+        "look for chunk-5 on the host 10.0.0.2: there `trilith status` shows the cause, and "
+        "`trilith node start chunk-5` starts a stopped node"
+    ]
+
+
+def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:
+    (tmp_path / FILE_NAME).write_text(dump(config(tmp_path)))
+    assert how_to_start(tmp_path) == f"`trilith up {tmp_path}` starts it"
+    (tmp_path / "run").mkdir()
+    (tmp_path / "run" / "supervisor.pid").write_text(f"{os.getpid()} {start_time(os.getpid())}")
+    assert f"`trilith status {tmp_path}`" in how_to_start(tmp_path)
+    (tmp_path / "run" / "api-1.stopped").touch()
+    assert f"`trilith node start api-1 --dir {tmp_path}` starts it" in how_to_start(tmp_path)
+    assert "`trilith node start api-1 " in CliRunner().invoke(main, ["ls", "--dir", str(tmp_path)]).stderr

@@ -31,9 +31,9 @@ def test_the_number_of_copies_is_changed() -> None:
 
 def test_a_bucket_is_shown_with_missing_disks() -> None:
     mode = json_response(access="public-read", other_statements=2)
-    with scripted(json_response(**FACTS, converting=False, disks=2), mode) as script:
+    with scripted(json_response(**FACTS, converting=False, disks=2), json_response(quotas=[]), mode) as script:
         lines = trilith(script, "bucket", "show", "box").stdout.splitlines()
-    assert requests(script) == ["GET /buckets/box", "GET /buckets/box/access"]
+    assert requests(script) == ["GET /buckets/box", "GET /buckets/box/quota", "GET /buckets/box/access"]
     assert lines == [
         "box  2 objects  2.0 KiB",
         "  copies 3",
@@ -41,7 +41,8 @@ def test_a_bucket_is_shown_with_missing_disks() -> None:
         "  versioning off",
         "  access public-read, and 2 other statements in its policy (`trilith policy show`)",
     ]
-    with scripted(json_response(**FACTS, converting=False, disks=3), answering(403, error("AccessDenied"))) as script:
+    older, denied = answering(404, error("NoSuchPath")), answering(403, error("AccessDenied"))
+    with scripted(json_response(**FACTS, converting=False, disks=3), older, denied) as script:
         assert json.loads(trilith(script, "bucket", "show", "box", "--json").stdout)["copies"] == 3
 
 
@@ -52,7 +53,7 @@ def test_the_access_mode_is_changed() -> None:
     assert (requests(script), script.seen[0].body) == (["PUT /buckets/box/access"], b'{"access":"public-read"}')
     nothing = trilith(script, "bucket", "set", "box")
     assert nothing.exit_code == 2
-    assert "give --copies or --access" in nothing.stderr
+    assert "give --copies, --access, --quota or --quota-objects" in nothing.stderr
 
 
 def test_a_bucket_that_stays_public_is_not_just_called_private() -> None:

@@ -64,4 +64,4 @@ async def test_a_daemon_with_a_failed_disk_is_up_and_keeps_its_reason(
         found = [_chunkd(node, None, w.config, 0) for node in w.nodes.status()]
         assert (found[0].up, found[0].state, found[0].errors) == (True, "failed", 1)
         assert "the disk is broken" in found[0].reason
-        assert too_few_disks(found, None, 3) == (["1 chunk daemons have a working disk; a write needs 2"], [])
+        assert too_few_disks(found, None, 3) == (["1 chunk daemon has a working disk; a write needs 2"], [])

@@ -57,7 +57,7 @@ async def test_a_replica_on_its_way_is_missing_only_once_its_writer_has_reported
         await w.shows("ok", 0)
         [node, *_] = w.cluster.apps.nodes.up()
         await node.note_short([bytes.fromhex(file.name)], dropped=False, deadline=trio.current_time() + PATIENCE_S)
-        await w.shows("degraded", 8, "  1 chunks have too few replicas")
+        await w.shows("degraded", 8, "  1 chunk has too few replicas")
 
 
 @pytest.mark.parametrize(("chunkds", "code"), [(3, 8), (4, 0)])
@@ -80,7 +80,7 @@ async def test_a_bucket_with_one_copy_is_named_and_its_chunks_go_with_their_disk
         await w.cluster.put("/buckets/scratch/objects/k", random_bytes(5000))
         await w.shows("ok", 0, "buckets with one copy survive no loss: scratch\n")
         await w.cluster.stop(w.files()[0].parents[2].name)
-        output = await w.shows("degraded", 8, "1 chunks cannot be read until a disk that has them is back")
+        output = await w.shows("degraded", 8, "1 chunk cannot be read until a disk that has it is back")
         assert "have no replica" not in output
 
 
@@ -99,4 +99,6 @@ async def test_the_steward_counts_the_crowded_chunks_beyond_the_sample(
             lambda: w.cluster.apps.nodes.space.read(deadline=trio.current_time() + PATIENCE_S),
             lambda space: space.repair is not None and space.repair.step == "done",
         )
-        await w.shows("degraded", 0, f"at least {3 if level == 3 else 1} chunks have several replicas on one host")
+        await w.shows(
+            "degraded", 0, f"at least {'3 chunks have' if level == 3 else '1 chunk has'} several replicas on one host"
+        )

@@ -44,7 +44,7 @@ def test_each_scenario_has_its_section() -> None:
 @state("A disk is lost")
 async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
     async with watched(4) as w:
-        await w.shows("ok", 0, "one disk: no protection against its loss", "on 1 file system\n")
+        await w.shows("ok", 0, "one disk: no protection against its loss", "on 1 file system\nusable: about ")
         await w.cluster.stop("chunk-2")
         await w.shows("degraded", 8, "  chunk-2 is down\n  4 chunks have too few replicas\n", "chunk-2    down")
         assert value(await scrape(w.cluster), "trilith_under_replicated_chunks") == 4
@@ -127,7 +127,7 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
         await first.set_capacity(1 << 20, deadline=trio.current_time() + PATIENCE_S)
         await w.shows("degraded", 0, "chunk-1 is full: ")
         await second.set_capacity(1 << 20, deadline=trio.current_time() + PATIENCE_S)
-        await w.shows("unavailable", 8, "1 disks are neither full nor read-only; a write needs 2")
+        await w.shows("unavailable", 8, "1 disk is neither full nor read-only; a write needs 2")
 
 
 @state("A node is slow")
@@ -148,7 +148,7 @@ async def _(_monkeypatch: pytest.MonkeyPatch) -> None:
             file.write_bytes(file.read_bytes()[:-1] + bytes([file.read_bytes()[-1] ^ 1]))
             node = w.cluster.apps.nodes.node(disk_id(int(file.parents[2].name[-1])))
             assert await node.report(bytes.fromhex(file.name), deadline=trio.current_time() + PATIENCE_S) == "bad"
-            await w.shows("degraded", 8, "1 chunks have no replica; " if number == 2 else "1 chunks have too few")
+            await w.shows("degraded", 8, "1 chunk has no replica; " if number == 2 else "1 chunk has too few")
         assert value(await scrape(w.cluster), "trilith_lost_chunks") == 1
 
 

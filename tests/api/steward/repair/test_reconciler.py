@@ -480,3 +480,25 @@ async def test_a_pass_of_an_earlier_lease_does_not_end_the_next_lease(
         await o.disks.clients[0].report(chunk_id, deadline=trio.current_time() + 30)
         await until(lambda: any(node.status and node.status.missing for node in o.disks.nodes.status()))
         assert await repair.repair_reported() == 1
+
+
+async def test_the_repair_ends_at_once_when_a_check_finds_the_damage_mended(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with replaced(tmp_path, monkeypatch) as (o, count, epoch):
+        tried = reconciler._Attempt()
+
+        async def step() -> str:
+            await o.disks.nodes.space.read(since=trio.current_time())
+            await count._repair_if_due(epoch, tried)
+            return (await o.disks.nodes.space.read(since=trio.current_time())).repair.step
+
+        monkeypatch.setattr(reconciler, "PAUSE_S", 3600.0)
+        assert [await step(), await step()] == ["counting"] * 2
+        chunk_id, since = bytes.fromhex(next(iter(rows(o)))), (await counted(o)).since
+        late = StoredChunk(chunk_id, rows(o)[chunk_id.hex()].size, (Ack(NEW.disk_id, since),))
+        await o.meta.commit(AddHolders(Replicated(3), (late,)), deadline=trio.current_time() + 5)
+        assert await step() == "counting"
+        revision = (await o.disks.nodes.space.read(since=trio.current_time())).revision
+        await o.meta.commit(CountUnderReplicated(revision, 0, 0), deadline=trio.current_time() + 5)
+        assert await step() == "done"
