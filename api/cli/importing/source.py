@@ -1,6 +1,7 @@
 """The client for the source of an import. It finds each bucket's region, uses proxies, and waits when throttled."""
 
 import contextlib
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -86,4 +87,5 @@ def is_from_source(error: TrilithError) -> bool:
 def _is_related(host: str, home: str) -> bool:
     """Whether a host is `home`, or a name in the same domain, as s3.eu-west-1.amazonaws.com is for s3.amazonaws.com."""
     is_name = home[-1].isalpha() and ":" not in home
-    return host == home or (is_name and host.split(".")[-2:] == home.split(".")[-2:])
+    labels = 3 if re.search(r"\.\w{2,3}\.\w{2}$", home) else 2  # such as example.co.uk
+    return host == home or (is_name and host.split(".")[-labels:] == home.split(".")[-labels:])

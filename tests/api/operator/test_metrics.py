@@ -129,6 +129,7 @@ async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
     }
     async with running_cluster(metrics=MetricsConfig(buckets=("default",)), stewards=1) as cluster:
         await cluster.get("/objects/none")
+        await cluster.put("/buckets/default/quota", b'{"bytes_max": 1, "objects_max": 1}')
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}

@@ -38,7 +38,7 @@ const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}
 // The grants of a form, {} for none.
 function rightsIn(form) {
   if (form.get("kind") === "all") return {};
-  const grants = form.getAll("place").map((place, row) => ({ buckets: [place.trim()], rights: form.getAll(`rights-${row}`) }));
+  const grants = form.getAll("place").map((place, row) => ({ buckets: [place.includes("/") ? place.trimStart() : place.trim()], rights: form.getAll(`rights-${row}`) }));
   return { grants: grants.filter(({ buckets }) => buckets[0]) };
 }
 

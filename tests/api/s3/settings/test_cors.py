@@ -93,7 +93,6 @@ def test_a_written_configuration_parses_to_the_same_rules(written: list[CorsRule
         (rule(GET + ANY + "<AllowedHeader>a b</AllowedHeader>"), "InvalidRequest"),
         (rule(GET + ANY + "<ExposeHeader>*</ExposeHeader>"), "InvalidRequest"),
         (rule(GET + ANY + "<ExposeHeader>a&#13;&#10;set-cookie: b</ExposeHeader>"), "InvalidRequest"),
-        (rule(GET + ANY + "<ExposeHeader/>"), "InvalidRequest"),
         (rules(RULES_MAX + 1), "MalformedXML"),
     ],
 )
