@@ -17,6 +17,7 @@ from chaos.combined import account, faults, losses
 from chaos.combined.checks import compare_usage, wait_recovered
 from chaos.combined.expiring_objects import ExpiringObjects
 from chaos.combined.faults import Inject
+from chaos.combined.locked_objects import LockedObjects
 from chaos.combined.nodes import change_nodes
 from chaos.combined.permanent_objects import PermanentObjects
 from chaos.combined.shared_contents import SharedContents
@@ -73,15 +74,17 @@ async def run(
     async with Site.running(folder, ",".join(kinds), **options) as site:
         context = site.context
         permanent, shared = PermanentObjects(site), SharedContents(site)
-        expiring = ExpiringObjects(site)
+        expiring, locked = ExpiringObjects(site), LockedObjects(site)
         await permanent.store()
         await expiring.set_rule()
+        await locked.store()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
             async with trio.open_nursery() as loading:
                 loading.start_soon(context.load.run, interval_s)
                 loading.start_soon(shared.run, interval_s)
                 loading.start_soon(expiring.run)
+                loading.start_soon(locked.run)
                 with trio.move_on_after(FIRST_WRITES_S_MAX):
                     while context.load.progress.acknowledged < FIRST_WRITES:
                         await context.load.progress.acknowledged_since(trio.current_time())
@@ -96,6 +99,7 @@ async def run(
             await permanent.check()
             await shared.check()
             await expiring.check()
+            await locked.check()
             await check_history(context)
             nursery.cancel_scope.cancel()
         found = context.run

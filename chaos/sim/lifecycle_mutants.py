@@ -9,7 +9,9 @@ from chaos.sim.simulate_lifecycle import simulate
 from metaraft.protocol.clock import Clock
 from metaraft.state import lifecycle, versions
 
-_lifecycle_mutant = partial(mutant, source="lifecycle: never early", simulator=simulate)
+_SOURCE = "lifecycle: never early"
+
+_lifecycle_mutant = partial(mutant, source=_SOURCE, simulator=simulate)
 
 
 @_lifecycle_mutant("expires by former rules", lifecycle, "_has_rules")
@@ -65,5 +67,5 @@ def _(_: Any, self: Clock) -> int:
     return self.wall_ms
 
 
-LIFECYCLE_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is simulate]
+LIFECYCLE_MUTANTS = [mutant for mutant in MUTANTS if mutant.source == _SOURCE]
 """The mutants of this module."""

@@ -17,6 +17,7 @@ from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, Process
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.lifecycle.invariants import DAY_MS, LifecycleChecker
+from chaos.sim.lifecycle.locks import LockChecker
 from chaos.sim.lifecycle.metadata import TEN_YEARS_MS, ClockedState, ClockedWorld
 from chaos.sim.lifecycle.workload import BUCKETS, Workload
 from chaos.sim.simulate import Outcome
@@ -63,7 +64,7 @@ async def _run(seed: int, operations: int, transcript: Transcript, clock: Virtua
 async def _play(world: ClockedWorld, nursery: trio.Nursery) -> None:
     state = ClockedState(world)
     checker = LifecycleChecker(world, state.rows, state.revision)
-    state.watch = checker.watch
+    state.watchers += [checker.watch, LockChecker(world, state.rows).watch]
     workload = Workload(world, MetadataClient(world, Process(world, "api"), state))
     await workload.create_buckets()
     stewards = [Process(world, f"steward{number}") for number in (1, 2)]

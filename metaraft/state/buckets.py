@@ -14,7 +14,7 @@ from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import REVISION_MAX, Conversion, Kind, bucket_key, conversion_key, setting_key, successor
 from metaraft.state.counters import Counters
 from metaraft.state.lifecycle import drop_lifecycle
-from metaraft.state.locks import invalid_default
+from metaraft.state.locks import fixed_versioning, invalid_default
 from metaraft.state.parts import open_uploads
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
@@ -116,8 +116,9 @@ def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -
     """Enable or suspend versioning. The type of the command has no `off`."""
     if bucket.versioning == command.versioning:
         return Done(counters.revision(bucket.space))
-    if bucket.lock is not None:
-        return refused("InvalidBucketState", f"the bucket {bucket.name!r} has object lock, so its versioning stays on")
+    failed = fixed_versioning(bucket)
+    if failed is not None:
+        return failed
     counters.put_bucket(msgspec.structs.replace(bucket, versioning=command.versioning))
     return Done(counters.revise(bucket.space))
 

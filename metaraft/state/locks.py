@@ -59,6 +59,13 @@ def invalid_lock(bucket: Bucket, lock: Lock | None) -> Failed | None:
     return None
 
 
+def fixed_versioning(bucket: Bucket) -> Failed | None:
+    """The refusal InvalidBucketState if the bucket's versioning must not change, or None."""
+    if bucket.lock is None:
+        return None
+    return refused("InvalidBucketState", f"the bucket {bucket.name!r} has object lock, so its versioning stays on")
+
+
 def invalid_default(lock: BucketLock | None) -> Failed | None:
     """The refusal InvalidRetentionPeriod if a bucket cannot have this default retention, or None."""
     reason = None if lock is None or lock.default is None else lock.default.invalid()

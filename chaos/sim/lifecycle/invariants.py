@@ -2,8 +2,7 @@
 
 * Whatever an `Expire` command removes or hides is due by the rules that the bucket has at that moment, by the versions
   that its key has at that moment, and by the true times of their creation.
-* No version is removed under a legal hold, or before the true end of its retention.
-* When all faults have ended, everything that is due goes.
+* When all faults have ended, everything that is due goes, unless it is locked (`chaos.sim.lifecycle.locks`).
 """
 
 from collections.abc import Callable, Iterator
@@ -136,8 +135,6 @@ class LifecycleChecker:
             for index, version in enumerate(versions):
                 if version in left or (is_hidden and version.null and left[0].null):  # a null marker replaces it
                     continue
-                if judge.is_locked(version):
-                    self._world.fail("lock", f"{version} of {key} was removed at {self._world.true_ms}")
                 if index > 0:
                     self._count("old versions", judge.is_due(key, versions, index), (index, versions))
                 elif isinstance(version.body, DeleteMarker):

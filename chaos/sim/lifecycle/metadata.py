@@ -2,7 +2,7 @@
 
 import math
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, ExitStack
 
 import msgspec
 import trio
@@ -53,18 +53,20 @@ class ClockedWorld(World):
 
 
 class ClockedState(State):
-    """The metadata. Each command is applied within the context that `watch` returns for it."""
+    """The metadata. Each command is applied within the contexts that the `watchers` return for it."""
 
     def __init__(self, world: ClockedWorld) -> None:
         super().__init__(world, lambda _keys, _command: None)
         self._clocked = world
-        self.watch: Callable[[AnyCommand], AbstractContextManager[None]]
+        self.watchers: list[Callable[[AnyCommand], AbstractContextManager[None]]] = []
 
     def apply(self, command: AnyCommand, envelope: bytes) -> Result:
         """Apply one command, which is encoded in `envelope`."""
         world = self._clocked
         batch = Batch(world.now_ms, (msgspec.Raw(envelope),), world.leader.read(trio.current_time(), world.wall_ms))
-        with self.watch(command):
+        with ExitStack() as stack:
+            for watch in self.watchers:
+                stack.enter_context(watch(command))
             [result] = self._machine.apply(msgspec.msgpack.encode(batch))
             self._machine.flush()
         return _decode_result.decode(result)

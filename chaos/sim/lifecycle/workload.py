@@ -15,11 +15,11 @@ from cluster.errors import TrilithError
 from metaraft.protocol.base import Command
 from metaraft.protocol.commands.buckets import CreateBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import SetLifecycle
-from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
-from metaraft.protocol.commands.objects import DeleteObject, PutObject, SetTags
-from metaraft.protocol.commands.uploads import CreateUpload
-from metaraft.protocol.locks import BucketLock, Mode, Retention
-from metaraft.protocol.model import Inline, Replicated, Which
+from metaraft.protocol.commands.locks import SetBucketLock, SetLegalHold, SetRetention
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject, DeleteObjects, Deletion, PutObject, SetTags
+from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
+from metaraft.protocol.locks import BucketLock, DefaultRetention, Lock, Mode, Retention
+from metaraft.protocol.model import Inline, Part, Replicated, Which
 from metaraft.protocol.queries.objects import ListVersions
 
 BUCKETS = ("plain", "versioned", "locked")
@@ -44,6 +44,8 @@ class Workload:
             self._delete_version: 16,
             self._tag: 12,
             self._lock: 20,
+            self._write_locked: 6,
+            self._set_default: 1,
             self._create_upload: 2,
             self._set_rules: 3,
             self._switch_versioning: 1,
@@ -76,7 +78,11 @@ class Workload:
         await self._commit(DeleteObject(bucket, key))
 
     async def _delete_version(self, bucket: str, key: str) -> None:
-        await self._commit(DeleteObject(bucket, key, which=await self._some_version(bucket, key)))
+        which, bypass = await self._some_version(bucket, key), self._world.chance(0.3)
+        if self._world.chance(0.5):
+            await self._commit(DeleteObject(bucket, key, which=which, bypass=bypass))
+        else:
+            await self._commit(DeleteObjects(bucket, (Deletion(key, which=which, bypass=bypass),)))
 
     async def _tag(self, bucket: str, key: str) -> None:
         await self._commit(SetTags(bucket, key, self._tags(), await self._some_version(bucket, key)))
@@ -86,15 +92,40 @@ class Workload:
         if self._world.chance(0.5):
             await self._commit(SetLegalHold(bucket, key, self._world.chance(0.4), which))
         else:
-            mode: Mode = "GOVERNANCE" if self._world.chance(0.5) else "COMPLIANCE"
-            until_ms = self._world.true_ms + self._random.randrange(4 * DAY_MS)
-            await self._commit(SetRetention(bucket, key, Retention(mode, until_ms), which))
+            retention = self._retention() if self._world.chance(0.8) else None
+            await self._commit(SetRetention(bucket, key, retention, which, self._world.chance(0.3)))
+
+    async def _write_locked(self, _bucket: str, key: str) -> None:
+        """Put, copy or complete an object in the bucket with object lock, often with a lock of its own."""
+        bucket, chance = "locked", self._world.chance
+        lock = Lock(self._retention() if chance(0.6) else None, chance(0.1)) if chance(0.7) else None
+        if chance(0.3):
+            await self._commit(PutObject(bucket, self._ids[bucket], key, 0, "", "", Inline(b""), lock=lock))
+        elif chance(0.5):
+            await self._commit(CopyObject(bucket, self._random.choice(KEYS), bucket, key, lock=lock))
+        else:
+            upload = (await self._commit(CreateUpload(bucket, key, self._random.randbytes(8), "", lock=lock))).upload
+            part = Part(0, bytes(16), (), Replicated(3))
+            await self._commit(PutPart(bucket, self._ids[bucket], key, upload.upload_id, 1, "", part))
+            await self._commit(CompleteUpload(bucket, key, upload.upload_id, 1, (1,), ""))
+
+    async def _set_default(self, _bucket: str, _key: str) -> None:
+        """A default has real days, so its versions outlast the run. It is therefore seldom set."""
+        default = DefaultRetention(self._mode(), 1) if self._world.chance(0.15) else None
+        await self._commit(SetBucketLock("locked", BucketLock(default)))
+
+    def _retention(self) -> Retention:
+        return Retention(self._mode(), self._world.true_ms + self._random.randrange(4 * DAY_MS))
+
+    def _mode(self) -> Mode:
+        return "GOVERNANCE" if self._world.chance(0.5) else "COMPLIANCE"
 
     async def _create_upload(self, bucket: str, key: str) -> None:
         await self._commit(CreateUpload(bucket, key, self._random.randbytes(8), ""))
 
     async def _switch_versioning(self, _bucket: str, _key: str) -> None:
-        await self._commit(SetVersioning("versioned", "enabled" if self._world.chance(0.7) else "suspended"))
+        for bucket in ("versioned", "locked"):
+            await self._commit(SetVersioning(bucket, "enabled" if self._world.chance(0.7) else "suspended"))
 
     async def _set_rules(self, bucket: str, _key: str) -> None:
         rules = [self._rule() for _ in range(self._random.randrange(5))]

@@ -1,0 +1,92 @@
+"""The invariants of object lock, checked after every command on a bucket that has it. They know the true time.
+
+* No version is removed under a legal hold, or before the true end of its retention. Only a bypass of the mode
+  GOVERNANCE is an exception.
+* Under the same conditions, a retention is only ever extended. A hold changes only by the command for it.
+* A new version has the lock that was asked for, or else the bucket's default, and never the lock of its source.
+* Versioning stays enabled.
+"""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from chaos.sim.lifecycle.invariants import Contents
+from chaos.sim.lifecycle.metadata import ClockedWorld
+from metaraft.protocol.clock import TOLERANCE_MS
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.locks import SetLegalHold
+from metaraft.protocol.commands.objects import DeleteObjects
+from metaraft.protocol.commands.uploads import CompleteUpload
+from metaraft.protocol.locks import DAY_MS, DefaultRetention, Lock
+from metaraft.protocol.model import Bucket, DeleteMarker, Version
+from metaraft.rows.lookups import find_bucket
+from metaraft.rows.schema import Reader
+
+
+class LockChecker:
+    """Watches each command."""
+
+    def __init__(self, world: ClockedWorld, rows: Reader) -> None:
+        self._world = world
+        self._rows = rows
+        self._last: dict[str, Contents] = {}
+
+    @contextmanager
+    def watch(self, command: AnyCommand) -> Iterator[None]:
+        """The context in which a command is applied."""
+        yield
+        bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
+        if not isinstance(bucket, Bucket) or bucket.lock is None:
+            return
+        after = Contents(self._rows, bucket.name)
+        before, self._last[bucket.name] = self._last.get(bucket.name, after), after
+        if bucket.versioning != "enabled":
+            self._world.fail("lock", f"{command} has suspended versioning")
+        for key in sorted(before.versions.keys() | after.versions.keys()):
+            left = {version.revision: version for version in after.versions.get(key, ())}
+            for old in before.versions.get(key, ()):
+                self._check_old(command, old, left.pop(old.revision, None))
+            for new in left.values():
+                self._check_new(command, new, before, bucket.lock.default)
+
+    def _check_old(self, command: AnyCommand, old: Version, new: Version | None) -> None:
+        if old.lock is None or (new is not None and new.lock == old.lock):
+            return
+        retention = old.lock.retention
+        if retention is not None and retention.until_ms <= self._world.true_ms:
+            retention = None
+        if retention is not None and retention.mode == "GOVERNANCE" and _bypasses(command, old):
+            self._world.counts["bypassed retentions"] += 1
+            retention = None
+        if new is None:
+            is_kept = retention is None and not old.lock.hold
+        else:
+            lock = new.lock or Lock()
+            is_kept = lock.hold == old.lock.hold or isinstance(command, SetLegalHold)
+            if retention is not None:
+                is_kept &= lock.retention is not None and lock.retention.mode == retention.mode
+                is_kept &= lock.retention is not None and lock.retention.until_ms >= retention.until_ms
+        if not is_kept:
+            self._world.fail("lock", f"{command} made {new} of {old} at {self._world.true_ms}")
+
+    def _check_new(self, command: AnyCommand, new: Version, before: Contents, default: DefaultRetention | None) -> None:
+        asked: Lock | None = getattr(command, "lock", None)
+        if isinstance(command, CompleteUpload):
+            asked = next(upload.lock for upload in before.uploads if upload.upload_id == command.upload_id)
+        lock, asked = new.lock or Lock(), asked or Lock()
+        if default is None or asked.retention is not None or isinstance(new.body, DeleteMarker):
+            is_right = lock == asked
+        else:
+            self._world.counts["default retentions"] += 1
+            least_ms = self._world.true_ms + default.days * DAY_MS - TOLERANCE_MS
+            retention = lock.retention
+            is_right = retention is not None and retention.mode == default.mode and retention.until_ms >= least_ms
+            is_right &= lock.hold == asked.hold
+        if not is_right:
+            self._world.fail("lock", f"{command} made {new} under the default {default}")
+
+
+def _bypasses(command: AnyCommand, version: Version) -> bool:
+    if not isinstance(command, DeleteObjects):
+        return bool(getattr(command, "bypass", False))
+    return any(one and one.bypass and one.which and one.which.revision == version.revision for one in command.deletions)
