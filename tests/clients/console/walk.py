@@ -122,6 +122,37 @@ def set_lifecycle(visitor: Visitor) -> None:
     visitor.see("No rules. A rule deletes")
 
 
+def lock_an_object(visitor: Visitor) -> None:
+    """Object lock is turned on. A held or retained version stays, until a bypass deletes it."""
+    visitor.go("buckets")
+    visitor.press("New bucket")
+    visitor.page.locator("dialog[open] input[name=name]").fill("vault")
+    visitor.finish("New bucket", "Create")
+    visitor.go("settings/vault")
+    visitor.press("Turn on object lock")
+    visitor.page.get_by_label("Keep each new version for").fill("3")
+    visitor.audit()
+    visitor.finish("Object lock", "Turn on for good")
+    visitor.see("Each new version is kept for 3 days, in governance mode.")
+    put = "() => fetch('api/rest/buckets/vault/objects/k', {method: 'PUT', headers: {'x-console': '1'}, body: 'x'})"
+    visitor.page.evaluate(put)
+    visitor.go("buckets/vault/?show=k")
+    visitor.press("Change the retention")
+    visitor.page.get_by_label("Keep this version until").fill("2090-06-15T12:00")
+    visitor.finish("Retention", "Save")
+    visitor.see("2090")
+    for button, text in (("Set a hold", "Under legal hold."), ("Lift the hold", "No legal hold.")):
+        visitor.press(button)
+        visitor.see(text)
+    visitor.page.get_by_title("Delete for good").click()
+    visitor.press("Delete for good")
+    visitor.see("The version is under governance retention until 2090")
+    visitor.field("Bypass governance retention").check()
+    visitor.finish("Delete a version", "Delete for good")
+    visitor.see("This object is deleted.")
+    visitor.go("buckets")
+
+
 def add_user(visitor: Visitor) -> tuple[str, str]:
     """A user who may only read and list one bucket. Returns the key, which is shown once."""
     visitor.go("users")
@@ -243,6 +274,7 @@ def main(url: str, large: str, count: str) -> None:
             ("overview", lambda: watch_cluster(root)),
             ("time axis", lambda: read_time_axis(root)),
             ("scrubs", lambda: read_scrubs(root)),
+            ("object lock", lambda: lock_an_object(root)),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]

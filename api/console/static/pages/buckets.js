@@ -62,11 +62,12 @@ export function Buckets({ session }) {
     go(["buckets", name, ""]);
   }
   const row = (index) => {
-    const { name, created, versioning, places } = shown[index];
+    const { name, created, versioning, object_lock: locked, places } = shown[index];
     const first = places?.[0]?.slice(name.length + 1) ?? "";
     return html`
       <td><a class="main name" href=${to(["buckets", name, first])}><${Icon} name="bucket" /><span>${name}</span></a>
-        ${versioning === "enabled" && html`<${Badge}>versions<//>`}</td>
+        ${versioning === "enabled" && html`<${Badge}>versions<//>`}
+        ${locked && html`<${Badge}>lock<//>`}</td>
       <${Usage} name=${name} />
       <td class="time">${when(created)}</td>
       <td class="action"><a class="quiet" role="button" href=${to(["settings", name])} aria-label=${`Settings of ${name}`} title="Settings"><${Icon} name="settings" /></a></td>

@@ -1,4 +1,4 @@
-// The panel of one object: preview, what is known about it, tags, versions, and what can be done with it.
+// The panel of one object: preview, what is known about it, tags, lock, versions, and what can be done with it.
 
 import { html, useState } from "../vendor/preact.js";
 import { Failure, bucketPath, call, download, link, objectPath, query, s3Path } from "../parts/api.js";
@@ -8,6 +8,7 @@ import { fullTime, lastName, plural, size } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { Deletion } from "./deletion.js";
+import { Bypass, ObjectLock } from "./locks.js";
 import { Preview } from "./preview.js";
 
 const VERSIONS_MAX = 1000;
@@ -83,8 +84,13 @@ function Versions({ bucket, objectKey, onChange }) {
       failed(error);
     }
   }
-  const remove = async () => {
-    await call("DELETE", objectPath(bucket, objectKey) + query({ version: chosen.version_id }));
+  const remove = async (form) => {
+    try {
+      await call("DELETE", objectPath(bucket, objectKey) + query({ version: chosen.version_id, bypass: form.get("bypass") && "true" }));
+    } catch (error) {
+      if (error.code === "ObjectLocked" && error.message.includes("governance")) setChosen({ ...chosen, mayBypass: true });
+      throw error;
+    }
     changed();
   };
   return html`
@@ -108,6 +114,7 @@ function Versions({ bucket, objectKey, onChange }) {
       ${chosen && html`
         <${Confirm} title="Delete a version" action="Delete for good" onSubmit=${remove} onClose=${() => setChosen(null)}>
           The version of ${fullTime(chosen.created)} will be gone for good.
+          ${chosen.mayBypass && html`<${Bypass} />`}
         <//>
       `}
     </section>
@@ -153,6 +160,7 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
         </div>
         <${Facts} about=${found} />
         <${Tags} bucket=${bucket} objectKey=${objectKey} />
+        <${ObjectLock} about=${found} onChange=${about.reload} />
       ` : html`<p class="empty">This object is deleted.</p>`)}<//>
       ${versioned && html`<${Versions} key=${about.data?.revision} bucket=${bucket} objectKey=${objectKey} onChange=${changed} />`}
       ${dialog === "share" && html`<${Share} bucket=${bucket} objectKey=${objectKey} onClose=${() => setDialog(null)} />`}

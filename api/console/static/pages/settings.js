@@ -1,4 +1,4 @@
-// The settings of a bucket: who may read it, versions, lifecycle, copies, its policy, rules for websites, and its end.
+// The settings of a bucket: who may read it, versions, lock, lifecycle, copies, its policy, rules for websites, its end.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Failure, bucketPath, call, s3Path } from "../parts/api.js";
@@ -11,6 +11,7 @@ import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
 import { go, to } from "../parts/route.js";
 import { Quota } from "./quota.js";
 import { Lifecycle } from "./lifecycle.js";
+import { BucketLock } from "./locks.js";
 
 const ACCESS = [
   ["private", "Private", "Only those with rights to this bucket"],
@@ -55,9 +56,9 @@ function Access({ bucket, round, onChange }) {
   `;
 }
 
-function Versions({ bucket }) {
+function Versions({ bucket, round }) {
   const path = bucketPath(bucket, "/versioning");
-  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path]);
+  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path, round]);
   const [chosen, setChosen] = useState(null);
   const change = (isOn) => {
     setChosen(isOn);
@@ -211,7 +212,8 @@ export function Settings({ route, session }) {
         </ol></nav>
       </header>
       <${Access} bucket=${bucket} round=${round} onChange=${change} />
-      <${Versions} bucket=${bucket} />
+      <${Versions} bucket=${bucket} round=${round} />
+      <${BucketLock} bucket=${bucket} onChange=${change} />
       <${Lifecycle} bucket=${bucket} />
       <${Copies} bucket=${bucket} />
       <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
