@@ -120,3 +120,37 @@ def test_mc_sets_the_lifecycle_rules_of_minio_and_an_import_copies_them(programs
     assert "ExpiredObjectAllVersions" in trilith("import", "s3", minio, "--endpoint", access.endpoint, "--plan")
     trilith("import", "s3", minio, "--endpoint", access.endpoint)
     assert rules(f"new/{own}") == rules(f"new/{from_file}") == rules(f"new/{imported}")[:-1] == expected
+
+
+def test_mc_locks_as_in_minio_and_an_import_copies_the_locks(programs: Programs, minio: str) -> None:
+    mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
+    trilith, access = Client(programs, Path(sys.executable).with_name("trilith")), programs.store.access
+    programs.environ["MC_HOST_new"] = access.endpoint.replace("//", f"//{access.access_key}:{access.secret_key}@")
+    own, imported = new_name("lock"), new_name("lock")
+    large_file(mc.folder / "large", 17 * MIB)
+    (mc.folder / "text").write_text("text")
+    keys = ("free", "held", "large", "by-default")
+    for place in (f"new/{own}", f"old/{imported}"):
+        mc("mb", "--with-lock", place)
+        for key in keys[:3]:
+            mc("cp", "large" if key == "large" else "text", f"{place}/{key}")
+        mc("legalhold", "set", f"{place}/held")
+        mc("retention", "set", "compliance", "2d", f"{place}/large")
+        mc("retention", "set", "--default", "governance", "30d", place)
+        mc("cp", "text", f"{place}/by-default")
+
+    def locks(place: str, *names: str) -> list[object]:
+        default = json.loads(mc("retention", "info", "--default", "--json", place))
+        found = [json.loads(mc("stat", "--json", f"{place}/{key}"))["metadata"] for key in keys]
+        wanted = [f"X-Amz-Object-Lock-{name}" for name in ("Mode", "Legal-Hold", *names)]
+        return [default["mode"], default["validity"], *([each.get(name) for name in wanted] for each in found)]
+
+    assert trilith("import", "s3", minio, "--endpoint", access.endpoint).startswith("4 objects copied")
+    assert locks(f"new/{own}") == locks(f"old/{imported}")
+    assert locks(f"new/{own}")[2:] == [[None, None], [None, "ON"], ["COMPLIANCE", None], ["GOVERNANCE", None]]
+    mc("retention", "set", "compliance", "9d", f"old/{imported}/large")
+    trilith("import", "s3", minio, "--endpoint", access.endpoint, "--tags")
+    assert locks(f"new/{imported}", "Retain-Until-Date") == locks(f"old/{imported}", "Retain-Until-Date")
+    assert "ON" in mc("legalhold", "info", f"new/{own}/held")
+    mc("rm", "--versions", "--force", f"new/{own}/large", refused="object lock")
+    mc("rm", "--versions", "--force", "--bypass", f"new/{own}/by-default")
