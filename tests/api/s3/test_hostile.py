@@ -31,11 +31,9 @@ QUERY_STATES = ("", "1", LONG, "%00", "%ff%fe")
 MORE_QUERY_STATES = ("%", "-1", "é", "%0D%0A", "0" * 30, "%F0%9F%98%80", "]]>&<\"'%", "\0", "a=b")
 
 REFUSED = (
-    "x-amz-bucket-object-lock-enabled",
-    "x-amz-bypass-governance-retention",
     "x-amz-copy-source-server-side-encryption-customer-key",
     "x-amz-mfa",
-    "x-amz-object-lock-mode",
+    "x-amz-object-lock-event-hold",
     "x-amz-rename-source",
     "x-amz-server-side-encryption",
     "x-amz-storage-class",
@@ -218,7 +216,8 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
         if not operation.acts_on(name) and name not in (*REFUSED, "x-amz-copy-source"):
             writes = operation.method not in ("GET", "HEAD") and operation.name != "PostObject"  # has fields
             is_condition = writes and name.startswith("x-amz-if-")
-            assert await with_damaged(name) == (501 if is_condition else again), (operation.name, name)
+            is_lock = name.startswith("x-amz-object-lock-")  # a lock is never ignored
+            assert await with_damaged(name) == (501 if is_condition or is_lock else again), (operation.name, name)
     read = s3.read[operation.name]
     for name in understood(operation):
         # A handler that iterates over all headers reads none by name, but its response depends on their values.
