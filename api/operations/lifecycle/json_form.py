@@ -18,7 +18,14 @@ _WRAPPERS = ("LifecycleConfiguration", "config")
 _IGNORED = ("ResponseMetadata", "ExpiryUpdatedAt")
 """What boto3 and MinIO add beside the rules."""
 
-_CONDITIONS = ("Filter", "And", "Prefix", "Tag", "ObjectSizeGreaterThan", "ObjectSizeLessThan")
+_LIMITING = (
+    *("Prefix", "Key", "Value", "ObjectSizeGreaterThan", "ObjectSizeLessThan"),
+    *("NoncurrentDays", "NewerNoncurrentVersions"),
+)
+"""The single values that limit what a rule deletes."""
+
+_GROUPS = ("Filter", "And", "Tag", "Tags")
+"""What contains such values. Tools write an empty group for one that is not set."""
 
 _NO_DATE = "0001-01-01T00:00:00Z"
 """What `mc` writes for a date that is not set."""
@@ -59,8 +66,9 @@ def _without_empty(value: Any) -> Any:
         return [_without_empty(item) for item in value]
     if not isinstance(value, dict):
         return value
-    if unset := [name for name in _CONDITIONS if value.get(name, "") is None]:
-        raise ValueError(f"{unset[0]} is null; give it a value, or leave it out")
+    for name, item in value.items():
+        if (name in _LIMITING and item in (None, {}, [])) or (name in _GROUPS and item is None):
+            raise ValueError(f"{name} is {json.dumps(item)}; give it a value, or leave it out")
     fields = {name: _without_empty(item) for name, item in value.items() if (name, item) != ("Date", _NO_DATE)}
     return {name: item for name, item in fields.items() if item not in (None, {}, []) or name == "Rules"}
 

@@ -130,3 +130,19 @@ async def test_a_cluster_at_level_2_has_no_rules_and_says_why():
         path = "/buckets/default/lifecycle"
         assert [(await cluster.call(method, path)).status for method in ("GET", "DELETE")] == [404, 204]
         assert (await cluster.call("PUT", path, JSON.encode())).json["code"] == "LevelTooLow"
+
+
+@pytest.mark.parametrize(
+    "part",
+    [
+        {"Filter": {"Prefix": []}},
+        {"Filter": {"ObjectSizeGreaterThan": {}}},
+        {"Filter": {"Tag": {"Key": None, "Value": None}}},
+        {"Filter": {"And": {"Prefix": "a/", "Tags": None}}},
+        {"NoncurrentVersionExpiration": {"NoncurrentDays": None, "NewerNoncurrentVersions": 1}},
+        {"NoncurrentVersionExpiration": {"NoncurrentDays": 1, "NewerNoncurrentVersions": None}},
+    ],
+)
+def test_a_limit_that_a_template_left_without_a_value_is_not_dropped(part):
+    with pytest.raises(Refused, match="give it a value, or leave it out"):
+        parse_file(json.dumps(RULE | part).encode())
