@@ -51,7 +51,7 @@ class _Enabled:
 
 class Rules:
     """The enabled rules of a configuration, if a day has `day_ms`. The cost of a lookup does not grow with the number
-    of rules for other prefixes.
+    of rules for other prefixes or other tags.
 
     All keys that a rule can end begin with one of `version_prefixes` or `upload_prefixes`. These are in the order of
     listings, and none begins with another.
@@ -60,9 +60,10 @@ class Rules:
     def __init__(self, configuration: Configuration, day_ms: int) -> None:
         enabled = [_Enabled(rule) for rule in configuration.rules if rule.status == "Enabled"]
         self._day_ms = day_ms
-        self._by_prefix: dict[str, list[_Enabled]] = {}
+        self._by_prefix: dict[str, dict[tuple[str, str] | None, list[_Enabled]]] = {}
         for rule in enabled:
-            self._by_prefix.setdefault(rule.prefix, []).append(rule)
+            by_tag = self._by_prefix.setdefault(rule.prefix, {})
+            by_tag.setdefault(next(iter(rule.tags.items()), None), []).append(rule)
         self._lengths = sorted({len(prefix) for prefix in self._by_prefix})
         self.version_prefixes = _outermost(rule.prefix for rule in enabled if rule.ends_versions)
         self.upload_prefixes = _outermost(rule.prefix for rule in enabled if rule.upload_days)
@@ -110,9 +111,9 @@ class Rules:
         for length in self._lengths:
             if length > len(key):
                 return
-            for rule in self._by_prefix.get(key[:length], ()):
-                if rule.matches(size, tags):
-                    yield rule
+            if by_tag := self._by_prefix.get(key[:length]):
+                for tag in (None, *tags.items()):
+                    yield from (rule for rule in by_tag.get(tag, ()) if rule.matches(size, tags))
 
     def _after(self, since_ms: int, days: int) -> int:
         return (since_ms // self._day_ms + days + 1) * self._day_ms

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from api.operations.lifecycle import stored
 from api.operations.lifecycle.json_form import parse_json
+from api.operations.lifecycle.rules import _Enabled
 from api.operations.lifecycle.scan import STEP_ROWS
 from api.operator.status.lifecycle import lifecycle_facts, lifecycle_note
 from api.steward.garbage_collector import Tally
@@ -103,6 +104,16 @@ async def test_an_object_goes_at_the_midnight_after_its_age_if_it_meets_all_cond
     site.rules(days(2, And={"Prefix": "a/", "Tags": [{"Key": "t", "Value": "1"}], **sizes}), disabled)
     assert len(await site.work(3 - 1 / DAY_MS)) == 5
     assert await site.work(3) == ["a/2:1", "a/3:3", "a/4:2", "b:2"]
+
+
+async def test_a_version_is_compared_only_with_the_rules_for_its_tags(monkeypatch):
+    site, compared, matches = Site(), [], _Enabled.matches
+    monkeypatch.setattr(_Enabled, "matches", lambda rule, *facts: compared.append(rule) or matches(rule, *facts))
+    for key in ("1", "2", "900"):
+        site.do(replace(put(key, b"x"), tags={"other": "1", "days": key}))
+    site.rules(*(days(count, Tag={"Key": "days", "Value": str(count)}) for count in range(1, 1001)))
+    assert await site.work(2) == ["2:1", "900:1"]
+    assert len(compared) == 3
 
 
 async def test_a_date_in_the_past_applies_at_once_and_keeps_applying():
