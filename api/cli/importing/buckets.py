@@ -12,6 +12,7 @@ from api.cli.importing.alignment import Difference, compare, equal_pairs, mark_o
 from api.cli.importing.inventory import Inventory
 from api.cli.importing.key_copy import FATAL, KeyCopier
 from api.cli.importing.listing import Versions, keys
+from api.cli.importing.locks import hidden_parts
 from api.cli.importing.record import Record
 from api.cli.importing.report import NAMES_MAX, Count, Report
 from api.cli.importing.settings import Settings, versioning
@@ -155,9 +156,12 @@ class Import:
             has_acls = has_object_acls(self._source, name)
             return KeyCopier(inventory, self._record, report, self._deletes, has_acls, self._opaque_etags, has_lock)
 
-        count, is_changed = Count(), False
+        count, is_changed, asks_lock = Count(), False, has_lock
         for each in compared(inventory, keys(self._target, name), self._record):
             key, there, here, difference = each
+            if asks_lock and (sample := next((one for one in there if not one.marker), None)) is not None:
+                report.settings += hidden_parts(self._source, name, sample)
+                asks_lock = False
             count.add(_count_of(each, versioned=inventory.versioned))
             if difference.found:
                 self._record.add(name, key, difference.found)

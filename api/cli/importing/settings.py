@@ -2,7 +2,7 @@
 
 * An import replaces a setting only if it has the default of a new bucket, or still has the value that an import gave it
   (`Record`).
-* An import does not make a bucket public while the bucket has objects that came from elsewhere.
+* While a bucket has objects that came from elsewhere, an import neither makes it public nor lets them expire.
 * The report gives the reason for each setting that is kept by these rules or refused by this cluster.
 
 Settings are compared by their values (`_value`), because stores write the same document in different ways.
@@ -212,6 +212,9 @@ class Settings:
             return _KEPT
         if _opens(bucket, name, document, present) and (key := foreign_key()) is not None:
             return _would_expose(key)
+        # Rules that an import has set still follow the source, which may have changed them to delete less.
+        if name == "lifecycle" and not present and (key := foreign_key()) is not None:
+            return f"they could delete objects that were not imported, such as {key!r}; set them yourself if they may"
         try:
             self._target.send("PUT", path_of(bucket), document, {name: ""}).body()
         except Refused as error:

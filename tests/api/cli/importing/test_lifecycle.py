@@ -1,7 +1,13 @@
 """What an import leaves out of lifecycle rules, and names."""
 
+import json
+
 from api.cli.importing.lifecycle import copyable
+from api.client.s3 import S3Client
 from api.s3.protocol import xml
+from tests.api.cli.importing.buckets import put
+from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters
+from tests.api.cli.importing.test_settings import _environment, read  # noqa: F401 - a fixture
 
 ON = "<Status>Enabled</Status>"
 TRANSITION = "<Transition><Days>1</Days><StorageClass>COLD</StorageClass></Transition>"
@@ -42,3 +48,27 @@ def test_actions_that_this_cluster_lacks_are_left_out_and_named():
 
 def test_nothing_is_set_if_no_rule_is_left():
     assert copyable(document(f"<Filter/>{ON}{TRANSITION}"))[0] == b""
+
+
+async def test_objects_that_were_not_imported_keep_a_bucket_from_getting_its_first_rules():
+    async with two_clusters() as (source, target):
+
+        def imported(old, days):
+            rules = document(f"<ID>all</ID>{ON}<Filter/><Expiration><Days>{days}</Days></Expiration>")
+            old.send("PUT", "/box", rules, {"lifecycle": ""}).body()
+            return json.loads(run(source, target, "--json").stdout)["not_copied"]
+
+        def test():
+            with S3Client(source) as old, S3Client(target) as new:
+                for client, key in ((old, "theirs"), (new, "ours")):
+                    client.call("PUT", "/box").body()
+                    put(client, "box", key, key.encode())
+                [line] = imported(old, 1)
+                assert "could delete objects that were not imported, such as 'ours'" in line
+                new.call("DELETE", "/box/ours").body()
+                assert imported(old, 1) == []
+                put(new, "box", "later", b"x")
+                assert imported(old, 365) == []
+                assert "<Days>365</Days>" in read(new, "lifecycle")
+
+        await in_thread(test)

@@ -1,21 +1,27 @@
 """An import copies object lock, and the access rules of a source into a cluster whose new buckets accept ACLs."""
 
 import json
+from dataclasses import replace
+
+import pytest
 
 from api.cli.importing.buckets import Import
 from api.cli.importing.listing import versions_of
+from api.cli.importing.locks import copy_lock
 from api.cli.importing.record import Record
 from api.cli.importing.report import Report
 from api.cli.importing.workers import Workers
 from api.client.s3 import S3Client
 from api.s3.formats.locks import BYPASS
 from cluster.config import S3Config
+from cluster.errors import Refused
 from tests.api.cli.importing.buckets import content, put, put_parts
 from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters
 from tests.api.cli.importing.test_settings import _environment, read  # noqa: F401 - a fixture
 from tests.api.s3.example_requests import HOLD, RETENTION
 from tests.api.s3.local_dialect import md5
 from tests.api.s3.objects.test_locks import HELD, LATE, default, retained
+from tests.api.s3.permissions.users import allow, user
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import running_cluster
 
@@ -86,5 +92,44 @@ async def test_ownership_and_block_replace_the_defaults_of_a_cluster_with_acls()
                 assert json.loads(run(source, target, "--json").stdout)["not_copied"] == []
                 for name, word in (("ownershipControls", "BucketOwnerEnforced"), ("publicAccessBlock", "true")):
                     assert word in read(new, name) == read(old, name)
+
+        await in_thread(test)
+
+
+async def test_the_report_names_locks_that_the_source_hides_from_the_key() -> None:
+    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+        reader = await user(one, "reader", allow("*", "*"), allow("GetObjectRetention", "*", "Deny"))
+        weak = replace(source, access_key=reader.access, secret_key=reader.secret)
+
+        def test() -> None:
+            with (
+                S3Client(source) as root,
+                S3Client(weak) as old,
+                S3Client(target) as new,
+                Record("a", "b") as record,
+            ):
+                root.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
+                put(root, "box", "key", b"x", content_md5=md5(b"x"), **retained("COMPLIANCE"))
+                report, workers = Report(), Workers(1, lambda: S3Client(weak), lambda: S3Client(target))
+                Import(old, new, workers, record, report).run(["box"])
+                assert report.settings == ["box: retention of objects, which the source refuses to show"]
+
+        await in_thread(test)
+
+
+async def test_a_retention_that_the_key_may_not_read_in_this_cluster_is_not_shortened() -> None:
+    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+        writer = await user(other, "writer", allow("*", "*"), allow("GetObjectRetention", "*", "Deny"))
+        weak = replace(target, access_key=writer.access, secret_key=writer.secret)
+
+        def test() -> None:
+            with S3Client(source) as old, S3Client(target) as new:
+                old.call("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"}).body()
+                put(old, "box", "key", b"x", content_md5=md5(b"x"), **retained("GOVERNANCE"))
+                run(source, target)
+                new.send("PUT", "/box/key", RETENTION.format("GOVERNANCE", LATE).encode(), {"retention": ""}).body()
+                with S3Client(weak) as blind, pytest.raises(Refused, match="object lock"):
+                    copy_lock(old, blind, "box", *versions_of(old, "box", "key"), *versions_of(new, "box", "key"))
+                assert LATE.encode() in new.call("GET", "/box/key", query={"retention": ""}).body()
 
         await in_thread(test)
