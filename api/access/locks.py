@@ -44,3 +44,9 @@ async def visible_lock(
     retention = lock.retention is not None and await authorizer.allows("s3:GetObjectRetention", name, call, context)
     hold = lock.hold is not None and await authorizer.allows("s3:GetObjectLegalHold", name, call, context)
     return Lock(lock.retention if retention else None, lock.hold if hold else None)
+
+
+async def sees_whole_lock(authorizer: Authorizer, name: ObjectName, call: Call, context: Context) -> bool:
+    """Whether `visible_lock` would leave out nothing, whichever lock the version has."""
+    retention = await authorizer.allows("s3:GetObjectRetention", name, call, context)
+    return retention and await authorizer.allows("s3:GetObjectLegalHold", name, call, context)

@@ -56,8 +56,9 @@ def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
     return f"sha-256=:{base64.b64encode(found.value).decode()}:"
 
 
-def metadata(key: str, found: ObjectFound, lock: Lock | None) -> ObjectMetadata:
-    """A version with all its metadata. `lock` is the part of its lock that the caller may read."""
+def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool) -> ObjectMetadata:
+    """A version with all its metadata. `lock` is the part of its lock that the caller may read, and
+    `is_hidden` says that the caller may not read all parts."""
     version, lock = found.version, lock or Lock()
     retention = lock.retention
     return ObjectMetadata(
@@ -77,6 +78,7 @@ def metadata(key: str, found: ObjectFound, lock: Lock | None) -> ObjectMetadata:
         parts=parts_count(version),
         retention=ObjectRetention(retention.mode, iso_time(retention.until_ms)) if retention else msgspec.UNSET,
         legal_hold=msgspec.UNSET if lock.hold is None else lock.hold,
+        lock_hidden=is_hidden or msgspec.UNSET,
     )
 
 

@@ -22,6 +22,7 @@ from api.native.headers import (
     idempotency_key,
     known_parameters,
     named_version,
+    refuse_lock_headers,
 )
 from api.native.lifecycle import LifecycleHandlers
 from api.native.listings import ListingHandlers
@@ -115,6 +116,7 @@ class NativeDialect:
             require_root(call)  # first, because a refusal that names an action suggests that a policy could allow it
         source = await self._authorize(native, action, version)
         known_parameters(query, *parameters)
+        refuse_lock_headers(headers)
         try:
             return await handler(native)
         except Refused as error:

@@ -190,3 +190,11 @@ def asks_bypass(query: Mapping[str, str]) -> bool:
     if text not in ("", "true", "false"):
         raise Refused("InvalidArgument", f"query parameter 'bypass' is {text[:40]!r}; it must be true or false")
     return text != "false"
+
+
+def refuse_lock_headers(headers: Mapping[str, str]) -> None:
+    """Raises Refused (InvalidHeader) if S3's headers ask for a lock, because the client would rely on it."""
+    for name in headers:
+        if name.startswith(("x-amz-object-lock-", "x-amz-bucket-object-lock-")):
+            message = f"header {name[:80]!r} works only in the S3 API; here, use /lock, /retention and /hold"
+            raise Refused("InvalidHeader", message)

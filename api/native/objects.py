@@ -3,7 +3,7 @@
 from functools import partial
 
 from api.access.authorizer import Authorizer
-from api.access.locks import may_bypass, visible_lock
+from api.access.locks import may_bypass, sees_whole_lock, visible_lock
 from api.http.conditions import (
     CONDITION_HEADERS,
     decide_read,
@@ -109,10 +109,7 @@ class ObjectHandlers:
                     case "go":
                         break
         if as_json:
-            tag = ("etag", f'"{version.etag}"')
-            named = ObjectName(request.bucket, key, named_version(request.query))
-            lock = await visible_lock(self._authorizer, named, version.lock, request.call, request.context)
-            return json_response(200, descriptions.metadata(key, found, lock), tag, *_version_headers(found))
+            return await self._metadata(request, found)
         span: Span | None = None
         if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
             span = parse_range(headers["range"], version.size)
@@ -130,6 +127,15 @@ class ObjectHandlers:
         if isinstance(content, bytes):
             return Response(status, tuple(fields), content, length=length)
         return Response(status, tuple(fields), stream=content, length=length)
+
+    async def _metadata(self, request: NativeRequest, found: ObjectFound) -> Response:
+        name = ObjectName(request.bucket, request.key, named_version(request.query))
+        lock, call, context = found.version.lock, request.call, request.context
+        is_hidden = found.bucket.lock is not None and not await sees_whole_lock(self._authorizer, name, call, context)
+        if is_hidden:
+            lock = await visible_lock(self._authorizer, name, lock, call, context)
+        described = descriptions.metadata(name.key, found, lock, is_hidden=is_hidden)
+        return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
 
     async def delete(self, request: NativeRequest) -> Response:
         """Delete the object, or create a delete marker if the bucket has versions; delete `?version=ID` permanently.

@@ -46,7 +46,8 @@ class ObjectRetention(msgspec.Struct):
 
 
 class ObjectMetadata(msgspec.Struct):
-    """All metadata of an object. It has `retention` and `legal_hold` if they are set and the caller may read them."""
+    """All metadata of an object. It has `retention` and `legal_hold` if they are set and the caller may read them.
+    `lock_hidden` says that the caller may not read both, so that their absence means nothing."""
 
     bucket: str
     key: str
@@ -64,6 +65,7 @@ class ObjectMetadata(msgspec.Struct):
     parts: int | None
     retention: ObjectRetention | msgspec.UnsetType = msgspec.UNSET
     legal_hold: bool | msgspec.UnsetType = msgspec.UNSET
+    lock_hidden: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionEntry(msgspec.Struct, kw_only=True):

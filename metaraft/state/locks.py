@@ -28,7 +28,8 @@ def weakening(state: State, old: Retention | None, new: Retention | None, *, byp
     """The refusal ObjectLocked if the retention `new` must not replace `old`, or None."""
     if old is None or not _binds(state, old, bypass=bypass) or _extends(old, new):
         return None
-    return refused("ObjectLocked", f"the version is under {old}, which can only be extended")
+    unless = ", unless it is bypassed" if old.mode == "GOVERNANCE" else ""
+    return refused("ObjectLocked", f"the version is under {old}, which can only be extended in that mode{unless}")
 
 
 def _binds(state: State, retention: Retention | None, *, bypass: bool) -> bool:

@@ -86,6 +86,9 @@ def show(name: str, version: str | None, directory: str | None, endpoint: str | 
             _print_bucket(where.bucket, found, as_json=as_json)
             return
         found = objects.stat(client, where)
+    if found.get("lock_hidden"):
+        message = f"the lock of {name} is hidden from a key without s3:GetObjectRetention and s3:GetObjectLegalHold"
+        raise Refused("AccessDenied", message, detail={"status": "403"})
     retention, hold = found.get("retention"), found.get("legal_hold", False)
     if as_json:
         print_json({"name": name, "version_id": found["version_id"], "retention": retention, "legal_hold": hold})
@@ -235,7 +238,8 @@ def _change_each(
     if as_json:
         print_json({"changed": changed, "failed": skipped.as_json()})
     else:
-        click.echo(f"{done} {f'{changed} versions' if recursive else shown(str(where))}")
+        versions = f"{changed} version{'' if changed == 1 else 's'}"
+        click.echo(f"{done} {versions if recursive else shown(str(where))}")
     skipped.finish()
 
 

@@ -7,6 +7,7 @@ import pytest
 from api.http.conditions import NO_CONDITION
 from api.http.ranges import Span
 from api.operations.values import Changes, Description, NamedPart, NewObject, Source
+from metaraft.protocol.locks import UNTIL_MS_MAX, BucketLock, Lock, Retention
 from metaraft.protocol.model import Replicated
 from tests.api.local_operations import running_operations
 from tests.api.steward.local_steward import DATA_BYTES, stop_daemon
@@ -44,6 +45,17 @@ async def test_a_copy_survives_the_disk_of_its_source(tmp_path, in_parts):
         assert in_parts or copy.checksums == source.checksums
         await lose_source(o)
         assert await o.get("k") == DATA
+
+
+async def test_a_copy_that_is_stored_anew_has_the_lock_that_it_asked_for(tmp_path):
+    async with running_operations(tmp_path) as o:
+        await o.do.buckets.create("single", o.call(), scheme=Replicated(1))
+        await o.do.buckets.create("locked", o.call(), lock=BucketLock())
+        await o.put("k", DATA, "single")
+        new = NewObject(Changes(), lock=Lock(Retention("COMPLIANCE", UNTIL_MS_MAX), hold=True))
+        conditions = {"source_condition": NO_CONDITION, "condition": NO_CONDITION}
+        await o.do.objects.copy(SOURCE, ("locked", "k"), new, call=o.call(), **conditions)
+        assert (await o.find("k", "locked")).version.lock == new.lock
 
 
 async def test_a_copied_part_survives_the_disk_of_its_source(tmp_path):

@@ -3,6 +3,7 @@
 import json
 
 from tests.api.cli.served import commands
+from tests.api.s3.permissions.users import allow, user
 
 
 async def test_a_bucket_gets_object_lock_only_after_a_confirmation() -> None:
@@ -29,6 +30,7 @@ async def test_commands_name_the_locked_versions_and_go_on_with_the_others() -> 
         await trilith("lock", "set", "box/gov", "--days", "1")
         await trilith("lock", "set", "box/kept", "--until", "2100-01-01", "--compliance", code=1)
         await trilith("lock", "set", "box/kept", "--until", "2100-01-01", "--compliance", "--yes")
+        assert "in that mode" in (await trilith("lock", "set", "box/kept", "--until", "2200-01-01", code=1)).stderr
         shown = (await trilith("lock", "show", "box/kept")).stdout
         assert shown == "compliance retention until 2100-01-01T00:00:00.000Z\nno legal hold\n"
         assert "COMPLIANCE until 2100-01-01" in (await trilith("stat", "box/kept")).stdout
@@ -44,3 +46,13 @@ async def test_commands_name_the_locked_versions_and_go_on_with_the_others() -> 
         left = json.loads((await trilith("rb", "-r", "box", "--bypass", "--json", code=8)).stdout)
         assert (left["objects_removed"], [one["name"].split()[0] for one in left["failed"]]) == (3, ["box/kept"])
         assert (await trilith("ls", "box")).stdout == ""  # the delete marker stays with its version
+
+
+async def test_a_key_that_may_not_read_a_lock_is_not_told_that_there_is_none() -> None:
+    async with commands() as (trilith, cluster):
+        await trilith("lock", "enable", "default", "--days", "30", "--yes")
+        await cluster.put("/buckets/default/objects/key", b"x")
+        ann = await user(cluster, "ann", allow("GetObject", "default/*"))
+        key = {"AWS_ACCESS_KEY_ID": ann.access, "AWS_SECRET_ACCESS_KEY": ann.secret}
+        refused = await trilith("lock", "show", "default/key", code=4, **key)
+        assert "s3:GetObjectRetention" in refused.stderr

@@ -4,6 +4,8 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
+import pytest
+
 from api.http.timestamps import parse_iso_ms
 from metaraft.protocol.locks import DAY_MS
 from tests.api.s3 import browser_forms
@@ -222,6 +224,8 @@ async def test_each_part_of_a_lock_needs_its_own_right_in_both_dialects() -> Non
         assert await lock_of(bob, target) == ("GOVERNANCE", SOON, None)
         assert await lock_of(root, target) == ("GOVERNANCE", SOON, "OFF")
         assert "retention" not in (await rest(ann, "GET", "objects/key?metadata")).json
+        shown = [(await rest(s3, "GET", "objects/key?metadata")).json for s3 in (ann, bob, root)]
+        assert [one.get("lock_hidden") for one in shown] == [True, True, None]
         assert (await rest(bob, "GET", "objects/key?metadata")).json["retention"] == {
             "mode": "GOVERNANCE",
             "until": SOON,
@@ -232,3 +236,32 @@ async def test_each_part_of_a_lock_needs_its_own_right_in_both_dialects() -> Non
         assert await delete_all(ann, [target, await version(ann, "free")], BYPASS) == ["key"]
         assert [(await rest(s3, "DELETE", by_rest)).status for s3 in (ann, bob)] == [409, 204]
         assert code(await root("GET", target)) == "NoSuchVersion"
+
+
+async def test_a_write_through_rest_that_asks_for_a_lock_by_the_headers_of_s3_stores_nothing() -> None:
+    async with locked_bucket() as root:
+        await version(root, "source")
+        for method, path, headers in (
+            ("PUT", "box/objects/key", retained("COMPLIANCE")),
+            ("PUT", "box/objects/key", {HELD: "ON", "x-copy-source": "box/source"}),
+            ("POST", "box/uploads?key=key", retained("COMPLIANCE")),
+            ("PUT", "new", {"x-amz-bucket-object-lock-enabled": "true"}),
+        ):
+            answer = await root.cluster.call(method, f"/buckets/{path}", b"", headers)
+            assert (answer.status, answer.json["code"]) == (400, "InvalidHeader")
+        assert code(await root("GET", "/box/key")) == "NoSuchKey"
+
+
+@pytest.mark.parametrize("level", [1, 2])
+async def test_below_level_3_a_lock_is_refused_and_a_bypass_has_no_effect(level: int) -> None:
+    async with running_cluster(level=level, chunkds=0) as cluster:
+        root = root_of(cluster)
+        assert code(await root("PUT", "/box", headers={"x-amz-bucket-object-lock-enabled": "true"})) != ""
+        assert code(await root("PUT", "/box")) == ""
+        await put(root, "/box?versioning", VERSIONING.format("Enabled"))
+        assert await put(root, "/box?object-lock", LOCK.format("")) != ""
+        assert await put(root, "/box/key", headers=retained("COMPLIANCE")) == "InvalidRequest"
+        one, other = [await version(root, key, {HELD: "OFF"}) for key in ("one", "other")]
+        assert code(await root("DELETE", one, headers=BYPASS)) == ""
+        assert await delete_all(root, [other], BYPASS) == []
+        assert code(await root("DELETE", "/box")) == ""
