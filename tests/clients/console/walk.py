@@ -141,6 +141,9 @@ def lock_an_object(visitor: Visitor) -> None:
     visitor.page.get_by_label("Keep this version until").fill("2090-06-15T12:00")
     visitor.finish("Retention", "Save")
     visitor.see("2090")
+    visitor.press("Change the retention")
+    assert visitor.page.get_by_label("Keep this version until").input_value() == "2090-06-15T12:00"
+    visitor.finish("Retention", "Save")
     for button, text in (("Set a hold", "Under legal hold."), ("Lift the hold", "No legal hold.")):
         visitor.press(button)
         visitor.see(text)

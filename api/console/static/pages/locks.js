@@ -23,6 +23,12 @@ const Modes = ({ mode = "GOVERNANCE" }) => html`
 
 const period = ({ days, years }) => (years ? plural(years, "year") : plural(days, "day"));
 
+// A time as a field shows it. It is rounded up, so that saving it unchanged does not shorten a retention.
+function localMinute(time) {
+  const minutes = Math.ceil(new Date(time) / 60000) - new Date(time).getTimezoneOffset();
+  return new Date(minutes * 60000).toISOString().slice(0, 16);
+}
+
 // The section of a bucket's settings. `onChange`: versioning may have been turned on.
 export function BucketLock({ bucket, onChange }) {
   const path = bucketPath(bucket, "/lock");
@@ -67,7 +73,7 @@ export function BucketLock({ bucket, onChange }) {
 
 // The section of an object's panel. `about` is the metadata of its current version.
 export function ObjectLock({ about, onChange }) {
-  const { bucket, key, version_id: version, retention, legal_hold: hold } = about;
+  const { bucket, key, version_id: version, retention, legal_hold: hold, lock_hidden: isHidden } = about;
   const owner = useLoaded((signal) => call("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
   const [isEditing, setEditing] = useState(false);
   if (!owner.data?.object_lock && !retention && !hold) return null;
@@ -82,14 +88,14 @@ export function ObjectLock({ about, onChange }) {
   return html`
     <section>
       <h3>Lock</h3>
-      <p>${retention ? `Retained until ${fullTime(retention.until)}, in ${retention.mode.toLowerCase()} mode.` : "No retention."}${" "}
+      <p>${retention ? `Retained until ${fullTime(retention.until)}, in ${retention.mode.toLowerCase()} mode.` : isHidden ? "You may not be allowed to see a retention." : "No retention."}${" "}
         <button class="link" onClick=${() => setEditing(true)}>Change the retention</button></p>
-      <p>${hold ? "Under legal hold." : "No legal hold."}${" "}
+      <p>${hold ? "Under legal hold." : isHidden ? "You may not be allowed to see a legal hold." : "No legal hold."}${" "}
         <button class="link" onClick=${setHold}>${hold ? "Lift the hold" : "Set a hold"}</button></p>
       ${isEditing && html`
         <${FormDialog} title="Retention" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
           <label>Keep this version until
-            <input type="datetime-local" name="until" max="9999-12-30T23:59" />
+            <input type="datetime-local" name="until" max="9999-12-30T23:59" defaultValue=${retention && localMinute(retention.until)} />
             <small>Leave it empty to remove the retention.</small>
           </label>
           <${Modes} mode=${retention?.mode} />
