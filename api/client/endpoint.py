@@ -99,6 +99,8 @@ def how_to_start(folder: Path) -> str:
 
 def _advice_while_supervised(folder: Path) -> str | None:
     """What to do if a supervisor runs in `folder`, so that `trilith up` would be refused. None if none runs."""
+    if not (folder / FILE_NAME).exists():
+        return None
     from cluster.local.supervisor import PID_FILE, RUN_NAME, STOPPED_SUFFIX  # slow to import, and seldom needed
     from cluster.process import read_pid
 

@@ -34,7 +34,7 @@ POLL_S = 5.0
 EXPIRIES = 100
 """Expiries in one command. Other writes wait while it is applied: 3.5 ms (measured)."""
 
-SLEEP_PER_COMMAND = 1.0
+SLEEP_PER_COMMAND = 0.4
 """Less than for other jobs, because most of a command's time is the wait for the log, which costs clients nothing."""
 
 _COMMAND_BYTES = 512 * KIB

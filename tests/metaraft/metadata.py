@@ -18,7 +18,7 @@ from metaraft.protocol.queries import QueryRequest, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.query import dispatch
 from metaraft.rows.memory import MemoryRows
-from metaraft.rows.schema import LEVEL, Reader
+from metaraft.rows.schema import LEVEL, Kind, Reader
 from metaraft.state.machine import Machine, initialize
 
 START_MS = 1_700_000_000_000
@@ -201,8 +201,9 @@ class Metadata:
         return result.code
 
     def facts(self) -> list[tuple[bytes, bytes]]:
-        """All rows except state time and kept results."""
-        return [(key, value) for key, value in self.rows.items() if key[0] not in (0x01, 0x06)]
+        """All rows except state time, kept results and the list of recent changes of access."""
+        skipped = (Kind.STATE, Kind.RESULTS, Kind.ACCESS_CHANGES)
+        return [(key, value) for key, value in self.rows.items() if key[0] not in skipped]
 
 
 def with_bucket(metadata: Metadata | None = None, *, disks: int = 0) -> Metadata:

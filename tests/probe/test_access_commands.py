@@ -40,7 +40,7 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
     (tmp_path / "cat.jpg").write_bytes(b"a cat")
     rule = {"AllowedMethods": ["GET"], "AllowedOrigins": ["https://a.example"]}
     (tmp_path / "cors.json").write_text(json.dumps({"CORSRules": [rule]}))
-    (policy,) = blocks("json")
+    policy = blocks("json")[0]
     (tmp_path / "policy.json").write_text(policy)
     outputs = {}
     for number, transcript in enumerate(block for block in blocks("") if block.startswith("$ trilith")):

@@ -53,6 +53,7 @@ class Content:
 
     objects: dict[str, str] = field(default_factory=dict)
     chunk_of: dict[str, str] = field(default_factory=dict)
+    locked: str = ""
     user: tuple[str, str] = ("", "")
 
     def put(self, site: Site, path: str, data: bytes) -> HttpResponse:
@@ -106,6 +107,10 @@ def fill(site: Site) -> Content:
         reply = content.put(site, "/buckets/versions/objects/k", data)
         content.objects[f"/buckets/versions/objects/k?version={reply.headers['x-version-id']}"] = digest(data)
     assert http.s3("PUT", "/versions?cors=", CORS).status == 200
+    site.trilith("lock", "enable", "versions", "--days", "1", "--compliance", "--yes", "--dir", site.folder)
+    content.locked = content.put(site, "/buckets/versions/objects/locked", b"kept").headers["x-version-id"]
+    site.trilith("lifecycle", "set", "versions", "--expire-days", "30", "--dir", site.folder)
+    site.trilith("bucket", "set", "versions", "--quota", "1MiB", "--dir", site.folder)
     made = json.loads(site.trilith("user", "add", "ann", "--json", "--dir", site.folder))
     content.user = made["access_key"], made["secret_key"]
     return content
@@ -183,6 +188,9 @@ def test_a_restored_cluster_has_all_that_was_acknowledged_before_the_snapshot(re
     assert (repaired["untold"], repaired["under_replicated"]) == (0, 0)
     restored.content.check(site)
     assert site.http.s3("GET", "/versions?cors=").status == 200
+    assert b"<Days>30</Days>" in site.http.s3("GET", "/versions?lifecycle=").body
+    assert site.http("DELETE", f"/buckets/versions/objects/locked?version={restored.content.locked}").status == 403
+    assert site.http("PUT", "/buckets/versions/objects/big", bytes(MIB)).headers["x-error-code"] == "QuotaExceeded"
     access_key, secret_key = restored.content.user
     keys = {**os.environ, "AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key}
     assert site.command("mb", "anns", "--endpoint", site.access().endpoint, env=keys).returncode == 0

@@ -166,6 +166,8 @@ BODIES: dict[Method, Callable[[str | bytes], list[object]]] = {
     Method.FILES: lambda name: [[name], bytes(16)],
     Method.NOTE_SHORT: lambda name: [[name], False],
     Method.NEXT_SHORT: lambda name: [[name]],
+    Method.VERIFY: lambda name: [[name], bytes(16)],
+    Method.NOTE_READ: lambda name: [[name], bytes(16)],
 }
 """The request of each method that takes the names of chunks."""
 

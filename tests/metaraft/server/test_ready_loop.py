@@ -301,7 +301,7 @@ async def test_a_read_sees_all_earlier_commits_and_waits_until_they_are_applied(
         world.database.commit_gate.set()
         await answered(read)
         assert read.body is not None
-        _, (_, applied), _ = msgspec.msgpack.decode(read.body)
+        _, (_, applied), *_ = msgspec.msgpack.decode(read.body)
         assert applied >= index
 
 
