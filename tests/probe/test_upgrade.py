@@ -67,7 +67,7 @@ def test_earlier_users_keep_their_buckets_and_get_no_others(folder: Path) -> Non
     with stored_cluster("owners-1", folder) as cluster:
         check_replicas(cluster)
         check_owners(cluster)
-        assert cluster.command("level", "--raise", "--dir", str(folder)).stdout.startswith("level 2\n")
+        assert cluster.command("level", "--raise", "3", "--dir", str(folder)).stdout.startswith("level 3\n")
         check_owners(cluster)
 
 

@@ -42,7 +42,8 @@ def level(wanted: int | None, directory: str | None) -> None:
         if wanted is None:
             return now, members
         target = wanted or now + 1
-        await raise_to(operator.client, target)
+        for step in range(min(now + 1, target), target + 1):
+            await raise_to(operator.client, step)
         return max(now, target), members
 
     now, members = operate_members(config_of(directory), act)

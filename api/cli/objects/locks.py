@@ -168,6 +168,8 @@ def clear(
     def change(client: Client, one: names.Name) -> None:
         client.call("DELETE", f"{bucket_path(one.bucket)}/retention", query=_query(one, bypass=bypass)).body()
 
+    if name.endswith("/") and not recursive and not names.parse(name).key:  # as with an unset variable in a script
+        raise click.UsageError("the key is missing; to remove the default retention, name the bucket without a slash")
     with client_of(directory, endpoint) as client:
         if recursive or version is not None or (where := names.parse(name)).key:
             where = _target(name, version, recursive=recursive)
