@@ -17,9 +17,11 @@ from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
 
 import pytest
+import structlog
 from hypothesis import settings
 from xdist.scheduler import LoadScopeScheduling
 
+import cluster.log  # noqa: F401 - sends the log to standard error, before `log_restored` notes its configuration
 import tests.examples  # noqa: F401 - registers the profiles of Hypothesis
 from tests.folders import wait_removed
 from tests.parts import FAULTS, GATE, PARTS, runs_in
@@ -90,6 +92,14 @@ def all_folders_removed() -> Iterator[None]:
     """Report folders that cannot be removed as an error at the end: later errors of a worker are not reported."""
     yield
     wait_removed()
+
+
+@pytest.fixture(autouse=True)
+def log_restored() -> Iterator[None]:
+    """Undo changes of the log's configuration: a command that runs in this process makes it quiet."""
+    before = structlog.get_config()
+    yield
+    structlog.configure(**before)
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> _ByFile:

@@ -40,7 +40,7 @@ async def test_all_damaged_files_of_a_disk_are_mended_after_their_objects_were_r
             return [state.status for state in o.disks.nodes.status() if state.status]
 
         await until(lambda: [status.verifier.after_read for status in statuses()] == [28] * 3)
-        assert [status.bad_count for status in statuses()] == [0, 28, 0]
+        await until(lambda: [status.bad_count for status in statuses()] == [0, 28, 0])
         assert await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_reported() == 28
         assert {chunk_id: o.disks.chunk_file(1, chunk_id).read_bytes() for chunk_id in ids} == valid
 
