@@ -189,7 +189,8 @@ def test_a_restored_cluster_has_all_that_was_acknowledged_before_the_snapshot(re
     restored.content.check(site)
     assert site.http.s3("GET", "/versions?cors=").status == 200
     assert b"<Days>30</Days>" in site.http.s3("GET", "/versions?lifecycle=").body
-    assert site.http("DELETE", f"/buckets/versions/objects/locked?version={restored.content.locked}").status == 403
+    locked = site.http("DELETE", f"/buckets/versions/objects/locked?version={restored.content.locked}")
+    assert locked.headers["x-error-code"] == "ObjectLocked"
     assert site.http("PUT", "/buckets/versions/objects/big", bytes(MIB)).headers["x-error-code"] == "QuotaExceeded"
     access_key, secret_key = restored.content.user
     keys = {**os.environ, "AWS_ACCESS_KEY_ID": access_key, "AWS_SECRET_ACCESS_KEY": secret_key}
