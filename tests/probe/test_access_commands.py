@@ -42,10 +42,15 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
     (tmp_path / "cors.json").write_text(json.dumps({"CORSRules": [rule]}))
     policy = blocks("json")[0]
     (tmp_path / "policy.json").write_text(policy)
+    doubtful = [
+        {"Effect": "Allow", "Action": "s3:HeadBucket", "Resource": "*"},
+        {"Effect": "Deny", "Action": "s3:*", "Resource": "*", "Condition": {"StringEquals": {"aws:SourceVpc": "a"}}},
+    ]
+    (tmp_path / "user-policy.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": doubtful}))
     outputs = {}
     for number, transcript in enumerate(block for block in blocks("") if block.startswith("$ trilith")):
         script = "\n".join(re.findall(r"^\$ (.*)$", transcript, re.MULTILINE))
-        outputs[script] = shell(cluster, tmp_path, script)
+        outputs[script] = shell(cluster, tmp_path, f"exec 2>&1\n{script}")
         shown = [line for line in transcript.splitlines() if not line.startswith("$ ") and not VARIES.search(line)]
         assert [line for line in shown if line not in outputs[script].splitlines()] == []
         if number == 0:
