@@ -10,6 +10,7 @@ with status 404, 409 or 412, because the earlier attempt may have caused it.
 import contextlib
 import hashlib
 import http.client
+import io
 import itertools
 import re
 import secrets
@@ -144,6 +145,18 @@ class Client:
             with contextlib.suppress(OSError):  # closed meanwhile
                 # Shut down the plain socket even under TLS, because the TLS shutdown is not thread-safe.
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)
+
+    def send_json(
+        self,
+        method: str,
+        path: str,
+        document: bytes,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+    ) -> Response:
+        """Send a request whose body is a JSON document. Raises as `call`."""
+        sent = {"Content-Type": "application/json", **(headers or {})}
+        return self.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(document), size=len(document))
 
     def call(
         self,

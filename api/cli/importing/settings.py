@@ -9,7 +9,6 @@ Settings are compared by their values (`_value`), because stores write the same 
 """
 
 import contextlib
-import io
 import json
 from collections.abc import Callable, Iterator
 from functools import cache
@@ -157,7 +156,7 @@ class Settings:
                 if not self._is_replaceable(bucket, "quota", present):
                     return _KEPT
                 body = json.dumps({"bytes_max": bytes_max or None}).encode()
-                client.call("PUT", path, body=lambda: io.BytesIO(body), size=len(body)).body()
+                client.send_json("PUT", path, body).body()
         except Refused as error:
             return error.message
         self._record.set_setting(bucket, "quota", CopiedSetting(wanted, wanted))

@@ -1,6 +1,5 @@
 """`trilith mb`, `rb`, `ls`, `versioning` and `bucket`: buckets and listings."""
 
-import io
 from itertools import groupby
 from typing import Any
 
@@ -27,9 +26,7 @@ _COPIES = click.IntRange(min=1)
 
 def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
     """PUT a JSON object."""
-    data = msgspec.json.encode(fields)
-    headers = {"Content-Type": "application/json"}
-    return client.call("PUT", path, query=query, headers=headers, body=lambda: io.BytesIO(data), size=len(data))
+    return client.send_json("PUT", path, msgspec.json.encode(fields), query)
 
 
 @click.command()

@@ -1,6 +1,5 @@
 """`trilith lifecycle`: the rules by which the objects, old versions and uploads of a bucket expire."""
 
-import io
 import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -219,7 +218,7 @@ def _send(
     body = b"" if rules is None else msgspec.json.encode(rules)
     path = f"{bucket_path(bucket)}/lifecycle{'/plan' if method == 'POST' else ''}"
     headers = {} if revision is None else {"If-Match": str(revision)}
-    return client.call(method, path, query=query, headers=headers, body=lambda: io.BytesIO(body), size=len(body))
+    return client.send_json(method, path, body, query, headers)
 
 
 # ---- rules from the command line

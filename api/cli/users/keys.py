@@ -5,7 +5,6 @@ command itself generates the values that the user omits, so that a retry sends t
 printed once. A secret that the user gave is never printed.
 """
 
-import io
 import re
 import sys
 import time
@@ -212,9 +211,7 @@ def key_body(
 
 def send(client: Client, method: str, path: str, body: dict[str, Any]) -> Any:
     """Send a JSON object, and return the response."""
-    data = msgspec.json.encode(body)
-    headers = {"Content-Type": "application/json"}
-    return client.call(method, path, headers=headers, body=lambda: io.BytesIO(data), size=len(data))
+    return client.send_json(method, path, msgspec.json.encode(body))
 
 
 def post(client: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:

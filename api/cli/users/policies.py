@@ -1,7 +1,5 @@
 """`trilith policy`: manages the policies of buckets, and explains why a request is allowed or denied."""
 
-import io
-
 import click
 
 from api.cli.options import (
@@ -16,7 +14,7 @@ from api.cli.options import (
 )
 from api.cli.output import command, print_json
 from api.cli.shell.names import complete_bucket, complete_file
-from api.client.http import Client, Response, decode
+from api.client.http import decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
 from api.operator.schema import Explanation, PolicyChecked
@@ -43,7 +41,7 @@ def set_policy(
     document = read_document(file, "policy")
     headers = {"x-amz-confirm-remove-self-bucket-access": "true"} if confirmed else {}
     with client_of(directory, endpoint) as client:
-        _send(client, "PUT", _path(bucket), document, headers=headers).body()
+        client.send_json("PUT", _path(bucket), document, headers=headers).body()
     print_json({"bucket": bucket, "set": True}) if as_json else click.echo(f"set the policy of {shown(bucket)}")
 
 
@@ -84,7 +82,7 @@ def check(
     document = read_document(file, "policy")
     with operator_client(directory, endpoint) as client:
         query = {"kind": "trust"} if trust else {} if bucket is None else {"bucket": bucket}
-        found = decode(_send(client, "POST", "/access/check", document, query), PolicyChecked)
+        found = decode(client.send_json("POST", "/access/check", document, query), PolicyChecked)
     print_json(found) if as_json else click.echo(f"valid, statements: {found.statements}")
     for warning in () if as_json else found.warnings:
         click.echo(f"warning: {shown(warning)}", err=True)
@@ -122,7 +120,7 @@ def explain(
         query[name] = value
     document = b"" if file is None else read_document(file, "policy")
     with operator_client(directory, endpoint) as client:
-        found = decode(_send(client, "POST", "/access/explain", document, query), Explanation)
+        found = decode(client.send_json("POST", "/access/explain", document, query), Explanation)
     print_json(found) if as_json else click.echo(shown(found.reason))
     if found.note and not as_json:
         click.echo(f"note: {shown(found.note)}", err=True)
@@ -130,15 +128,3 @@ def explain(
 
 def _path(bucket: str) -> str:
     return f"{bucket_path(bucket)}/policy"
-
-
-def _send(
-    client: Client,
-    method: str,
-    path: str,
-    document: bytes,
-    query: dict[str, str] | None = None,
-    headers: dict[str, str] | None = None,
-) -> Response:
-    sent = {"Content-Type": "application/json", **(headers or {})}
-    return client.call(method, path, query=query, headers=sent, body=lambda: io.BytesIO(document), size=len(document))
