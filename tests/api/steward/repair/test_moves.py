@@ -1,0 +1,114 @@
+"""Replicas move away from absent and drained disks, from level 2 on."""
+
+from pathlib import Path
+
+import pytest
+import trio
+
+from api.steward.orphans import OrphanSweep
+from api.steward.repair import reconciler
+from api.steward.repair.reconciler import Reconciler
+from cluster.errors import Refused, Unavailable
+from metaraft.protocol.commands.chunks import DropSurplus
+from metaraft.protocol.commands.disks import ChangeDisk, NoteDown
+from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
+from tests.api.local_operations import LocalOperations
+from tests.api.steward.local_steward import (
+    assert_whole,
+    replicas,
+    rows,
+    steward,
+    stored,
+)
+from tests.polling import until
+
+
+def holders(o: LocalOperations) -> dict[str, set[bytes]]:
+    """The disks that each row names."""
+    return {chunk_id: {*row.holders} for chunk_id, row in rows(o).items()}
+
+
+async def test_the_replicas_of_an_absent_disk_are_made_elsewhere_until_it_returns(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+    async with steward(tmp_path, nodes=4) as (o, s):
+        for key in "abcdefgh":
+            await stored(o, key)
+        before, gone = holders(o), o.disks.clients[0].disk_id
+        deadline = trio.current_time() + 50
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings)
+        await o.disks.stop(0)
+        await o.meta.commit(NoteDown(gone, o.meta.state.now_ms), deadline=deadline)
+        assert await repair.repair_all(s.epoch)
+        assert holders(o) == before  # it may come back
+        o.meta.state.now_ms += 901_000
+        assert await repair.repair_all(s.epoch)
+        affected = {chunk_id for chunk_id, disks in before.items() if gone in disks}
+        assert affected
+        for chunk_id, disks in holders(o).items():
+            assert disks >= before[chunk_id]
+            assert len(disks) == 3 + (chunk_id in affected)
+        surplus: list[bool] = []
+        repair = Reconciler(o.meta, o.disks.nodes, o.disks.config.timings, on_surplus=lambda: surplus.append(True))
+        await o.disks.start(0)
+        await until(lambda: o.disks.nodes.status()[0].status is not None)
+        await o.meta.commit(NoteDown(gone, None), deadline=deadline)
+        assert await repair.repair_all(s.epoch)
+        assert holders(o) == before
+        assert surplus == [True]
+        found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
+        assert found is not None
+        assert (found.step, found.made, found.left) == ("done", 0, 0)
+        for node in o.disks.clients:
+            await s.rounds(2)
+            await OrphanSweep(o.meta, o.disks.nodes, o.disks.config.timings).sweep(node)
+        assert set(replicas(o).values()) == {3}
+
+
+async def test_a_drained_disk_has_no_replicas_left_and_another_steward_continues(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+    async with steward(tmp_path, nodes=4) as (o, s):
+        data = {key: await stored(o, key) for key in "abcdefgh"}
+        drained = o.disks.clients[1].disk_id
+        await o.meta.commit(ChangeDisk(drained, state="draining"), deadline=trio.current_time() + 50)
+
+        async def fail(command: object) -> None:
+            if isinstance(command, DropSurplus):
+                raise Unavailable("NoQuorum", "the steward's process ends here")
+
+        o.meta.before = fail
+        with pytest.raises(Unavailable):
+            await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        o.meta.before = None
+        found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
+        assert found is not None
+        assert found.step == "moving"
+        assert found.draining[drained] > 0
+        assert await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        found = (await o.disks.nodes.space.read(since=trio.current_time())).repair
+        assert found is not None
+        assert (found.step, found.draining) == ("done", {drained: 0})
+        assert all(drained not in disks and len(disks) == 3 for disks in holders(o).values())
+        for key, body in data.items():
+            await assert_whole(o, key, body)
+
+
+async def test_replicas_stay_where_they_are_at_level_1(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """There, surplus ones could not be dropped."""
+    monkeypatch.setattr(reconciler, "SETTLE_S", 0.0)
+
+    async def refuse(command: object) -> None:
+        if isinstance(command, CountUnderReplicated | ReportRepair | DropSurplus):
+            raise Refused("LevelTooLow", "the cluster is at level 1")
+
+    async with steward(tmp_path, nodes=4) as (o, s):
+        await o.disks.stop(0)
+        await stored(o, "k")
+        await o.disks.start(0)
+        before = holders(o)
+        o.meta.before = refuse
+        await Reconciler(o.meta, o.disks.nodes, o.disks.config.timings).repair_all(s.epoch)
+        assert holders(o) == before
