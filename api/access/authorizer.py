@@ -293,7 +293,7 @@ class Authorizer:
         return decision
 
     def _facts(self, check: Check, bucket: Bucket | None) -> dict[str, str | tuple[str, ...]]:
-        """The condition keys of the request, and those of the version and the bucket that it names.
+        """The condition keys that come from the request, its object version and its bucket.
 
         Only the keys of the action count. Otherwise a client could meet the condition of an Allow by a parameter or
         header that has no effect, such as `prefix` with a read of an object.

@@ -159,7 +159,7 @@ def role_session(found: RoleIdentityFound, session: Session) -> Principal:
 
 
 def _session_facts(session: Session) -> dict[str, str | tuple[str, ...]]:
-    """The condition keys of temporary credentials. Session tags replace those of the role or user."""
+    """The condition keys of temporary credentials. A session tag overrides a tag of the role or user."""
     facts = claim_keys(session.provider.partition(":oidc-provider/")[2], session.claims)
     facts |= tag_keys(_PRINCIPAL_TAG, dict(session.tags))
     facts |= {"aws:tokenissuetime": iso_second(session.issued_s * 1000), "aws:multifactorauthpresent": "false"}

@@ -100,7 +100,7 @@ class Layout:
         return sum(count for (scheme, holders), count in sets.items() if self.crowding(scheme, holders))
 
     def wrong_zones(self, copies: int) -> Iterator[WrongZone]:
-        """The disks whose zones let chunks with so many replicas become crowded."""
+        """The disks whose zones allow several of a chunk's `copies` replicas to share a host or a drive."""
         if len(self.sites) <= copies:  # every disk gets every chunk, whatever its zone
             return
         named = set()

@@ -21,7 +21,7 @@ INTERVAL_S = 1.0
 
 
 class ReadNotes:
-    """The chunks that one API process has read since its last calls, at most `IDS_MAX`."""
+    """The chunks that one API process has read since it last told the daemons, at most `IDS_MAX`."""
 
     def __init__(self, nodes: Nodes, timings: Timings) -> None:
         self._nodes = nodes

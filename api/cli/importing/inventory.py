@@ -153,8 +153,8 @@ class Inventory:
             self._list_each_key(client)
 
     def _list_each_key(self, client: S3Client) -> None:
-        """A store that walks folders in another order than that of their keys skips versions between two pages. The
-        listing of a single key has them, but a key that no listing shows stays unknown."""
+        """List each key separately. A store that does not list in key order skips versions between two pages, but
+        shows them in the listing of a single key. A key that no listing shows stays unknown."""
         for key, seen in self:
             if len(found := versions_of(client, self.bucket, key)) >= len(seen) and found != seen:
                 self._replace(key, found)
@@ -214,7 +214,7 @@ def _line(version: Version) -> str:
 
 
 def _corrected(listed: Version, shown: Version) -> Version:
-    """A listed version with the ETag and size that HEAD shows. Its mark stays that of the listing, if there was one."""
+    """A listed version with the ETag and size that HEAD shows. It keeps the mark from its listing, if it has one."""
     if listed.version_id == UNLISTED:
         return shown
     if not listed.modified:

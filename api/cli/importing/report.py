@@ -43,7 +43,7 @@ class Names:
 
 @dataclass(slots=True)
 class Count:
-    """The final count: the objects at the source, those of them that have a copy here, and the other objects here."""
+    """The final count of objects: at the source, present here as copies, and present only here."""
 
     source: int = 0
     present: int = 0

@@ -92,7 +92,7 @@ def _shared_host(config: Config, node: MemberConfig | ChunkdConfig) -> str:
 
 
 def _zone(config: Config, local: Config, node: ChunkdConfig, registered: Mapping[str, str]) -> str:
-    """The default zone: that of this host. Only in a cluster for one machine is each daemon a zone of its own."""
+    """A new daemon is in its host's zone by default. In a cluster for one machine, each daemon has its own zone."""
     host = _shared_host(config, node)
     if not host and local.chunkd == config.chunkd:
         return re.sub(f"^{_NAME}", "zone-", node.name)

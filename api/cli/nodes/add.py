@@ -129,7 +129,7 @@ def add_daemon(
 
 
 def _zone_at(config: Config, remote: str) -> str | None:
-    """The zone of the host with that address: that of its other disks, or else the host itself. None for a socket."""
+    """The zone of the other disks at this address, or the host's name if it has none. None for a Unix socket."""
     place = address(remote, config.base)
     if not isinstance(place, TcpAddress):
         return None

@@ -32,7 +32,7 @@ from metaraft.protocol.iam.queries import (
 )
 
 BOUNDARY = "iam:permissionsboundary"
-"""The condition key with the boundary that the request sets, or else with the one that its user or role has."""
+"""The condition key for the boundary that a request sets. Without one, it has the target's present boundary."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,7 +46,7 @@ _NUMBER = re.compile(r"[0-9]{1,9}")
 
 @dataclass(frozen=True, slots=True)
 class Services:
-    """What handlers use. `now`: the wall clock in Unix seconds. `region`: that of the cluster."""
+    """What handlers use. `now` is the wall clock in Unix seconds, and `region` is the cluster's region."""
 
     meta: AccessMetadata
     keyring: Keyring

@@ -28,7 +28,10 @@ _SOURCE_IDENTITY_CLAIM = "https://aws.amazon.com/source_identity"
 
 @dataclass(frozen=True, slots=True)
 class Attributes:
-    """Those of one session. `transitive` has keys of `tags`. Raises Refused (ValidationError, PackedPolicyTooLarge)."""
+    """The tags and the source identity of one session. `transitive` names the tags that pass on to later sessions.
+
+    Raises Refused (ValidationError, PackedPolicyTooLarge).
+    """
 
     tags: tuple[tuple[str, str], ...] = ()
     transitive: tuple[str, ...] = ()
