@@ -4,7 +4,7 @@ ARG BASE=docker.io/library/python:3.13-slim
 FROM ${BASE} AS build
 COPY . /source
 RUN python3 -m venv /opt/trilith \
- && /opt/trilith/bin/pip install --no-cache-dir --constraint /source/constraints.txt "/source[tracing]"
+ && /opt/trilith/bin/pip install --no-cache-dir --constraint /source/constraints.txt "/source[amqp,kafka,nats,tracing]"
 
 FROM ${BASE}
 COPY --from=build /opt/trilith /opt/trilith

@@ -30,7 +30,10 @@ def image() -> Iterator[Image]:
     """The image, and three hosts for it."""
     with connected_hosts(3), short_folder(DISK) as folder:
         pip = [sys.executable, "-m", "pip", "wheel", "--quiet", "--wheel-dir", folder / "wheels"]
-        subprocess.run([*pip, "--constraint", ROOT / "constraints.txt", f"{ROOT}[tracing]", "hatchling"], check=True)
+        subprocess.run(
+            [*pip, "--constraint", ROOT / "constraints.txt", f"{ROOT}[amqp,kafka,nats,tracing]", "hatchling"],
+            check=True,
+        )
         yield build(folder, folder / "wheels")
 
 

@@ -1,0 +1,1 @@
+"""Events: what the change feed tells other systems."""
