@@ -44,7 +44,7 @@ class Destination:
 
 @dataclass(frozen=True, slots=True)
 class Message:
-    """A JSON `body`. A repeated delivery has the same `id`. `key` is `BUCKET/KEY`, by which a broker keeps the order."""
+    """A JSON `body`. A repeated delivery has the same `id`. A broker keeps the order of each `key`, `BUCKET/KEY`."""
 
     id: str
     key: str
