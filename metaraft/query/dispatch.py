@@ -16,7 +16,7 @@ from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderRepl
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.results import Failed, refused
-from metaraft.query import chunks, entities, identities, lifecycle, list_uploads, objects, quotas, users
+from metaraft.query import chunks, entities, identities, lifecycle, list_uploads, named_keys, objects, quotas, users
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
@@ -229,6 +229,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
     queries.lifecycle.GetLifecycle: _in_bucket(lifecycle.get_lifecycle),
     queries.lifecycle.ListScans: lifecycle.list_scans,
+    queries.named_keys.GetNamedKey: named_keys.get_named_key,
+    queries.named_keys.ListNamedKeys: named_keys.list_named_keys,
     queries.users.GetAccessKey: users.get_access_key,
     queries.users.GetUser: users.get_user,
     queries.users.ListUsers: users.list_users,

@@ -52,7 +52,20 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
-from metaraft.state import buckets, chunks, conversion, disks, lease, lifecycle, objects, parts, quotas, trash, uploads
+from metaraft.state import (
+    buckets,
+    chunks,
+    conversion,
+    disks,
+    lease,
+    lifecycle,
+    named_keys,
+    objects,
+    parts,
+    quotas,
+    trash,
+    uploads,
+)
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
@@ -144,6 +157,11 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.uploads.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
     commands.lifecycle.SetLifecycle: _in_bucket(lifecycle.set_lifecycle),
     commands.lifecycle.Expire: fenced(_in_bucket(lifecycle.expire)),
+    commands.named_keys.AddNamedKey: named_keys.add_named_key,
+    commands.named_keys.ChangeNamedKey: named_keys.change_named_key,
+    commands.named_keys.RotateNamedKey: named_keys.rotate_named_key,
+    commands.named_keys.ResealNamedKey: named_keys.reseal_named_key,
+    commands.named_keys.RemoveNamedKey: named_keys.remove_named_key,
     access.AddUser: users.add_user,
     access.RemoveUser: users.remove_user,
     access.CreateUser: users.create_user,

@@ -17,6 +17,7 @@ from metaraft.protocol.commands.chunks import ChunkCommand
 from metaraft.protocol.commands.disks import DiskCommand
 from metaraft.protocol.commands.lifecycle import LifecycleCommand
 from metaraft.protocol.commands.locks import LockCommand
+from metaraft.protocol.commands.named_keys import NamedKeyCommand
 from metaraft.protocol.commands.objects import ObjectCommand
 from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.uploads import UploadCommand
@@ -33,5 +34,6 @@ type AnyCommand = (
     | AccessCommand
     | LifecycleCommand
     | LockCommand
+    | NamedKeyCommand
     | SetQuota
 )

@@ -10,6 +10,7 @@ The rules are divided into **subjects**. A subject is a name, whether or not any
 | managed policy | its row and the documents of its versions |
 | instance profile | its row, with its role's name |
 | bucket | its existence and owner, policy, ACL, ownership and public access block |
+| named key | its row: versions, state and accounts |
 
 From feature level 3 on, each step of the access revision changes one subject (`metaraft.state.iam.changes`). A decision
 notes the subjects of all that it reads, and the access revision from before the first read.
@@ -65,6 +66,12 @@ def entity_subject(entity: Entity) -> Subject:
 def bucket_subject(name: str) -> Subject:
     """The subject of a bucket."""
     return _subject("bucket", "", name)
+
+
+@lru_cache(maxsize=1024)
+def named_key_subject(name: str) -> Subject:
+    """The subject of a named key."""
+    return _subject("named key", "", name)
 
 
 def _subject(kind: str, account: str, name: str) -> Subject:

@@ -10,6 +10,7 @@ from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
+from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
@@ -17,7 +18,15 @@ from metaraft.protocol.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.results import Failed
 
 type AnyQuery = (
-    BucketQuery | ObjectQuery | UploadQuery | ChunkQuery | UserQuery | AccessQuery | QuotaQuery | LifecycleQuery
+    BucketQuery
+    | ObjectQuery
+    | UploadQuery
+    | ChunkQuery
+    | UserQuery
+    | NamedKeyQuery
+    | AccessQuery
+    | QuotaQuery
+    | LifecycleQuery
 )
 type QueryResult = (
     BucketResult
@@ -25,6 +34,7 @@ type QueryResult = (
     | UploadResult
     | ChunkResult
     | UserResult
+    | NamedKeyResult
     | AccessQueryResult
     | LifecycleResult
     | QuotasFound

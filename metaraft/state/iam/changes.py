@@ -5,11 +5,19 @@ decision reads those, so they belong to no subject. A decision that finds an acc
 the removal or renaming of a user need not name its keys.
 """
 
-from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands import AnyCommand, named_keys
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
 from metaraft.protocol.iam import commands as access
-from metaraft.protocol.iam.changes import Subjects, bucket_subject, entity_subject, key_subject, user_subject
+from metaraft.protocol.iam.changes import (
+    Subjects,
+    bucket_subject,
+    entity_subject,
+    key_subject,
+    named_key_subject,
+    user_subject,
+)
 from metaraft.protocol.iam.model import AccessKey, Entity
+from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.access import entity_of
 
 
@@ -28,6 +36,14 @@ def changed_subjects(command: AnyCommand) -> Subjects:
             | access.ChangeAccessKey(access_key=name)
         ):
             return (key_subject(name),)
+        case (
+            named_keys.AddNamedKey(name=name)
+            | named_keys.ChangeNamedKey(name=name)
+            | named_keys.RotateNamedKey(name=name)
+            | named_keys.ResealNamedKey(old=NamedKey(name=name))
+            | named_keys.RemoveNamedKey(name=name)
+        ):
+            return (named_key_subject(name),)
         case _:
             return tuple(map(entity_subject, _changed_entities(command)))
 

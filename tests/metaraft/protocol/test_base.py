@@ -48,6 +48,11 @@ RaiseLevel            1  light  never      all
 SetQuota              3  heavy  never      all
 ConfirmClock          3  light  never      all
 Touch                 1  light  never      all
+AddNamedKey           3  light  always     all
+ChangeNamedKey        3  light  never      all
+RotateNamedKey        3  light  never      all
+ResealNamedKey        3  light  never      all
+RemoveNamedKey        3  light  never      all
 AddUser               1  light  always     all
 RemoveUser            1  light  never      all
 AddAccessKey          1  light  always     all

@@ -1,0 +1,111 @@
+"""Commands on named keys. Pure: see `metaraft.state.machine`. `metaraft.state.key_uses` counts what uses them.
+
+Rules:
+* A key that objects use is removed only if the command says so, and never while object lock protects one of them.
+* A version of a key is deleted only when nothing uses it, and not before the second rotation after it. So a request
+  that has read an object just before its key was rewrapped still finds the version.
+* Each change of a key raises the access revision, so it counts at once in all processes that have cached the key.
+"""
+
+from msgspec.structs import replace
+
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.named_keys import (
+    KEY_ACCOUNTS_MAX,
+    KEY_VERSIONS_MAX,
+    NAMED_KEYS_MAX,
+    AddNamedKey,
+    ChangeNamedKey,
+    RemoveNamedKey,
+    ResealNamedKey,
+    RotateNamedKey,
+)
+from metaraft.protocol.named_keys import KEY_NAME, VERSION_ID_BYTES, KeyVersion, NamedKey
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.named_keys import find_named_key, key_uses, named_key_key, named_key_rows
+from metaraft.state.counters import Counters
+
+
+def add_named_key(counters: Counters, space: int, command: AddNamedKey) -> Result:
+    """Create a key."""
+    if not KEY_NAME.fullmatch(command.name):
+        message = f"a key's name has 1 to 128 letters, digits, '.', '_' and '-', unlike {command.name[:200]!r}"
+        return refused("InvalidArgument", message)
+    if find_named_key(counters.rows, command.name) is not None:
+        return refused("NamedKeyExists", f"there is a key {command.name!r} already")
+    if sum(not version_id for _, version_id, _ in named_key_rows(counters.rows)) >= NAMED_KEYS_MAX:
+        return refused("TooManyNamedKeys", f"a cluster has at most {NAMED_KEYS_MAX} keys")
+    key = NamedKey(command.name, (command.version,), command.vault, command.accounts, created_ms=counters.state.date_ms)
+    return _store(counters, space, key)
+
+
+def change_named_key(counters: Counters, space: int, command: ChangeNamedKey) -> Result:
+    """Enable or disable a key, or replace its accounts or its access to Vault."""
+    key = find_named_key(counters.rows, command.name)
+    if key is None:
+        return _no_such_key(command.name)
+    changes = {"enabled": command.enabled, "accounts": command.accounts, "vault": command.vault}
+    return _store(counters, space, replace(key, **{name: new for name, new in changes.items() if new is not None}))
+
+
+def rotate_named_key(counters: Counters, space: int, command: RotateNamedKey) -> Result:
+    """Add a version to a key."""
+    key = find_named_key(counters.rows, command.name)
+    if key is None:
+        return _no_such_key(command.name)
+    if not key.enabled:
+        return refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
+    uses = key_uses(counters.rows, key)
+    versions = (command.version, key.versions[0], *(old for old in key.versions[1:] if old.version_id in uses))
+    if len(versions) > KEY_VERSIONS_MAX:
+        message = f"objects use {len(uses)} versions of the key {key.name!r}; wait until they are rewrapped"
+        return refused("TooManyKeyVersions", message)
+    rotated = replace(key, versions=versions, rotations=key.rotations + 1, rotated_ms=counters.state.date_ms)
+    return _store(counters, space, rotated)
+
+
+def reseal_named_key(counters: Counters, space: int, command: ResealNamedKey) -> Result:
+    """Replace the sealed values of a key that has not changed."""
+    key, new = find_named_key(counters.rows, command.old.name), command.new
+    if key is None:
+        return _no_such_key(command.old.name)
+    if key != command.old:
+        return Failed("unavailable", "NamedKeyChanged", f"the key {key.name!r} has just been changed; try again")
+    if [version.version_id for version in new.versions] != [version.version_id for version in key.versions]:
+        return refused("InvalidArgument", "a resealed key keeps its versions")
+    return _store(counters, space, replace(key, versions=new.versions, vault=new.vault))
+
+
+def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) -> Result:
+    """Delete a key. The rows of its uses stay until the objects are deleted."""
+    key = find_named_key(counters.rows, command.name)
+    if key is None:
+        return _no_such_key(command.name)
+    uses = key_uses(counters.rows, key).values()
+    if any(use.held or use.until_ms > counters.state.passed_ms for use in uses):
+        return refused("ObjectLocked", f"versions under a retention or a legal hold use the key {key.name!r}")
+    if uses and not command.in_use:
+        versions, uploads = sum(use.versions for use in uses), sum(use.uploads for use in uses)
+        return refused("NamedKeyInUse", f"the key {key.name!r} is in use (versions: {versions}, uploads: {uploads})")
+    counters.rows.delete(named_key_key(key.name))
+    counters.revise_access()
+    return Done(counters.revise(space))
+
+
+def _store(counters: Counters, space: int, key: NamedKey) -> Result:
+    if not all(_fits(key, version) for version in key.versions):
+        return refused("InvalidArgument", f"the key {key.name!r} is either in the cluster or in Vault, and stays there")
+    if len(key.accounts) > KEY_ACCOUNTS_MAX:
+        return refused("InvalidArgument", f"a key lists at most {KEY_ACCOUNTS_MAX} accounts, not {len(key.accounts)}")
+    counters.rows.put(named_key_key(key.name), encode_row(key))
+    counters.revise_access()
+    return Done(counters.revise(space))
+
+
+def _fits(key: NamedKey, version: KeyVersion) -> bool:
+    return len(version.version_id) == VERSION_ID_BYTES and bool(version.sealed) == (key.vault is None)
+
+
+def _no_such_key(name: str) -> Failed:
+    return refused("NoSuchNamedKey", f"there is no key {name[:200]!r}")
