@@ -26,7 +26,7 @@ from cluster.errors import Corrupt
 if TYPE_CHECKING:
     from cryptography import exceptions
     from cryptography.hazmat.primitives.ciphers import aead
-else:  # only APIs have secrets
+else:  # members and chunk daemons have no secrets
     exceptions = import_lazily("cryptography.exceptions")
     aead = import_lazily("cryptography.hazmat.primitives.ciphers.aead")
 
@@ -116,7 +116,7 @@ def key_id(key: bytes) -> bytes:
     return blake3(key, derive_key_context=_ID_CONTEXT).digest(_ID_BYTES)
 
 
-class _Key:
+class DerivedKey:
     """What is derived from a cluster key."""
 
     def __init__(self, key: bytes) -> None:
@@ -136,7 +136,11 @@ class Sealer:
 
     def replace(self, *keys: bytes) -> None:
         """Use other keys from now on."""
-        self._keys = [_Key(key) for key in keys]
+        self._derived = [DerivedKey(key) for key in keys]
+
+    @property
+    def _keys(self) -> list[DerivedKey]:
+        return self._derived
 
     def seal(self, secret: str, access_key: str) -> bytes:
         """Encrypt the secret of an access key; the result differs at each call."""

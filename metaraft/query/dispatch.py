@@ -16,7 +16,19 @@ from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderRepl
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.results import Failed, refused
-from metaraft.query import chunks, entities, identities, lifecycle, list_uploads, named_keys, objects, quotas, users
+from metaraft.protocol.targets import GetTarget, ListTargets
+from metaraft.query import (
+    chunks,
+    entities,
+    identities,
+    lifecycle,
+    list_uploads,
+    named_keys,
+    objects,
+    quotas,
+    targets,
+    users,
+)
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
@@ -239,6 +251,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     GetQuotas: _in_bucket(quotas.get_quotas),
     CheckRoom: _in_bucket(quotas.check_room),
     ListQuotas: quotas.list_quotas,
+    GetTarget: targets.get_target,
+    ListTargets: targets.list_targets,
     access.GetIdentity: identities.get_identity,
     access.GetRoleIdentity: identities.get_role_identity,
     access.GetEntity: entities.get_entity,

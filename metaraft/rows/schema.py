@@ -43,6 +43,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
+| TARGET | name | `Target` |
 | TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |
 | ZERO | space, zero_since, scheme, chunk id | empty: the chunks without references, oldest first |
@@ -130,6 +131,7 @@ class Kind(enum.IntEnum):
     CHUNK = 0x30
     ZERO = 0x31
     ACCESS_CHANGES = 0x40
+    TARGET = 0x44
     NAMED_KEY = 0x48
 
 

@@ -35,6 +35,7 @@ from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
 from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.results import Failed, Result, refused
+from metaraft.protocol.targets import RemoveTarget, SetTarget
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
 from metaraft.rows.encoding import encode_row
@@ -63,6 +64,7 @@ from metaraft.state import (
     objects,
     parts,
     quotas,
+    targets,
     trash,
     uploads,
 )
@@ -141,6 +143,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.SetScheme: _in_bucket(buckets.set_scheme),
     commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
     SetQuota: quotas.set_quota,
+    SetTarget: targets.set_target,
+    RemoveTarget: targets.remove_target,
     commands.objects.PutObject: objects.put_object,
     commands.objects.CopyObject: objects.copy_object,
     commands.objects.DeleteObject: _in_bucket(objects.delete_object),

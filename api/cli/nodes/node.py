@@ -62,6 +62,8 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
     click.echo(f"{verb} {folder / name}.pem and {folder / name}.key; ca.pem goes with them, ca.key stays here")
     if role == "api":
         click.echo(f"an API needs {config.identity.credentials} and {config.identity.cluster_key} of this cluster too")
+    elif role == "api.steward":
+        click.echo(f"a steward needs {config.identity.cluster_key} of this cluster too")
 
 
 _force = click.option("--force", is_flag=True, help="Even if the cluster cannot accept writes then.")

@@ -20,6 +20,7 @@ from api.cli.options import Aliases, config_of, dir_option
 from api.cli.output import command, say
 from api.cli.session import operate
 from api.data.space import disks_in_use
+from api.events.registry import reseal_targets
 from api.iam.sts.credentials import USER_SESSION_S_MAX
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused
@@ -73,7 +74,7 @@ def add(directory: str | None) -> None:
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         _add(config, read_cluster_keys(file))
-    click.echo(f"{file} has the next key; copy it to each host with an API process")
+    click.echo(f"{file} has the next key; copy it to each host with an API process or a steward")
 
 
 @cluster_key.command()
@@ -160,7 +161,7 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
         for batch in batched(changed.items(), _BATCH, strict=False):
             await meta.commit(ReplaceSealedSecrets(dict(batch)), deadline=deadline())
         count += len(changed)
-    return count
+    return count + await reseal_targets(meta, sealer, deadline)
 
 
 async def _require_level(meta: AccessMetadata, config: Config) -> None:
@@ -171,11 +172,11 @@ async def _require_level(meta: AccessMetadata, config: Config) -> None:
 
 
 async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
-    """Return the configured APIs of other hosts. If there are none, return the other hosts that have disks, because a
-    host that joined has an API that only its own configuration lists."""
-    here = local_nodes_only(config).api
-    if apis := [node.name for node in config.api if node not in here]:
-        return apis
+    """Return the configured APIs and stewards of other hosts. If there are none, return the other hosts that have
+    disks, because a host that joined has an API that only its own configuration lists."""
+    here = {node.name for node in local_nodes_only(config).nodes}
+    if others := [node.name for nodes in (config.api, config.steward) for node in nodes if node.name not in here]:
+        return others
     space = (await meta.read(GetSpace(), deadline=trio.current_time() + config.timings.metadata_deadline_s)).space
     places = {disk.address.removeprefix("tcp:") for disk in disks_in_use(space) if disk.address.startswith("tcp:")}
     return sorted(host for host in {parse_listen(each)[0] for each in places} if not is_this_host(host))

@@ -23,6 +23,7 @@ from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.uploads import UploadCommand
 from metaraft.protocol.iam.commands import AccessCommand
 from metaraft.protocol.quotas import SetQuota
+from metaraft.protocol.targets import TargetCommand
 
 type AnyCommand = (
     BucketCommand
@@ -36,4 +37,5 @@ type AnyCommand = (
     | LockCommand
     | NamedKeyCommand
     | SetQuota
+    | TargetCommand
 )

@@ -16,6 +16,7 @@ from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
 from metaraft.protocol.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.results import Failed
+from metaraft.protocol.targets import TargetQuery, TargetsFound
 
 type AnyQuery = (
     BucketQuery
@@ -25,6 +26,7 @@ type AnyQuery = (
     | UserQuery
     | NamedKeyQuery
     | AccessQuery
+    | TargetQuery
     | QuotaQuery
     | LifecycleQuery
 )
@@ -37,6 +39,7 @@ type QueryResult = (
     | NamedKeyResult
     | AccessQueryResult
     | LifecycleResult
+    | TargetsFound
     | QuotasFound
     | Failed
 )

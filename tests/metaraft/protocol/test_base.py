@@ -46,6 +46,8 @@ ReportRepair          2  light  never      all
 CountUnderReplicated  2  light  never      all
 RaiseLevel            1  light  never      all
 SetQuota              3  heavy  never      all
+SetTarget             3  light  sometimes  all
+RemoveTarget          3  heavy  never      all
 ConfirmClock          3  light  never      all
 Touch                 1  light  never      all
 AddNamedKey           3  light  always     all
@@ -82,6 +84,7 @@ ReplaceSealedSecrets  2  heavy  never      all
 GROWS_IF = {
     "SetBucketSetting": lambda command: command.value is not None,
     "SetLifecycle": lambda command: command.rules is not None,
+    "SetTarget": lambda command: not command.target.revision,
     "SetInlinePolicy": lambda command: command.document is not None,
     "SetAcl": lambda command: command.acl not in (None, ()),
     "AttachPolicy": lambda command: command.attached,

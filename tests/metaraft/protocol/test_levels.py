@@ -37,6 +37,7 @@ from metaraft.protocol.iam.model import (
 )
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import Checksum, Disk, Part, Parts, RepairProgress, Replicated
+from metaraft.protocol.targets import Target
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
 from tests.metaraft.structs import drawn, structs_in
@@ -138,6 +139,9 @@ FIELDS_OF_3 = {
     "SetProfileRole": ["profile", "role", "member"],
     "InstanceProfile": ["profile_id", "account", "name", "path", "created_ms", "role", "tags"],
     "SetQuota": ["kind", "name", "bytes_max", "objects_max"],
+    "SetTarget": ["target"],
+    "RemoveTarget": ["name"],
+    "Target": [*Target.__struct_fields__],
     "ConfirmClock": ["wall_ms"],
     "SetLifecycle": ["bucket", "rules", "replaces"],
     "Expire": ["bucket", "lifecycle", "expiries", "step", "epoch"],

@@ -26,6 +26,7 @@ from metaraft.protocol.model import (
 )
 from metaraft.protocol.quotas import Quota
 from metaraft.protocol.results import BucketDone, ObjectDone, Result, UploadDone
+from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership
 from metaraft.rows.access import AccountCounts
 from metaraft.rows.encoding import encode_row
@@ -35,7 +36,7 @@ from tests.metaraft.structs import drawn, structs_in
 STORED = (
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
-    *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Quota),
+    *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
     *(LifecycleScan, LifecycleTotals),
 )
 """The types of the values of all rows."""
@@ -47,7 +48,7 @@ Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
-Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
+Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 """
 """How many fields each stored struct had when it was first released."""
 

@@ -1,0 +1,30 @@
+"""Reads and changes the stored targets."""
+
+from collections.abc import Callable
+
+from api.events.targets import resealed
+from cluster.errors import Refused
+from cluster.sealing import Sealer
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.targets import ListTargets, SetTarget, Target
+
+
+async def read_targets(meta: Metadata, deadline: float) -> tuple[Target, ...]:
+    """All targets. Raises Unavailable."""
+    try:
+        return (await meta.read(ListTargets(), deadline=deadline)).targets
+    except Refused as error:
+        if error.code != "BadQuery":  # a leader of an older release has no targets
+            raise
+        return ()
+
+
+async def reseal_targets(meta: Metadata, sealer: Sealer, deadline: Callable[[], float]) -> int:
+    """Encrypt the credentials of all targets with the current cluster key, and return how many needed that.
+
+    Raises Refused (NoClusterKey, TargetChanged, NoSuchTarget), Unavailable, OutcomeUnknown.
+    """
+    stale = [target for target in await read_targets(meta, deadline()) if not sealer.is_current(target.sealed)]
+    for target in stale:
+        await meta.commit(SetTarget(resealed(target, sealer)), deadline=deadline())
+    return len(stale)

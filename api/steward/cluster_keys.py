@@ -1,0 +1,26 @@
+"""The cluster keys in the steward."""
+
+from pathlib import Path
+
+from cluster.identity import file_version, read_cluster_keys
+from cluster.sealing import DerivedKey, Sealer
+
+
+class FileSealer(Sealer):
+    """A sealer that has the keys of a file as they are at each use, for the cost of a `stat`.
+
+    So `trilith cluster-key` need not wait for stewards, and a steward without the file does all work that needs no key.
+    Each method raises Refused (NoClusterKey) while the file is missing or invalid.
+    """
+
+    def __init__(self, file: Path) -> None:
+        self._file = file
+        self._version: tuple[int, int] | None = None
+
+    @property
+    def _keys(self) -> list[DerivedKey]:
+        version = file_version(self._file)  # read before the keys, so that the next use finds any later change
+        if version is None or version != self._version:
+            self.replace(*read_cluster_keys(self._file).all)
+            self._version = version
+        return super()._keys

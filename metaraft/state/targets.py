@@ -1,0 +1,48 @@
+"""Commands on targets. Pure: see `metaraft.state.machine`."""
+
+import re
+
+from msgspec.structs import replace
+
+from metaraft.protocol.base import Done
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX, RemoveTarget, SetTarget
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.targets import all_targets, find_target, target_key
+from metaraft.state.counters import Counters
+
+_NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_-]{{0,{TARGET_NAME_BYTES_MAX - 1}}}")
+"""A name is the last part of an ARN, so it has only the characters that SQS, SNS and Lambda all allow."""
+
+
+def set_target(counters: Counters, space: int, command: SetTarget) -> Result:
+    """Create or replace a target."""
+    target = command.target
+    if not _NAME.fullmatch(target.name):
+        allowed = f"1 to {TARGET_NAME_BYTES_MAX} letters, digits, hyphens and underscores"
+        return refused("InvalidArgument", f"a target's name has {allowed}, unlike {target.name[:100]!r}")
+    if (size := len(encode_row(target))) > TARGET_BYTES_MAX:
+        return refused("InvalidArgument", f"a target has at most {TARGET_BYTES_MAX} bytes, this one {size}")
+    before = find_target(counters.rows, target.name)
+    if isinstance(before, Failed):
+        if target.revision:
+            return before
+        if len(all_targets(counters.rows)) >= TARGETS_MAX:
+            return refused("TooManyTargets", f"a cluster has at most {TARGETS_MAX} targets")
+    elif not target.revision:
+        return refused("TargetExists", f"there is a target {target.name!r} already")
+    elif (before.revision, before.kind) != (target.revision, target.kind):
+        return refused("TargetChanged", f"the target {target.name!r} has just been changed; try again")
+    created_ms = counters.state.date_ms if isinstance(before, Failed) else before.created_ms
+    revision = counters.revise(space)
+    counters.rows.put(target_key(target.name), encode_row(replace(target, created_ms=created_ms, revision=revision)))
+    return Done(revision)
+
+
+def remove_target(counters: Counters, space: int, command: RemoveTarget) -> Result:
+    """Remove a target."""
+    target = find_target(counters.rows, command.name)
+    if isinstance(target, Failed):
+        return target
+    counters.rows.delete(target_key(target.name))
+    return Done(counters.revise(space))
