@@ -10,6 +10,7 @@ from typing import ClassVar, Literal
 import msgspec
 
 from metaraft.protocol.clock import Clock
+from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import BucketLock, Lock
 
@@ -70,7 +71,8 @@ type Scheme = Replicated | Coded
 
 
 class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One checksum of a part or version: raw digest bytes, and what they cover."""
+    """One checksum of a part or version: raw digest bytes, and what they cover. The value is empty if it is
+    stored only in a seal."""
 
     value: bytes
     type: ChecksumType = "FULL_OBJECT"
@@ -86,19 +88,25 @@ class ChunkRef(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
-    """A range of an object's bytes with its own digests."""
+    """A range of an object's bytes with its own digests. If it is encrypted, `seal` has its key."""
 
     size: int
     md5: bytes
     chunks: tuple[ChunkRef, ...]
     scheme: Scheme
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
+    seal: bytes = b""
+
+    added: ClassVar = {"seal": 3}
 
 
 class Inline(msgspec.Struct, frozen=True, array_like=True, tag="inline"):
-    """An object small enough to be stored in its version row."""
+    """An object small enough to be stored in its version row. If it is encrypted, `seal` has its key."""
 
     data: bytes
+    seal: bytes = b""
+
+    added: ClassVar = {"seal": 3}
 
 
 class Parts(msgspec.Struct, frozen=True, array_like=True, tag="parts"):
@@ -147,8 +155,9 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     tags: dict[str, str] = {}
     acl: Acl | None = None
     lock: Lock | None = None
+    encryption: Encryption | None = None
 
-    added: ClassVar = {"acl": 2, "lock": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3}
 
 
 class Which(msgspec.Struct, frozen=True, array_like=True):
@@ -175,8 +184,9 @@ class Upload(msgspec.Struct, frozen=True, array_like=True):
     acl: Acl | None = None
     initiator: str = ""
     lock: Lock | None = None
+    encryption: Encryption | None = None
 
-    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3}
 
 
 class PartHead(msgspec.Struct, frozen=True, array_like=True):
@@ -191,6 +201,9 @@ class PartHead(msgspec.Struct, frozen=True, array_like=True):
     scheme: Scheme
     references: int
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
+    seal: bytes = b""
+
+    added: ClassVar = {"seal": 3}
 
 
 class UploadedPart(msgspec.Struct, frozen=True, array_like=True):
@@ -220,8 +233,9 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     """None if object lock is not enabled."""
     limited: bool = False
     """Whether a quota may apply to it: its own, or its owner's."""
+    encryption: BucketEncryption | None = None
 
-    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3, "limited": 3}
+    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3, "limited": 3, "encryption": 3}
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):

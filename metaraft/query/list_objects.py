@@ -90,6 +90,6 @@ def _listed(key: str, head: Head) -> ListedObject:
         etag=head.etag,
         content_type=head.content_type,
         owner=head.owner,
-        sha256=None if sha256 is None else sha256.value,
+        sha256=None if sha256 is None else sha256.value or None,
         checksums=head.checksums,
     )

@@ -4,7 +4,14 @@ import msgspec
 
 from cluster.limits import KIB
 from metaraft.protocol.base import Done
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetScheme, SetVersioning
+from metaraft.protocol.commands.buckets import (
+    CreateBucket,
+    DeleteBucket,
+    SetBucketEncryption,
+    SetBucketSetting,
+    SetScheme,
+    SetVersioning,
+)
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme
@@ -75,6 +82,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
         region=command.region,
         lock=command.lock,
         limited=counters.rows.get(account_quota_key(space, command.owner)) is not None,
+        encryption=command.encryption,
     )
     counters.add_bucket(bucket)
     for name, value in command.settings.items():
@@ -133,6 +141,14 @@ def set_bucket_lock(counters: Counters, bucket: Bucket, command: SetBucketLock) 
     if bucket.lock == command.lock:
         return Done(counters.revision(bucket.space))
     counters.put_bucket(msgspec.structs.replace(bucket, lock=command.lock))
+    return Done(counters.revise(bucket.space))
+
+
+def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucketEncryption) -> Result:
+    """Replace or remove the encryption of new objects."""
+    if bucket.encryption == command.encryption:
+        return Done(counters.revision(bucket.space))
+    counters.put_bucket(msgspec.structs.replace(bucket, encryption=command.encryption))
     return Done(counters.revise(bucket.space))
 
 

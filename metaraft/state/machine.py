@@ -141,6 +141,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.DeleteBucket: buckets.delete_bucket,
     commands.buckets.SetVersioning: _in_bucket(buckets.set_versioning),
     commands.buckets.SetScheme: _in_bucket(buckets.set_scheme),
+    commands.buckets.SetBucketEncryption: _in_bucket(buckets.set_bucket_encryption),
     commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
     SetQuota: quotas.set_quota,
     SetTarget: targets.set_target,

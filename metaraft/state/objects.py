@@ -58,7 +58,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     place = destination(counters, space, command, command.bucket_id)
     if isinstance(place, Failed):
         return place
-    reason = _invalid_body(command.body, command.size)
+    reason = _invalid_body(command.body, command.size) or _invalid_seals(command)
     if reason is not None:
         return refused("BadBody", reason)
     newest = newest_version(counters, place)
@@ -85,6 +85,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         tags=command.tags,
         acl=command.acl,
         lock=new_lock(counters.state, place.bucket, command.lock),
+        encryption=command.encryption,
     )
     write_references(counters, space, changes)
     return add_version(counters, place, newest, version)
@@ -105,6 +106,15 @@ def _invalid_body(body: Body, size: int) -> str | None:
             return "a delete marker is made by deleting"
         case Assembled():
             return "an assembled body is made by completing an upload"
+
+
+def _invalid_seals(command: PutObject) -> str | None:
+    body = command.body
+    assert isinstance(body, Inline | Parts), "the body was checked"
+    pieces = body.parts if isinstance(body, Parts) else (body,)
+    if any(bool(piece.seal) != (command.encryption is not None) for piece in pieces):
+        return "all parts of an encrypted object have a seal, and those of a plain object have none"
+    return None
 
 
 def invalid_part(part: Part) -> str | None:
@@ -132,6 +142,8 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
     failed = unmet(command.source_condition, present(found), command.source_key)
     if failed is None and command.source_revision is not None:
         failed = source_changed(source, command.source_revision)
+    if failed is None and (source.encryption is None) != (command.encryption is None):
+        failed = Failed("unavailable", "SourceChanged", "the source has been encrypted since it was read")
     if failed is not None:
         return failed
     newest = newest_version(counters, place)
@@ -158,6 +170,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         tags=source.tags if command.replace_tags is None else command.replace_tags,
         acl=command.acl,
         lock=new_lock(counters.state, place.bucket, command.lock),
+        encryption=command.encryption,
     )
     write_references(counters, space, changes)
     if isinstance(source.body, Assembled):

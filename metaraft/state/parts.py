@@ -105,6 +105,8 @@ def put_part(counters: Counters, bucket: Bucket, command: PutPart) -> Result:
     reason = invalid_part(part)
     if reason is not None:
         return refused("BadBody", reason)
+    if bool(part.seal) != (into.upload.encryption is not None):
+        return refused("BadBody", "a part of an encrypted upload has a seal, and a part of a plain upload has none")
     if len(part.chunks) > PART_REFERENCES_MAX:
         return _too_many_references()
     changes = check_new(counters, bucket.space, bucket.scheme, (part,), command.chunks)
@@ -128,6 +130,8 @@ def copy_part(counters: Counters, bucket: Bucket, command: CopyPart) -> Result:
     failed = source_changed(source, command.source_revision)
     if failed is not None:
         return failed
+    if source.encryption is not None or into.upload.encryption is not None:
+        return refused("BadBody", "an encrypted part shares no chunks, because its key belongs to its object")
     start, stop = command.start, command.stop
     if not 0 <= start <= stop <= source.size:
         return refused("BadBody", f"bytes {start} to {stop} are not in a version of {source.size} bytes")
@@ -225,6 +229,7 @@ def _store(
         scheme=part.scheme,
         references=len(part.chunks),
         checksums=part.checksums,
+        seal=part.seal,
     )
     rows.put(part_key(space, upload.upload_id, number), encode_row(head))
     rows.put(part_key(space, upload.upload_id, number, Kind.PART_CHUNKS), encode_row(part.chunks))

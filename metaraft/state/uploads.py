@@ -12,9 +12,12 @@ Rules:
 
 import struct
 
+import msgspec
+
 from metaraft.protocol.base import Done
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
 from metaraft.protocol.conditions import unmet
+from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Assembled, Bucket, Upload, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
 from metaraft.rows.encoding import encode_row
@@ -62,6 +65,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         acl=command.acl,
         initiator=command.initiator,
         lock=command.lock,
+        encryption=command.encryption,
     )
     row_key = upload_key(space, place.bucket.bucket_id, command.key.encode(), upload.upload_id)
     counters.rows.insert(row_key, encode_row(upload))
@@ -79,6 +83,8 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     if command.generation != upload.generation:
         message = f"the upload's parts are of generation {upload.generation} by now, not of {command.generation}"
         return Failed("unavailable", "UploadChanged", message)
+    if bool(command.list_tag) != (upload.encryption is not None):
+        return refused("BadCommand", "an encrypted upload is completed with a tag, and a plain upload without one")
     heads = part_heads(counters, bucket.space, upload.upload_id)
     for number in command.parts:
         if number not in heads:
@@ -104,6 +110,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         tags=upload.tags,
         acl=upload.acl,
         lock=new_lock(counters.state, bucket, upload.lock),
+        encryption=_encryption_of(upload, command),
     )
     assembly = Assembly(1, version.revision, present(newest) is not None, bucket.versioning)
     counters.rows.delete(found.row_key)
@@ -113,6 +120,14 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     rows = (PartRows(upload.upload_id, unlisted),) if unlisted else ()
     converted = all(heads[number].scheme == bucket.scheme for number in command.parts)
     return add_version(counters, place, newest, version, rows, converted=converted)
+
+
+def _encryption_of(upload: Upload, command: CompleteUpload) -> Encryption | None:
+    if upload.encryption is None:
+        return None
+    return msgspec.structs.replace(
+        upload.encryption, list_tag=command.list_tag, checksums=command.sealed_checksums, list_key=None
+    )
 
 
 def _completed_before(counters: Counters, bucket: Bucket, command: CompleteUpload) -> ObjectDone | None:

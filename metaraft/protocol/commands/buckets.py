@@ -3,6 +3,7 @@
 from typing import ClassVar, Literal
 
 from metaraft.protocol.base import Command, Done
+from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.results import BucketDone
@@ -19,8 +20,9 @@ class CreateBucket(Command[BucketDone], frozen=True, tag="create_bucket"):
     region: str = ""
     settings: dict[str, bytes] = {}
     lock: BucketLock | None = None
+    encryption: BucketEncryption | None = None
 
-    added: ClassVar = {"region": 2, "settings": 3, "lock": 3}
+    added: ClassVar = {"region": 2, "settings": 3, "lock": 3, "encryption": 3}
     level_min, heavy, grows = 1, False, True
 
 
@@ -56,6 +58,15 @@ class SetScheme(Command[Done], frozen=True, tag="set_scheme"):
     level_min, heavy, grows = 2, False, False
 
 
+class SetBucketEncryption(Command[Done], frozen=True, tag="set_bucket_encryption"):
+    """Replace or remove the encryption of a bucket's new objects, which the API applies. Refused: NoSuchBucket."""
+
+    bucket: str
+    encryption: BucketEncryption | None
+
+    level_min, heavy, grows = 3, False, False
+
+
 class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
     """Write a bucket's setting (its content is defined by the API), or delete it (None). Refused: NoSuchBucket,
     BadSetting (a name of over 64 bytes, a value of over 64 KiB, more than 64 settings).
@@ -77,4 +88,4 @@ class SetBucketSetting(Command[Done], frozen=True, tag="set_bucket_setting"):
         return self.value is not None
 
 
-type BucketCommand = CreateBucket | DeleteBucket | SetVersioning | SetScheme | SetBucketSetting
+type BucketCommand = CreateBucket | DeleteBucket | SetVersioning | SetScheme | SetBucketEncryption | SetBucketSetting

@@ -6,6 +6,7 @@ import msgspec
 
 from metaraft.protocol.base import Command
 from metaraft.protocol.commands.chunks import StoredChunk
+from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, Which
@@ -61,8 +62,9 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     tags: dict[str, str] = {}
     acl: Acl | None = None
     lock: Lock | None = None
+    encryption: Encryption | None = None
 
-    added: ClassVar = {"acl": 2, "lock": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3}
     level_min, heavy, grows = 1, False, True
 
     @property
@@ -76,7 +78,8 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     `source_which` names the source version; None means the current version. `source_condition` applies to the source,
     and `condition` to the target. If `replace` is None, the copy keeps the source's content type, headers and user
     metadata. If `replace_tags` is None, it keeps the source's tags. `checksums` are added to those of the source.
-    `lock` is as in PutObject; the source's lock is never copied.
+    `lock` is as in PutObject; the source's lock is never copied. The copy of an encrypted source needs an `encryption`
+    with the source's object key, and the copy of a plain source has none; otherwise it fails with SourceChanged.
 
     `source_revision` is the revision of the source that the caller has read. If the source has another revision at the
     commit, the copy fails with SourceChanged (unavailable). Refused: NoSuchBucket, NoSuchKey, NoSuchVersion,
@@ -98,8 +101,9 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     acl: Acl | None = None
     lock: Lock | None = None
+    encryption: Encryption | None = None
 
-    added: ClassVar = {"acl": 2, "lock": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3}
     level_min, heavy, grows = 1, True, True
 
 

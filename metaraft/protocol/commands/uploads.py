@@ -5,6 +5,7 @@ from typing import ClassVar
 from metaraft.protocol.base import Command, Done
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.commands.objects import Condition
+from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, Which
@@ -27,8 +28,9 @@ class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
     acl: Acl | None = None
     initiator: str = ""
     lock: Lock | None = None
+    encryption: Encryption | None = None
 
-    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3}
     level_min, heavy, grows = 1, False, True
 
 
@@ -57,7 +59,7 @@ class CopyPart(Command[PartDone], frozen=True, tag="copy_part"):
     (unavailable). BadBody means that the source is stored in its row (Inline), or that the range has chunks of two
     schemes. NotDurable means that its chunks would not survive the loss of a zone. In both cases the caller must upload
     the bytes with PutPart. Refused: NoSuchBucket, NoSuchKey, NoSuchVersion, VersionIsDeleteMarker, NoSuchUpload,
-    BadPartNumber, BadBody, NotDurable.
+    BadPartNumber, BadBody (also if the source or the upload is encrypted), NotDurable.
     """
 
     bucket: str
@@ -94,7 +96,11 @@ class CompleteUpload(Command[ObjectDone], frozen=True, tag="complete_upload"):
     etag: str
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     condition: Condition = Condition()
+    list_tag: bytes = b""
+    sealed_checksums: bytes = b""
+    """These two complete the `Encryption` of an encrypted upload."""
 
+    added: ClassVar = {"list_tag": 3, "sealed_checksums": 3}
     level_min, heavy, grows = 1, True, True
 
 

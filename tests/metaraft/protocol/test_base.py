@@ -13,6 +13,7 @@ CreateBucket          1  light  always     all
 DeleteBucket          1  heavy  never      all
 SetVersioning         1  light  never      all
 SetScheme             2  light  never      all
+SetBucketEncryption   3  light  never      all
 SetBucketSetting      1  light  sometimes  all
 PutObject             1  light  always     one
 CopyObject            1  heavy  always     all

@@ -36,7 +36,7 @@ from metaraft.protocol.iam.model import (
     User,
 )
 from metaraft.protocol.levels import version_needed
-from metaraft.protocol.model import Checksum, Disk, Part, Parts, RepairProgress, Replicated
+from metaraft.protocol.model import Checksum, Disk, Inline, Part, Parts, RepairProgress, Replicated
 from metaraft.protocol.targets import Target
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
@@ -122,10 +122,17 @@ FIELDS_OF_3 = {
     "DeleteObjects": ["bucket", "deletions", "owner"],
     "Deletion": ["key", "condition", "which", "checks_access", "access", "bypass"],
     "RepairProgress": ["crowded"],
-    "CreateBucket": ["settings", "lock"],
-    "CreateUpload": ["initiator", "lock"],
-    "PutObject": ["lock"],
-    "CopyObject": ["lock"],
+    "CreateBucket": ["settings", "lock", "encryption"],
+    "CreateUpload": ["initiator", "lock", "encryption"],
+    "PutObject": ["lock", "encryption"],
+    "CopyObject": ["lock", "encryption"],
+    "CompleteUpload": ["list_tag", "sealed_checksums"],
+    "Part": ["seal"],
+    "Inline": ["seal"],
+    "Encryption": ["mode", "key", "context", "bucket_key", "list_tag", "checksums", "list_key"],
+    "WrappedKey": ["name", "version_id", "sealed"],
+    "BucketEncryption": ["mode", "key", "bucket_key", "blocks_customer_keys"],
+    "SetBucketEncryption": ["bucket", "encryption"],
     "DeleteObject": ["bypass"],
     "SetBucketLock": ["bucket", "lock"],
     "SetRetention": ["bucket", "key", "retention", "which", "bypass"],
@@ -252,6 +259,11 @@ def is_of_level_3(command: Any) -> bool:
     """Whether a command uses something that bb3c8c7 does not know."""
     if isinstance(command, ReportRepair):
         return is_of_level_3(command.progress)
+    match command:
+        case PutObject(body=Inline(seal=seal)) | PutPart(part=Part(seal=seal)) if seal:
+            return True
+        case PutObject(body=Parts(parts)) if any(one.seal for one in parts):
+            return True
     defaults = {field.name: field.default for field in msgspec.structs.fields(command)} | {"settings": {}}
     if any(getattr(command, name) != defaults[name] for name in FIELDS_OF_3.get(type(command).__name__, ())):
         return True

@@ -18,6 +18,7 @@ from metaraft.protocol.model import (
     LifecycleScan,
     LifecycleTotals,
     PartHead,
+    Parts,
     RepairProgress,
     UnderReplicated,
     Upload,
@@ -49,6 +50,7 @@ PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Rol
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
 Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
+Encryption=7 WrappedKey=3 BucketEncryption=4
 """
 """How many fields each stored struct had when it was first released."""
 
@@ -69,9 +71,18 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode(astuple(value)[:used])
         case State():
             return encode(released_fields(value)[: None if value.access_revision else -1])
-        case Version() | Upload():
+        case Version():
+            fields = (*released_fields(value)[:5], msgspec.Raw(encoded_by_bb3c8c7(value.body)), *astuple(value)[6:13])
+            return encode(fields[: None if value.acl is not None else -1])
+        case Inline(data):
+            return encode(["inline", data])
+        case Parts(parts):
+            return encode(["parts", [*map(released_fields, parts)]])
+        case Trash():
+            return encode([*astuple(value)[:3], [*map(released_fields, value.parts)], value.rows])
+        case Upload():
             return encode(released_fields(value)[: None if value.acl is not None else -1])
-        case AccountCounts() | RepairProgress():
+        case PartHead() | AccountCounts() | RepairProgress():
             return encode(released_fields(value))
         case Assembly():
             return encode(released_fields(value)[: None if value.bucket_id else -1])
@@ -124,7 +135,7 @@ def test_a_field_that_is_added_after_the_acl_is_stored_only_when_it_is_used() ->
     for _ in range(300):
         later = drawn(LaterVersion, draw)
         assert decode(encode_row(later), type=LaterVersion) == later
-        old = astuple(later)[: Version.__struct_fields__.index("acl") + 1]
+        old = astuple(drawn(Version, draw, level=2))
         assert encode_row(LaterVersion(*old)) == encoded_by_bb3c8c7(Version(*old))
     retained = LaterVersion(1, 2, 0, "etag", "text/plain", Inline(b""), retain_until_ms=7)
     assert decode(encode_row(retained))[-2:] == [None, 7]

@@ -1,0 +1,1 @@
+"""Encryption of objects at rest. docs/security.md specifies the format."""

@@ -1,0 +1,45 @@
+"""The values that say how objects are encrypted. docs/security.md specifies the format, and `api.encryption` has the
+cipher. Members store these values and cannot open them.
+"""
+
+from typing import Literal
+
+import msgspec
+
+from metaraft.protocol.named_keys import WrappedKey
+
+type EncryptionMode = Literal["s3", "kms", "customer"]
+"""S3's SSE-S3, SSE-KMS and SSE-C."""
+
+
+class Encryption(msgspec.Struct, frozen=True, array_like=True):
+    """How a version or an upload is encrypted.
+
+    `key` is its object key. In the mode `customer` the client's key has wrapped it, so it names no key. `context` is
+    the encryption context of the mode `kms`, and `bucket_key` is only shown to clients.
+
+    Only a version has `list_tag`, which covers its list of parts, and `checksums`, which seals the values that its
+    checksums lack. Only an upload of the mode `customer` has `list_key`, because it may be completed without the
+    client's key.
+    """
+
+    mode: EncryptionMode
+    key: WrappedKey
+    context: dict[str, str] = {}
+    bucket_key: bool = False
+    list_tag: bytes = b""
+    checksums: bytes = b""
+    list_key: WrappedKey | None = None
+
+
+class BucketEncryption(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The encryption of a bucket's new objects whose requests ask for none. With the `mode` None they stay plain.
+
+    `key` names the key of the mode `kms` as the client wrote it; empty means the default key. `blocks_customer_keys`
+    refuses new objects of the mode `customer`, and is None if the client did not say.
+    """
+
+    mode: Literal["s3", "kms"] | None = None
+    key: str = ""
+    bucket_key: bool = False
+    blocks_customer_keys: bool | None = None
