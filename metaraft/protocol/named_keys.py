@@ -8,28 +8,28 @@ import re
 import msgspec
 
 DEFAULT_KEY = "default"
-"""The key of SSE-S3, and of an SSE-KMS request that names none. Its first use creates it."""
+"""The key of SSE-S3, and of an SSE-KMS request that names none. Its first use creates it. It is held by the
+cluster, and can be neither disabled nor removed."""
 
 KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 
-VERSION_ID_BYTES = 8
+KEY_ID = re.compile(r"[0-9a-f]{32}")
+"""The permanent id of a key. It is random, so a later key of the same name has another one."""
 
 
 class WrappedKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """An object key, `sealed` by the version `version_id` of the named key `name`."""
+    """A key that is `sealed` by a version of the named key `name`, or by a client's key if `name` is empty."""
 
-    name: str
-    version_id: bytes
     sealed: bytes
+    name: str = ""
+    key_id: str = ""
+    version: int = 0
 
 
 class KeyVersion(msgspec.Struct, frozen=True, array_like=True):
-    """One version of a named key. `sealed` has its 32 bytes under the cluster key, and is empty for a key in Vault.
+    """One version of a named key. `sealed` has its 32 bytes under the cluster key, and is empty for a key in Vault."""
 
-    The id is random, so it is not reused by a later key of the same name, nor after a restore.
-    """
-
-    version_id: bytes
+    number: int
     sealed: bytes = b""
 
 
@@ -46,22 +46,24 @@ class VaultKey(msgspec.Struct, frozen=True, array_like=True):
 class NamedKey(msgspec.Struct, frozen=True, array_like=True):
     """A named key. The first of its `versions` is the newest, and wraps new object keys.
 
-    `accounts` has the canonical ids of the accounts that may use the key; without any, all may. `rotations` counts the
-    versions after the first, of which the newest was added at `rotated_ms`.
+    `accounts` has the canonical ids of the accounts that may use the key; without any, all may. The newest version was
+    added at `rotated_ms`, which is 0 for the first.
     """
 
     name: str
+    key_id: str
     versions: tuple[KeyVersion, ...]
     vault: VaultKey | None = None
     accounts: tuple[str, ...] = ()
     enabled: bool = True
     created_ms: int = 0
-    rotations: int = 0
     rotated_ms: int = 0
 
-    def version(self, version_id: bytes) -> KeyVersion | None:
-        """The version with that id."""
-        return next((version for version in self.versions if version.version_id == version_id), None)
+    def version_of(self, wrapped: WrappedKey) -> KeyVersion | None:
+        """The version that has wrapped a key, if it is one of this key."""
+        if wrapped.key_id != self.key_id:
+            return None
+        return next((version for version in self.versions if version.number == wrapped.version), None)
 
 
 class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -71,6 +73,8 @@ class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
     `until_ms`.
     """
 
+    key_id: str
+    version: int
     versions: int = 0
     uploads: int = 0
     held: int = 0

@@ -27,9 +27,9 @@ def list_named_keys(rows: Reader, _space: int, query: ListNamedKeys, rows_max: i
     for name, group in groupby(named_key_rows(rows, query.after), itemgetter(0)):
         if rows_read >= rows_max or page_bytes >= PAGE_BYTES_MAX:
             return NamedKeysFound(tuple(listed), more=True)
-        values = {version_id: value for _, version_id, value in group}
+        values = [(is_key, value) for _, is_key, value in group]
         rows_read += len(values)
-        page_bytes += sum(map(len, values.values()))
-        key = decode_key(values.pop(b"")) if b"" in values else None
-        listed.append(ListedKey(name, key, {version_id: decode_use(value) for version_id, value in values.items()}))
+        page_bytes += sum(len(value) for _, value in values)
+        key = next((decode_key(value) for is_key, value in values if is_key), None)
+        listed.append(ListedKey(name, key, tuple(decode_use(value) for is_key, value in values if not is_key)))
     return NamedKeysFound(tuple(listed), more=False)

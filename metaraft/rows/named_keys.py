@@ -16,9 +16,14 @@ decode_use = msgspec.msgpack.Decoder(KeyUse).decode
 _START = prefix(Kind.NAMED_KEY)
 
 
-def named_key_key(name: str, version_id: bytes = b"") -> bytes:
-    """Key of the row of a named key, or of the use of one of its versions."""
-    return _START + name.encode() + b"\x00" + version_id
+def named_key_key(name: str) -> bytes:
+    """Key of the row of a named key."""
+    return _START + name.encode() + b"\x00"
+
+
+def key_use_key(name: str, key_id: str, version: int) -> bytes:
+    """Key of the row with the use of one version."""
+    return named_key_key(name) + key_id.encode() + version.to_bytes(8)
 
 
 def find_named_key(rows: Reader, name: str) -> NamedKey | None:
@@ -27,14 +32,14 @@ def find_named_key(rows: Reader, name: str) -> NamedKey | None:
     return None if row is None else decode_key(row)
 
 
-def key_uses(rows: Reader, key: NamedKey) -> dict[bytes, KeyUse]:
-    """The use of each version of a key that has any, by its id."""
-    found = {version.version_id: rows.get(named_key_key(key.name, version.version_id)) for version in key.versions}
-    return {version_id: decode_use(row) for version_id, row in found.items() if row is not None}
+def key_uses(rows: Reader, key: NamedKey) -> list[KeyUse]:
+    """The use of each version of a key that has any."""
+    found = (rows.get(key_use_key(key.name, key.key_id, version.number)) for version in key.versions)
+    return [decode_use(row) for row in found if row is not None]
 
 
-def named_key_rows(rows: Reader, after: str = "") -> Iterator[tuple[str, bytes, bytes]]:
-    """The name, version id (empty for a key) and value of each row, from the first name after `after`."""
+def named_key_rows(rows: Reader, after: str = "") -> Iterator[tuple[str, bool, bytes]]:
+    """The name and the value of each row after the name `after`, and whether the row is a key rather than a use."""
     for row_key, value in rows.scan(successor(named_key_key(after)), successor(_START)):
-        name, _, version_id = row_key[1:].partition(b"\x00")
-        yield name.decode(), version_id, value
+        name, _, rest = row_key[1:].partition(b"\x00")
+        yield name.decode(), not rest, value

@@ -24,7 +24,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | INLINE_POLICY | `u`, `g` or `r`, id, `0x00`, name | document of an inline policy |
 | POLICY_DOCUMENT | policy's id, `0x00`, number | document of a version of a managed policy |
 | ACCESS_CHANGES | | the subjects of the latest changes of access rules, from level 3 on |
-| NAMED_KEY | name, `0x00`; then a version id | `NamedKey`; then the `KeyUse` of each version that has any |
+| NAMED_KEY | name, `0x00`; then key id, version | `NamedKey`; then the `KeyUse` of each version that has any |
 | SETTING | space, bucket id, name | a bucket's setting, as encoded by the API |
 | STEWARDSHIP | | `LeaseRow`: the steward's lease |
 | MEMBERSHIP | | `Membership`. Missing in a store older than this row, until the membership changes |

@@ -20,7 +20,7 @@ from metaraft.protocol.commands.named_keys import (
     ResealNamedKey,
     RotateNamedKey,
 )
-from metaraft.protocol.named_keys import KEY_NAME, VERSION_ID_BYTES, KeyVersion, NamedKey
+from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID, KEY_NAME, NamedKey
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.named_keys import find_named_key, key_uses, named_key_key, named_key_rows
@@ -32,12 +32,14 @@ def add_named_key(counters: Counters, space: int, command: AddNamedKey) -> Resul
     if not KEY_NAME.fullmatch(command.name):
         message = f"a key's name has 1 to 128 letters, digits, '.', '_' and '-', unlike {command.name[:200]!r}"
         return refused("InvalidArgument", message)
+    if not KEY_ID.fullmatch(command.key_id) or command.version.number != 1:
+        return refused("InvalidArgument", "a new key has an id of 32 hex digits, and the version 1")
     if find_named_key(counters.rows, command.name) is not None:
         return refused("NamedKeyExists", f"there is a key {command.name!r} already")
-    if sum(not version_id for _, version_id, _ in named_key_rows(counters.rows)) >= NAMED_KEYS_MAX:
+    if sum(is_key for _, is_key, _ in named_key_rows(counters.rows)) >= NAMED_KEYS_MAX:
         return refused("TooManyNamedKeys", f"a cluster has at most {NAMED_KEYS_MAX} keys")
-    key = NamedKey(command.name, (command.version,), command.vault, command.accounts, created_ms=counters.state.date_ms)
-    return _store(counters, space, key)
+    key = NamedKey(command.name, command.key_id, (command.version,), command.vault, command.accounts)
+    return _store(counters, space, replace(key, created_ms=counters.state.date_ms))
 
 
 def change_named_key(counters: Counters, space: int, command: ChangeNamedKey) -> Result:
@@ -56,12 +58,14 @@ def rotate_named_key(counters: Counters, space: int, command: RotateNamedKey) ->
         return _no_such_key(command.name)
     if not key.enabled:
         return refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
-    uses = key_uses(counters.rows, key)
-    versions = (command.version, key.versions[0], *(old for old in key.versions[1:] if old.version_id in uses))
+    if (command.key_id, command.version.number) != (key.key_id, key.versions[0].number + 1):
+        return _changed(key)
+    used = {use.version for use in key_uses(counters.rows, key)}
+    versions = (command.version, key.versions[0], *(old for old in key.versions[1:] if old.number in used))
     if len(versions) > KEY_VERSIONS_MAX:
-        message = f"objects use {len(uses)} versions of the key {key.name!r}; wait until they are rewrapped"
+        message = f"objects use {len(used)} versions of the key {key.name!r}; wait until they are rewrapped"
         return refused("TooManyKeyVersions", message)
-    rotated = replace(key, versions=versions, rotations=key.rotations + 1, rotated_ms=counters.state.date_ms)
+    rotated = replace(key, versions=versions, rotated_ms=counters.state.date_ms)
     return _store(counters, space, rotated)
 
 
@@ -71,8 +75,8 @@ def reseal_named_key(counters: Counters, space: int, command: ResealNamedKey) ->
     if key is None:
         return _no_such_key(command.old.name)
     if key != command.old:
-        return Failed("unavailable", "NamedKeyChanged", f"the key {key.name!r} has just been changed; try again")
-    if [version.version_id for version in new.versions] != [version.version_id for version in key.versions]:
+        return _changed(key)
+    if [version.number for version in new.versions] != [version.number for version in key.versions]:
         return refused("InvalidArgument", "a resealed key keeps its versions")
     return _store(counters, space, replace(key, versions=new.versions, vault=new.vault))
 
@@ -82,7 +86,9 @@ def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) ->
     key = find_named_key(counters.rows, command.name)
     if key is None:
         return _no_such_key(command.name)
-    uses = key_uses(counters.rows, key).values()
+    if key.name == DEFAULT_KEY:
+        return refused("InvalidArgument", f"the key {DEFAULT_KEY!r} cannot be removed; it can be rotated")
+    uses = key_uses(counters.rows, key)
     if any(use.held or use.until_ms > counters.state.passed_ms for use in uses):
         return refused("ObjectLocked", f"versions under a retention or a legal hold use the key {key.name!r}")
     if uses and not command.in_use:
@@ -94,7 +100,9 @@ def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) ->
 
 
 def _store(counters: Counters, space: int, key: NamedKey) -> Result:
-    if not all(_fits(key, version) for version in key.versions):
+    if key.name == DEFAULT_KEY and (key.vault or key.accounts or not key.enabled):
+        return refused("InvalidArgument", f"the key {DEFAULT_KEY!r} stays in the cluster, enabled and open to all")
+    if any(bool(version.sealed) != (key.vault is None) for version in key.versions):
         return refused("InvalidArgument", f"the key {key.name!r} is either in the cluster or in Vault, and stays there")
     if len(key.accounts) > KEY_ACCOUNTS_MAX:
         return refused("InvalidArgument", f"a key lists at most {KEY_ACCOUNTS_MAX} accounts, not {len(key.accounts)}")
@@ -103,8 +111,8 @@ def _store(counters: Counters, space: int, key: NamedKey) -> Result:
     return Done(counters.revise(space))
 
 
-def _fits(key: NamedKey, version: KeyVersion) -> bool:
-    return len(version.version_id) == VERSION_ID_BYTES and bool(version.sealed) == (key.vault is None)
+def _changed(key: NamedKey) -> Failed:
+    return Failed("unavailable", "NamedKeyChanged", f"the key {key.name!r} has just been changed; try again")
 
 
 def _no_such_key(name: str) -> Failed:

@@ -17,6 +17,7 @@ class AddNamedKey(Command[Done], frozen=True, tag="add_named_key"):
     """Create a key with one version. Refused: NamedKeyExists, InvalidArgument, TooManyNamedKeys."""
 
     name: str
+    key_id: str
     version: KeyVersion
     vault: VaultKey | None = None
     accounts: tuple[str, ...] = ()
@@ -37,9 +38,10 @@ class ChangeNamedKey(Command[Done], frozen=True, tag="change_named_key"):
 
 class RotateNamedKey(Command[Done], frozen=True, tag="rotate_named_key"):
     """Add a newest version, and delete the unused versions that an earlier rotation has replaced.
-    Refused: NoSuchNamedKey, NamedKeyDisabled, InvalidArgument, TooManyKeyVersions."""
+    Refused: NoSuchNamedKey, NamedKeyDisabled, InvalidArgument, TooManyKeyVersions. Unavailable: NamedKeyChanged."""
 
     name: str
+    key_id: str
     version: KeyVersion
 
     level_min, heavy, grows = 3, False, False
@@ -57,7 +59,7 @@ class ResealNamedKey(Command[Done], frozen=True, tag="reseal_named_key"):
 
 class RemoveNamedKey(Command[Done], frozen=True, tag="remove_named_key"):
     """Delete a key. With `in_use` also if objects use it, which are then unreadable for good.
-    Refused: NoSuchNamedKey, NamedKeyInUse, ObjectLocked."""
+    Refused: NoSuchNamedKey, InvalidArgument, NamedKeyInUse, ObjectLocked."""
 
     name: str
     in_use: bool = False

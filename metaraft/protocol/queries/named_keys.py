@@ -14,12 +14,12 @@ class NamedKeyFound(msgspec.Struct, frozen=True, tag="named_key_found"):
 
 
 class ListedKey(msgspec.Struct, frozen=True, array_like=True):
-    """A name with its key, and the use of each version by its id. A use of a version that the key does not have, or
-    under a name without a key, counts what a removal has made unreadable."""
+    """A name with its key, and the use of each version that has any. A use with another id than the key's, or under a
+    name without a key, counts what a removal has made unreadable."""
 
     name: str
     key: NamedKey | None
-    uses: dict[bytes, KeyUse]
+    uses: tuple[KeyUse, ...]
 
 
 class NamedKeysFound(msgspec.Struct, frozen=True, tag="named_keys_found"):
