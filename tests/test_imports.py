@@ -33,6 +33,7 @@ metaraft.raft < metaraft.journal, metaraft.protocol
 metaraft.protocol.base < metaraft.protocol.iam < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
 metaraft.rows < metaraft.state.iam < metaraft.state
+metaraft.rows < metaraft.state.feed < metaraft.state
 metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.snapshot < metaraft.server < metaraft
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members

@@ -259,7 +259,7 @@ class Authorizer:
         if not check.on_bucket:
             return await self._by_rules(principal.caller, check, call, None)
         known = await self._bucket(check.bucket, call, fresh=fresh)
-        call.admit(known.row)
+        call.admit(known.row, check.context.client)
         if check.action == "s3:PutObject" and principal.name != self._keyring.root:
             call.owners.setdefault(check.bucket, self._owner_of_new(principal.name, known.rules))
         return await self._by_rules(principal.caller, check, call, known)

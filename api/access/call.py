@@ -13,6 +13,7 @@ from api.http.messages import Notes
 from cluster.errors import Refused
 from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
+from metaraft.protocol.feed import Origin
 from metaraft.protocol.model import Bucket
 
 STEPS_S_MAX = 45.0
@@ -56,6 +57,12 @@ class Call:
     """The tags of buckets that its decisions have read."""
     guest_in: set[str] = field(default_factory=set, compare=False)
     """The admitted buckets that belong to another account than the principal's. Empty for root."""
+    recorded_client: str | None = None
+    """The client's address, if an admitted bucket has its change feed on."""
+    post: bool = False
+    """Whether the request is an upload by a browser form."""
+    replica: bool = False
+    """Whether the request comes from the replication of another cluster."""
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)
@@ -77,9 +84,11 @@ class Call:
         self.deadline += seconds
         self.postponed_s += seconds
 
-    def admit(self, bucket: Bucket) -> None:
+    def admit(self, bucket: Bucket, client: str = "") -> None:
         """Note that the call is authorised for this bucket, not for another one of the same name."""
         self.admitted[bucket.name] = bucket.bucket_id
+        if bucket.feed:
+            self.recorded_client = self.recorded_client or client
         if self.principal.kind != "root" and bucket.owner != self.principal.name:
             self.guest_in.add(bucket.name)
 
@@ -87,6 +96,13 @@ class Call:
         """Raises Refused (NoSuchBucket) if the name belongs to another bucket than the one authorised."""
         if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
             raise Refused("NoSuchBucket", f"the bucket {bucket.name!r} was deleted and created again meanwhile")
+
+    def origin(self) -> Origin | None:
+        """What a change feed records of the call; None if no feed records it."""
+        if self.recorded_client is None:
+            return None
+        name = self.principal.display_name or self.principal.kind
+        return Origin(name, self.recorded_client, self.trace_id, self.post, self.replica)
 
     def owner_in(self, bucket: str) -> str:
         """Canonical id of the account that owns an object written by this call."""

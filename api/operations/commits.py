@@ -65,6 +65,7 @@ async def maybe_commit[R](
             access_revision=authority.revision,
             objects=objects,
             access_subjects=tuple(authority.subjects),
+            origin=call.origin(),
         )
     except Refused as error:
         _hide_owners_usage(error, call)

@@ -20,6 +20,7 @@ from cluster.rpc.server import Channel
 from metaraft.protocol.addresses import dial_address
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.envelope import Objects
+from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
@@ -64,6 +65,7 @@ class Metadata(Protocol):
         access_revision: int = 0,
         objects: Objects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
+        origin: Origin | None = None,
     ) -> R: ...
 
     async def read[A](self, query: Query[A], *, deadline: float, trace_id: str = "") -> A: ...
@@ -229,6 +231,7 @@ class MetaClient:
         access_revision: int = 0,
         objects: Objects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
+        origin: Origin | None = None,
     ) -> R:
         """Apply a command exactly once per idempotency `key` (16 bytes; a new key by default).
 
@@ -250,6 +253,7 @@ class MetaClient:
             access_revision=access_revision,
             objects=objects,
             access_subjects=access_subjects,
+            origin=origin,
         )
         return await self._run(call, trace_id, space)
 

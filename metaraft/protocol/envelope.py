@@ -5,6 +5,7 @@ import msgspec
 from metaraft.protocol.clock import Reading
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.objects import ObjectAccess
+from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.model import Version, Which
 
@@ -35,6 +36,8 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
     `access_subjects` names these rules (`metaraft.protocol.iam.changes`). `objects` has the versions that the
     authorization depended on, as they were at that time. If one of these rules or versions has changed, the command has
     no effect (AccessChanged). Below level 3 any change of access rules counts, so `access_subjects` needs no level.
+
+    `origin` is sent only for a bucket whose change feed is on.
     """
 
     version: int
@@ -46,6 +49,7 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
     access_revision: int = 0
     objects: Objects = ()
     access_subjects: Subjects = (EVERY_SUBJECT,)
+    origin: Origin | None = None
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True):

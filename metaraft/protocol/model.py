@@ -234,8 +234,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     limited: bool = False
     """Whether a quota may apply to it: its own, or its owner's."""
     encryption: BucketEncryption | None = None
+    feed: bool = False
+    """Whether its change feed is on."""
 
-    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3, "limited": 3, "encryption": 3}
+    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3, "limited": 3, "encryption": 3, "feed": 3}
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):

@@ -34,6 +34,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Envelope, Objects
+from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.messages import (
@@ -238,6 +239,7 @@ class Commit[R]:
         access_revision: int = 0,
         objects: Objects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
+        origin: Origin | None = None,
     ) -> None:
         self._members = members
         self._retries = RetryState(members, deadline)
@@ -250,6 +252,7 @@ class Commit[R]:
         self._access_revision = access_revision
         self._objects = objects
         self._access_subjects = access_subjects
+        self._origin = origin
         self._body: bytes | None = None
 
     def next(self, now: float) -> Send | Backoff:
@@ -271,6 +274,7 @@ class Commit[R]:
                     self._access_revision,
                     self._objects,
                     self._access_subjects,
+                    self._origin,
                 )
             )
         return self._retries.next(Method.COMMIT, self._body, now)

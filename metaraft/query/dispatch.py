@@ -20,6 +20,7 @@ from metaraft.protocol.targets import GetTarget, ListTargets
 from metaraft.query import (
     chunks,
     entities,
+    feeds,
     identities,
     lifecycle,
     list_uploads,
@@ -239,6 +240,10 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.uploads.ListParts: _in_bucket(list_uploads.list_parts),
     queries.uploads.ListUploads: _in_bucket(list_uploads.list_uploads),
     queries.uploads.ListStaleUploads: list_uploads.list_stale_uploads,
+    queries.feeds.GetFeed: _in_bucket(feeds.get_feed),
+    queries.feeds.ListFeeds: feeds.list_feeds,
+    queries.feeds.ReadChanges: feeds.read_changes,
+    queries.feeds.AwaitNews: feeds.await_news,
     queries.lifecycle.GetLifecycle: _in_bucket(lifecycle.get_lifecycle),
     queries.lifecycle.ListScans: lifecycle.list_scans,
     queries.named_keys.GetNamedKey: named_keys.get_named_key,

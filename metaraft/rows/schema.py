@@ -44,6 +44,9 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
 | TARGET | name | `Target` |
+| CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
+| FEED | space, bucket id | `Feed`; without a bucket id, the `FeedNews` of the space |
+| SUBSCRIPTION | space, bucket id, consumer, `0x00`, name | `Subscription` |
 | TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |
 | ZERO | space, zero_since, scheme, chunk id | empty: the chunks without references, oldest first |
@@ -131,6 +134,9 @@ class Kind(enum.IntEnum):
     CHUNK = 0x30
     ZERO = 0x31
     ACCESS_CHANGES = 0x40
+    CHANGE = 0x41
+    FEED = 0x42
+    SUBSCRIPTION = 0x43
     TARGET = 0x44
     NAMED_KEY = 0x48
 

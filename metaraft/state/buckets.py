@@ -20,6 +20,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import REVISION_MAX, Conversion, Kind, bucket_key, conversion_key, setting_key, successor
 from metaraft.state.counters import Counters
+from metaraft.state.feed.subscriptions import end_feed
 from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.locks import fixed_versioning, invalid_default
 from metaraft.state.parts import open_uploads
@@ -116,6 +117,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
     for row_key in _settings(counters, bucket):
         counters.rows.delete(row_key)
     drop_lifecycle(counters, bucket)
+    end_feed(counters, bucket)
     counters.drop_bucket(bucket)
     return Done(counters.revise(space))
 

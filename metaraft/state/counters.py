@@ -6,11 +6,13 @@ consistent only after it. The cache stays valid because only the state machine w
 
 import msgspec
 
+from metaraft.protocol.envelope import Envelope
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, Disk, Usage
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.zones import Zones
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.feeds import FeedCache
 from metaraft.rows.lookups import access_changes, bucket_row, decode_bucket, disks_of
 from metaraft.rows.quotas import bucket_quota_key, quotas_of
 from metaraft.rows.schema import (
@@ -51,6 +53,9 @@ def no_such_bucket(name: str) -> Failed:
 class Counters:
     """Counters and small tables, cached from `rows`."""
 
+    envelope: Envelope
+    """The command that is being applied."""
+
     def __init__(self, rows: Rows) -> None:
         self.rows = rows
         state = rows.get(STATE_KEY)
@@ -61,6 +66,7 @@ class Counters:
         self.disks = {disk.disk_id: disk for disk in disks_of(rows)}
         self.zones = Zones.of(self.disks.values())
         self.access_changes = self._stored_changes = access_changes(rows)
+        self.feeds = FeedCache(rows)
         self._changed_spaces: set[int] = set()
         self._usage: dict[tuple[int, int, str], list[int]] = {}
         self._buckets: dict[str, Bucket | None] = {}
@@ -174,6 +180,7 @@ class Counters:
             self._write_usage(bucket_key(space, bucket_id, Kind.BUCKET_USAGE), size, objects)
             self._write_usage(owner_key(space, owner), size, objects)
         self._usage.clear()
+        self.feeds.flush()
         if self.access_changes is not self._stored_changes and self.state.level >= 3:
             rows.put(ACCESS_CHANGES_KEY, _encode(self.access_changes.subjects))
             self._stored_changes = self.access_changes

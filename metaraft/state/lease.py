@@ -10,13 +10,11 @@ sequencers.
 """
 
 from collections.abc import Callable
+from typing import Protocol
 
 import msgspec
 
-from metaraft.protocol.commands.chunks import Convert, Dereference, DropHolder, MarkGarbage
-from metaraft.protocol.commands.lifecycle import Expire
-from metaraft.protocol.commands.steward import AcquireLease, CountUnderReplicated
-from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.commands.steward import AcquireLease
 from metaraft.protocol.model import STEWARD_LEASE_MS
 from metaraft.protocol.results import Failed, LeaseGranted, Result, refused
 from metaraft.rows.encoding import encode_row
@@ -26,7 +24,11 @@ from metaraft.state.counters import Counters
 HOLDER_BYTES_MAX = 255
 """Limit of a holder's name in UTF-8 (chosen): far longer than the name of a node."""
 
-type _Fenced = Convert | Dereference | MarkGarbage | DropHolder | AbortUpload | Expire | CountUnderReplicated
+
+class _Fenced(Protocol):
+    @property
+    def epoch(self) -> int: ...
+
 
 _decode = msgspec.msgpack.Decoder(LeaseRow).decode
 

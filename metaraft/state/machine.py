@@ -69,6 +69,7 @@ from metaraft.state import (
     uploads,
 )
 from metaraft.state.counters import Counters, no_such_bucket
+from metaraft.state.feed import subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.lease import fenced
@@ -167,6 +168,13 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.named_keys.RotateNamedKey: named_keys.rotate_named_key,
     commands.named_keys.ResealNamedKey: named_keys.reseal_named_key,
     commands.named_keys.RemoveNamedKey: named_keys.remove_named_key,
+    commands.feeds.SwitchFeed: _in_bucket(subscriptions.switch_feed),
+    commands.feeds.SetSubscriptions: _in_bucket(subscriptions.set_subscriptions),
+    commands.feeds.RemoveSubscription: subscriptions.remove_subscription,
+    commands.feeds.ReplayChanges: subscriptions.replay_changes,
+    commands.feeds.SkipChanges: subscriptions.skip_changes,
+    commands.feeds.ReportProgress: fenced(subscriptions.report_progress),
+    commands.feeds.TrimFeed: fenced(trimming.trim_feed),
     access.AddUser: users.add_user,
     access.RemoveUser: users.remove_user,
     access.CreateUser: users.create_user,
@@ -335,6 +343,7 @@ class Machine:
         # A leader that knows the needed version refuses such a command.
         if (needed := version_needed(command)) > envelope.version:
             raise UnknownMeaning(f"a command claims version {envelope.version} but needs version {needed}")
+        counters.envelope = envelope
         result = _FUNCTIONS[type(command)](counters, envelope.space, command)
         if counters.state.access_revision != counters.access_changes.revision:
             counters.note_subjects(changed_subjects(command))

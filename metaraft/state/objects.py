@@ -32,6 +32,7 @@ from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
 from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters
+from metaraft.state.feed.changes import feed_full, record_changed
 from metaraft.state.locks import invalid_lock, new_lock, weakening
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
@@ -199,7 +200,7 @@ def source_changed(source: Version, revision: int) -> Failed | None:
 
 def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> ObjectDone | Failed:
     """Delete a version. Add a delete marker instead if no version is named and the bucket's versioning is not off."""
-    failed = invalid_owner(command.owner)
+    failed = invalid_owner(command.owner) or feed_full(counters, bucket)
     if failed is not None:
         return failed
     which = command.which
@@ -237,6 +238,8 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
     """Apply each deletion with `delete_object`, so that all rules of a single delete hold for it."""
     if len(command.deletions) > DELETIONS_MAX:
         return refused("BadCommand", f"one command has at most {DELETIONS_MAX} deletions, not {len(command.deletions)}")
+    if (failed := feed_full(counters, bucket)) is not None:
+        return failed
     deleted = ObjectsDeleted({}, {}, bucket.versioning)
     left_out: set[str] = set()
     for number, one in enumerate(command.deletions):
@@ -318,6 +321,9 @@ def access_to(counters: Counters, name: ObjectName) -> ObjectAccess:
 
 
 def _change(counters: Counters, bucket: Bucket, found: Found, version: Version) -> Result:
+    if (failed := feed_full(counters, bucket)) is not None:
+        return failed
     counters.revise(bucket.space)
+    record_changed(counters, bucket, version)
     counters.rows.put(found.row_key, encode_row(version))
     return object_done(version, bucket.versioning, existed=True)

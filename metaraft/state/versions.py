@@ -11,6 +11,7 @@ Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning
   only a null version.
 * A new version whose chunks have another scheme than its bucket gets a CONVERSION row (`metaraft.state.conversion`).
 * A version is never removed while object lock protects it (`metaraft.state.locks`).
+* Each version that is added or removed is recorded in the bucket's feed, if that is on (`metaraft.state.feed`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
 """
 
@@ -39,6 +40,7 @@ from metaraft.rows.schema import (
     versions_stop,
 )
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
+from metaraft.state.feed.changes import feed_full, record_added, record_removed
 from metaraft.state.locks import invalid_lock, protection
 from metaraft.state.trash import Released, add_trash, release_body
 
@@ -183,7 +185,9 @@ def makes_null(bucket: Bucket) -> bool:
 
 
 def no_room(counters: Counters, place: Place, newest: Found | None, size: int) -> Failed | None:
-    """The refusal QuotaExceeded if a new version does not fit, or None. `size` is what its content adds."""
+    """The error QuotaExceeded or FeedFull if a new version does not fit, or None. `size` is what its content adds."""
+    if place.bucket.feed and (failed := feed_full(counters, place.bucket)) is not None:
+        return failed
     if not place.bucket.limited:
         return None
     replaced = present(_null_version(counters, place, newest)) if makes_null(place.bucket) else None
@@ -228,6 +232,8 @@ def add_version(
     revision = 0 if replaced is None else replaced.version.revision
     trash = Trash(place.bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)
     add_trash(counters, place.bucket.space, version.revision, trash)
+    if place.bucket.feed:
+        record_added(counters, place.bucket, place.key, version)
     return version_added(place.bucket, version, place.bucket.versioning, existed=present(newest) is not None)
 
 
@@ -248,6 +254,7 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
             rows.delete(place.null_row)
     trash = Trash(place.bucket.bucket_id, place.key, found.version.revision, released.parts, released.rows)
     add_trash(counters, place.bucket.space, revision, trash)
+    record_removed(counters, place.bucket, place.key, found.version)
     return revision
 
 

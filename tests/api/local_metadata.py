@@ -16,6 +16,7 @@ from cluster.sealing import Sealer
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import Objects
+from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.queries import QueryResult
@@ -87,6 +88,7 @@ class FakeMetadata:
         access_revision: int = 0,
         objects: Objects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
+        origin: Origin | None = None,
     ) -> Result:
         """Apply a command at once."""
         await self._arrive(command)
@@ -99,6 +101,7 @@ class FakeMetadata:
             access_revision=access_revision,
             objects=objects,
             access_subjects=access_subjects,
+            origin=origin,
         )
         return await self._return(command, result)
 

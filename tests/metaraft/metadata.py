@@ -11,6 +11,7 @@ from metaraft.protocol.commands.chunks import Ack, StoredChunk
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.commands.objects import Condition, PutObject
 from metaraft.protocol.envelope import Batch, Envelope, Objects
+from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, ChunkRef, Disk, Inline, Part, Parts, Replicated
@@ -61,12 +62,17 @@ def envelope(
     access_revision: int = 0,
     objects: Objects = (),
     access_subjects: Subjects = (EVERY_SUBJECT,),
+    origin: Origin | None = None,
 ) -> msgspec.Raw:
     """An encoded command in a batch."""
     version = version_needed(command) if version is None else version
     named = tuple((buckets or {}).items())
     return msgspec.Raw(
-        encode(Envelope(version, space, key, not_after_ms, command, named, access_revision, objects, access_subjects))
+        encode(
+            Envelope(
+                version, space, key, not_after_ms, command, named, access_revision, objects, access_subjects, origin
+            )
+        )
     )
 
 
@@ -164,6 +170,7 @@ class Metadata:
         access_revision: int = 0,
         objects: Objects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
+        origin: Origin | None = None,
     ) -> Result:
         """Apply a command in its own log entry."""
         limit = self.now_ms + 5_000 if not_after_ms is None else not_after_ms
@@ -175,6 +182,7 @@ class Metadata:
             access_revision=access_revision,
             objects=objects,
             access_subjects=access_subjects,
+            origin=origin,
         )
         return self.enter([sent])[0]
 

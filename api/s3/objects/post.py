@@ -82,7 +82,7 @@ class FormPosts:
             policy.check(fields, bucket=bucket, now=self.now())
         fields = without_empty(fields, request.method) | ({"key": fields["key"]} if "key" in fields else {})
         request = replace(request, headers=without_empty(request.headers, request.method))
-        call = Call(principal, request.deadline, request.request_id, notes=request.notes)
+        call = Call(principal, request.deadline, request.request_id, notes=request.notes, post=True)
         as_headers = {**fields, CANNED: fields["acl"]} if "acl" in fields else fields
         given = replace(request, headers=_effective(request.headers, as_headers))
         facts = partial(request_facts, given, "PostObject", {}, signature, self.now())

@@ -17,6 +17,7 @@ from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.envelope import Batch, Envelope, Objects
+from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, Subjects
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE
@@ -101,6 +102,7 @@ class MetadataClient:
         access_revision: int = 0,
         objects: Objects = (),
         access_subjects: Subjects = (EVERY_SUBJECT,),
+        origin: Origin | None = None,
     ) -> R:
         """Apply a command once per key."""
         world, state = self._world, self._state
@@ -117,6 +119,7 @@ class MetadataClient:
                 access_revision=access_revision,
                 objects=objects,
                 access_subjects=access_subjects,
+                origin=origin,
             )
         )
         arrives = self._arrival()

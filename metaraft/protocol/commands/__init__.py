@@ -15,6 +15,7 @@ steward has acquired the lease since. The epoch 0 marks a command that does not 
 from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
 from metaraft.protocol.commands.disks import DiskCommand
+from metaraft.protocol.commands.feeds import FeedCommand
 from metaraft.protocol.commands.lifecycle import LifecycleCommand
 from metaraft.protocol.commands.locks import LockCommand
 from metaraft.protocol.commands.named_keys import NamedKeyCommand
@@ -33,6 +34,7 @@ type AnyCommand = (
     | ChunkCommand
     | StewardCommand
     | AccessCommand
+    | FeedCommand
     | LifecycleCommand
     | LockCommand
     | NamedKeyCommand

@@ -9,6 +9,7 @@ import msgspec
 from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
+from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
@@ -21,6 +22,7 @@ from metaraft.protocol.targets import TargetQuery, TargetsFound
 type AnyQuery = (
     BucketQuery
     | ObjectQuery
+    | FeedQuery
     | UploadQuery
     | ChunkQuery
     | UserQuery
@@ -33,6 +35,7 @@ type AnyQuery = (
 type QueryResult = (
     BucketResult
     | ObjectResult
+    | FeedResult
     | UploadResult
     | ChunkResult
     | UserResult

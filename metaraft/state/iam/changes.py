@@ -7,6 +7,7 @@ the removal or renaming of a user need not name its keys.
 
 from metaraft.protocol.commands import AnyCommand, named_keys
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
+from metaraft.protocol.commands.feeds import SetSubscriptions, SwitchFeed
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.iam.changes import (
     Subjects,
@@ -25,6 +26,8 @@ def changed_subjects(command: AnyCommand) -> Subjects:
     """The subjects of a command that has raised the access revision. Without any, it voids all decisions."""
     match command:
         case CreateBucket(name=name) | DeleteBucket(name=name) | SetBucketSetting(bucket=name):
+            return (bucket_subject(name),)
+        case SwitchFeed(bucket=name) | SetSubscriptions(bucket=name):
             return (bucket_subject(name),)
         case access.AddUser(user=user, key=key):
             return user_subject(user.name), key_subject(key.access_key)

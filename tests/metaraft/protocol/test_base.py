@@ -26,6 +26,13 @@ PutPart               1  light  always     none
 CopyPart              1  heavy  always     all
 CompleteUpload        1  heavy  always     all
 AbortUpload           1  light  never      all
+SwitchFeed            3  light  never      all
+SetSubscriptions      3  light  sometimes  all
+RemoveSubscription    3  light  never      all
+ReplayChanges         3  light  never      all
+SkipChanges           3  light  never      all
+ReportProgress        3  light  never      none
+TrimFeed              3  heavy  never      none
 SetLifecycle          3  light  sometimes  all
 Expire                3  heavy  never      expiries
 SetBucketLock         3  light  never      all
@@ -84,6 +91,7 @@ ReplaceSealedSecrets  2  heavy  never      all
 
 GROWS_IF = {
     "SetBucketSetting": lambda command: command.value is not None,
+    "SetSubscriptions": lambda command: bool(command.subscribers),
     "SetLifecycle": lambda command: command.rules is not None,
     "SetTarget": lambda command: not command.target.revision,
     "SetInlinePolicy": lambda command: command.document is not None,

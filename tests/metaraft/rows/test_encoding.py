@@ -8,6 +8,7 @@ import pytest
 from msgspec.msgpack import decode, encode
 from msgspec.structs import astuple
 
+from metaraft.protocol.feed import Change, Feed, FeedNews, Subscription
 from metaraft.protocol.iam.model import AccessKey, Group, InstanceProfile, ManagedPolicy, Role, User
 from metaraft.protocol.model import (
     Bucket,
@@ -35,6 +36,7 @@ from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, St
 from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
+    *(Change, Feed, FeedNews, Subscription),
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
@@ -48,6 +50,7 @@ Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 Ga
 Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
+Change=13 Feed=11 FeedNews=3 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=8
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
 Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Encryption=7 WrappedKey=3 BucketEncryption=4

@@ -1,0 +1,183 @@
+"""The values of change feeds: changes, feeds and subscriptions.
+
+The **feed** of a bucket has one `Change` for each change of an object, ordered by revision. A **cursor** is a revision:
+whoever holds it has seen all changes up to that revision. A **subscription** is a cursor that the cluster keeps for a
+consumer, such as the notifications to one target. `metaraft.state.feed` has the rules.
+"""
+
+from typing import Literal
+
+import msgspec
+
+from cluster.limits import KIB
+
+SUBSCRIPTIONS_MAX = 100
+"""Subscriptions of one bucket (S3 allows as many notification configurations)."""
+
+CONFIG_BYTES_MAX = 512 * KIB
+"""The configurations of one consumer's subscriptions of a bucket together: they fit into one command."""
+
+type ChangeKind = Literal[
+    "put",
+    "post",
+    "copy",
+    "complete",
+    "delete",
+    "marker",
+    "expire",
+    "expire_marker",
+    "tags_put",
+    "tags_deleted",
+    "acl",
+    "retention",
+    "legal_hold",
+]
+"""`put`, `post`, `copy` and `complete` add a version. `delete` removes a version or a delete marker permanently, and
+`marker` adds a delete marker; `expire` and `expire_marker` do the same for a lifecycle rule. The other kinds change a
+version, which keeps its revision."""
+
+ADDING: frozenset[ChangeKind] = frozenset({"put", "post", "copy", "complete"})
+
+type Consumer = Literal["notification", "replication"]
+
+
+class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """The request that caused a change; empty for the cluster's own work.
+
+    `principal` is the caller's name, and `address` the IP address of the client. `post` marks an upload by a browser
+    form. `replica` marks a write by the replication of another cluster.
+    """
+
+    principal: str = ""
+    address: str = ""
+    request_id: str = ""
+    post: bool = False
+    replica: bool = False
+
+
+class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """One change of an object. No other change has the same `revision`.
+
+    `version` is the revision of the version that was added, removed or changed; `null`, `is_marker`, `size` and `etag`
+    describe that version. `versioned` is False while the bucket's versioning is off. `number` and `offset` count the
+    changes and the bytes that the feed has recorded before this change, so that a lag is a difference.
+    """
+
+    revision: int
+    time_ms: int
+    kind: ChangeKind
+    key: str
+    version: int
+    null: bool = True
+    is_marker: bool = False
+    versioned: bool = False
+    size: int = 0
+    etag: str = ""
+    origin: Origin = Origin()
+    number: int = 0
+    offset: int = 0
+
+
+class Feed(msgspec.Struct, array_like=True):
+    """The feed of a bucket. It outlives the bucket until its subscriptions have got all changes.
+
+    The feed has all changes after the revision `floor`, which is of the time `floor_ms`. `changes` and `bytes` count
+    all that it has ever recorded. A feed is `on` while it is `switched` on or has a subscription. While it is `full`,
+    the objects of its bucket cannot be changed.
+    """
+
+    bucket_id: int
+    bucket: str
+    owner: str
+    region: str
+    state: Literal["on", "off", "deleted"] = "off"
+    switched: bool = False
+    full: bool = False
+    floor: int = 0
+    floor_ms: int = 0
+    changes: int = 0
+    bytes: int = 0
+
+
+class FeedNews(msgspec.Struct, array_like=True):
+    """What has happened lately in the feeds of a space, for those who wait.
+
+    `latest` has the newest revision of each feed that has changed after the revision `floor`, by bucket id and oldest
+    first. `subscriptions` is the revision at which a subscription was last changed by anybody but its follower.
+    """
+
+    floor: int = 0
+    latest: dict[int, int] = {}
+    subscriptions: int = 0
+
+
+class Gap(msgspec.Struct, frozen=True, array_like=True):
+    """A subscription has missed something between `from_ms` and `to_ms`.
+
+    `trimmed`: the cap has removed up to `changes` undelivered changes. `restored`: the metadata was restored from a
+    backup of that time, so the consumer may have seen changes that are undone.
+    """
+
+    reason: Literal["trimmed", "restored"]
+    from_ms: int
+    to_ms: int
+    changes: int = 0
+
+
+class Subscriber(msgspec.Struct, frozen=True, array_like=True):
+    """What a consumer chooses for a subscription. `name` is that of its target, and `config` is the consumer's own.
+    With `blocks`, the bucket refuses changes at the cap, and the subscription never misses one."""
+
+    name: str
+    config: bytes = b""
+    blocks: bool = False
+
+
+class Progress(msgspec.Struct, frozen=True, array_like=True):
+    """How far a subscription has come: all changes up to `cursor` are finished, and `ahead` later ones.
+
+    `delivered` and `failures` count the successful and the failed attempts since it was created. `error` is that of
+    the latest failed attempt, at `error_ms`. `failing` is the number of keys that wait for another attempt.
+    """
+
+    cursor: int
+    ahead: int = 0
+    delivered: int = 0
+    failures: int = 0
+    failing: int = 0
+    error: str = ""
+    error_ms: int = 0
+
+
+class Subscription(msgspec.Struct, frozen=True, array_like=True):
+    """A consumer's position in a feed. It has the changes after the revision `since`.
+
+    `generation` is the revision since which its follower may continue: a follower of another generation must start
+    again from the cursor. `gap` is set until the consumer has handled it. `missed` counts all changes that were
+    trimmed or skipped.
+    """
+
+    bucket_id: int
+    consumer: Consumer
+    subscriber: Subscriber
+    since: int
+    generation: int
+    progress: Progress
+    gap: Gap | None = None
+    missed: int = 0
+
+    @property
+    def name(self) -> str:
+        return self.subscriber.name
+
+    @property
+    def id(self) -> "SubscriptionId":
+        return SubscriptionId(self.bucket_id, self.consumer, self.subscriber.name)
+
+
+class SubscriptionId(msgspec.Struct, frozen=True, array_like=True):
+    """Names a subscription, also one of a deleted bucket."""
+
+    bucket_id: int
+    consumer: Consumer
+    name: str

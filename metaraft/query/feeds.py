@@ -1,0 +1,132 @@
+"""Reads of change feeds: changes after a cursor, the state of feeds and subscriptions, and the news. Pure reads."""
+
+from bisect import bisect_left
+
+import msgspec
+from msgspec.structs import replace
+
+from cluster.limits import LIST_LIMIT_MAX, MIB
+from metaraft.protocol.feed import Change, Feed
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.feeds import (
+    OLDEST,
+    AwaitNews,
+    Backlog,
+    ChangesFound,
+    FeedFound,
+    FeedsFound,
+    FeedState,
+    GetFeed,
+    ListFeeds,
+    NewsFound,
+    ReadChanges,
+    SubscriptionState,
+)
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.feeds import (
+    changes_after,
+    decode_change,
+    feed_of,
+    feeds_from,
+    first_change,
+    news_of,
+    subscriptions_of,
+)
+from metaraft.rows.schema import REVISION_MAX, STATE_KEY, Reader, Space, State, space_key
+
+_PAGE_ENTRIES = 250
+_PAGE_CONFIG_BYTES = MIB // 4
+"""A page of feeds ends once it has this many feeds and subscriptions, or bytes of configuration (chosen)."""
+
+_decode_space = msgspec.msgpack.Decoder(Space).decode
+_decode_state = msgspec.msgpack.Decoder(State).decode
+
+
+def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> FeedFound:
+    """The feed of a bucket."""
+    feed = feed_of(rows, bucket.space, bucket.bucket_id) if bucket.feed else None
+    return FeedFound(bucket, None if feed is None else _state(rows, bucket.space, feed, _now_ms(rows), configs=True))
+
+
+def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> FeedsFound | Failed:
+    """A page of the feeds."""
+    if not 0 <= query.cursor <= REVISION_MAX:
+        return refused("BadQuery", "the cursor is the id of a bucket")
+    page: list[FeedState] = []
+    now_ms, entries, config_bytes = _now_ms(rows), 0, 0
+    for feed in feeds_from(rows, space, query.cursor):
+        if entries >= _PAGE_ENTRIES or config_bytes >= _PAGE_CONFIG_BYTES:
+            return FeedsFound(tuple(page), _revision(rows, space), feed.bucket_id)
+        state = _state(rows, space, feed, now_ms, configs=query.configs)
+        entries += 1 + len(state.subscriptions)
+        config_bytes += sum(len(one.subscription.subscriber.config) for one in state.subscriptions)
+        page.append(state)
+    return FeedsFound(tuple(page), _revision(rows, space), None)
+
+
+def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) -> ChangesFound | Failed:
+    """A page of changes. With a prefix it may be empty, although there are more."""
+    feed, revision = feed_of(rows, space, query.bucket_id), _revision(rows, space)
+    if feed is None or feed.state == "off":
+        return refused("FeedOff", "the change feed of the bucket is off")
+    after = _start(rows, space, feed, query, revision)
+    if not feed.floor <= after <= revision:
+        return refused("CursorExpired", f"the change feed of the bucket {feed.bucket!r} does not reach back that far")
+    limit, cursor = min(max(query.limit, 1), LIST_LIMIT_MAX), after
+    changes: list[Change] = []
+    for rows_read, (_, value) in enumerate(changes_after(rows, space, feed.bucket_id, after)):
+        if len(changes) == limit or rows_read == rows_max:
+            return ChangesFound(tuple(changes), after, cursor, more=True)
+        change = decode_change(value)
+        cursor = change.revision
+        if change.key.startswith(query.prefix):
+            changes.append(change)
+    return ChangesFound(tuple(changes), after, revision, more=False)
+
+
+def await_news(rows: Reader, space: int, query: AwaitNews, _rows_max: int) -> NewsFound:
+    """The news, which may be empty. The member decides whether to wait."""
+    news = news_of(rows, space)
+    changed = tuple(bucket_id for bucket_id, revision in news.latest.items() if revision > query.after)
+    return NewsFound(_revision(rows, space), changed if query.after >= news.floor else None, news.subscriptions)
+
+
+def _start(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:
+    """The cursor that a query means; below the floor if the feed does not reach back to its time."""
+    since_ms = query.since_ms
+    if query.after is not None:
+        return feed.floor if query.after == OLDEST else query.after
+    if since_ms is None:
+        return revision
+    if since_ms < feed.floor_ms:
+        return feed.floor - 1
+
+    def is_reached(cursor: int) -> bool:
+        change = first_change(rows, space, feed.bucket_id, cursor)
+        return change is None or change.time_ms >= since_ms
+
+    return feed.floor + bisect_left(range(feed.floor, revision), True, key=is_reached)
+
+
+def _state(rows: Reader, space: int, feed: Feed, now_ms: int, *, configs: bool) -> FeedState:
+    def backlog(cursor: int) -> Backlog:
+        first = first_change(rows, space, feed.bucket_id, cursor)
+        if first is None:
+            return Backlog()
+        return Backlog(feed.changes - first.number, feed.bytes - first.offset, first, max(0, now_ms - first.time_ms))
+
+    subscriptions = subscriptions_of(rows, space, feed.bucket_id)
+    if not configs:
+        subscriptions = [replace(one, subscriber=replace(one.subscriber, config=b"")) for one in subscriptions]
+    states = tuple(SubscriptionState(one, backlog(one.progress.cursor)) for one in subscriptions)
+    return FeedState(feed, backlog(0), states)
+
+
+def _revision(rows: Reader, space: int) -> int:
+    row = rows.get(space_key(space))
+    return 0 if row is None else _decode_space(row).revision
+
+
+def _now_ms(rows: Reader) -> int:
+    row = rows.get(STATE_KEY)
+    return 0 if row is None else _decode_state(row).date_ms

@@ -1,0 +1,122 @@
+"""The rows of change feeds: their keys, how they are read, and the cache through which commands write them. Pure."""
+
+from collections.abc import Iterator
+
+import msgspec
+
+from metaraft.protocol.feed import Change, Feed, FeedNews, Subscription, SubscriptionId
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import REVISION_MAX, Kind, Reader, Rows, bucket_key, space_key, successor
+
+NEWS_MAX = 32
+"""Feeds that the news name (chosen). If more have changed, a waiting process reads all feeds that it follows."""
+
+decode_change = msgspec.msgpack.Decoder(Change).decode
+decode_feed = msgspec.msgpack.Decoder(Feed).decode
+_decode_news = msgspec.msgpack.Decoder(FeedNews).decode
+_decode_subscription = msgspec.msgpack.Decoder(Subscription).decode
+
+
+def change_key(space: int, bucket_id: int, revision: int) -> bytes:
+    return bucket_key(space, bucket_id, Kind.CHANGE) + revision.to_bytes(8)
+
+
+def subscription_key(space: int, name: SubscriptionId) -> bytes:
+    return bucket_key(space, name.bucket_id, Kind.SUBSCRIPTION) + f"{name.consumer}\x00{name.name}".encode()
+
+
+def changes_after(rows: Reader, space: int, bucket_id: int, cursor: int) -> Iterator[tuple[bytes, bytes]]:
+    """The rows of a feed's changes after a cursor."""
+    return rows.scan(*_range_after(space, bucket_id, cursor))
+
+
+def first_change(rows: Reader, space: int, bucket_id: int, cursor: int) -> Change | None:
+    """The first change after a cursor. Costs one seek."""
+    row = rows.first(*_range_after(space, bucket_id, cursor))
+    return None if row is None else decode_change(row[1])
+
+
+def _range_after(space: int, bucket_id: int, cursor: int) -> tuple[bytes, bytes]:
+    return change_key(space, bucket_id, cursor) + b"\x00", successor(bucket_key(space, bucket_id, Kind.CHANGE))
+
+
+def feed_of(rows: Reader, space: int, bucket_id: int) -> Feed | None:
+    """The feed of a bucket, for queries. Commands must use their `FeedCache`."""
+    row = rows.get(bucket_key(space, bucket_id, Kind.FEED)) if 0 <= bucket_id <= REVISION_MAX else None
+    return None if row is None else decode_feed(row)
+
+
+def feeds_from(rows: Reader, space: int, bucket_id: int = 0) -> Iterator[Feed]:
+    """The feeds of the buckets with at least that id."""
+    found = rows.scan(bucket_key(space, bucket_id, Kind.FEED), successor(space_key(space, Kind.FEED)))
+    return (decode_feed(value) for _, value in found)
+
+
+def news_of(rows: Reader, space: int) -> FeedNews:
+    """The news of a space, for queries."""
+    row = rows.get(space_key(space, Kind.FEED))
+    return FeedNews() if row is None else _decode_news(row)
+
+
+def subscriptions_of(rows: Reader, space: int, bucket_id: int) -> list[Subscription]:
+    start = bucket_key(space, bucket_id, Kind.SUBSCRIPTION)
+    return [_decode_subscription(value) for _, value in rows.scan(start, successor(start))]
+
+
+def find_subscription(rows: Reader, space: int, name: SubscriptionId) -> Subscription | None:
+    is_valid = 0 <= name.bucket_id <= REVISION_MAX and len(name.name) <= 255  # the size of a row's key is limited
+    row = rows.get(subscription_key(space, name)) if is_valid else None
+    return None if row is None else _decode_subscription(row)
+
+
+def put_subscription(rows: Rows, space: int, subscription: Subscription) -> None:
+    rows.put(subscription_key(space, subscription.id), encode_row(subscription))
+
+
+class FeedCache:
+    """The feeds and news that a transaction has used. Commands change them in place, and `flush` writes them."""
+
+    def __init__(self, rows: Rows) -> None:
+        self._rows = rows
+        self._used: dict[bytes, Feed | FeedNews] = {}
+
+    def get(self, space: int, bucket_id: int) -> Feed | None:
+        if not 0 <= bucket_id <= REVISION_MAX:
+            return None
+        key = bucket_key(space, bucket_id, Kind.FEED)
+        if isinstance(used := self._used.get(key), Feed):
+            return used
+        if (feed := feed_of(self._rows, space, bucket_id)) is not None:
+            self._used[key] = feed
+        return feed
+
+    def add(self, space: int, feed: Feed) -> Feed:
+        key = bucket_key(space, feed.bucket_id, Kind.FEED)
+        self._rows.insert(key, encode_row(feed))
+        self._used[key] = feed
+        return feed
+
+    def drop(self, space: int, feed: Feed) -> None:
+        key = bucket_key(space, feed.bucket_id, Kind.FEED)
+        self._rows.delete(key)
+        del self._used[key]
+
+    def news(self, space: int) -> FeedNews:
+        key = space_key(space, Kind.FEED)
+        news = self._used.get(key)
+        if not isinstance(news, FeedNews):
+            news = self._used[key] = news_of(self._rows, space)
+        return news
+
+    def announce(self, space: int, bucket_id: int, revision: int) -> None:
+        """Note in the news that a feed has changed at a revision."""
+        news = self.news(space)
+        news.latest.pop(bucket_id, None)
+        news.latest[bucket_id] = revision
+        if len(news.latest) > NEWS_MAX:
+            news.floor = news.latest.pop(next(iter(news.latest)))
+
+    def flush(self) -> None:
+        for key, value in self._used.items():
+            self._rows.put(key, encode_row(value))
+        self._used.clear()

@@ -1,0 +1,84 @@
+"""Records changes in the feed of their bucket."""
+
+from metaraft.protocol.commands.lifecycle import Expire
+from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
+from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl, SetTags
+from metaraft.protocol.commands.uploads import CompleteUpload
+from metaraft.protocol.feed import Change, ChangeKind, Feed, Origin
+from metaraft.protocol.model import Bucket, DeleteMarker, Version
+from metaraft.protocol.results import Failed
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.feeds import change_key
+from metaraft.state.feed.counters import Counters
+
+_NO_ORIGIN = Origin()
+
+_ADDED: dict[type, ChangeKind] = {PutObject: "put", CopyObject: "copy", CompleteUpload: "complete"}
+_CHANGED: dict[type, ChangeKind] = {SetAcl: "acl", SetRetention: "retention", SetLegalHold: "legal_hold"}
+
+
+def record(counters: Counters, bucket: Bucket, key: str, version: Version, kind: ChangeKind) -> None:
+    """Record the change that has taken the newest revision, if the bucket's feed is on."""
+    if not bucket.feed:
+        return
+    feed, revision = feed_on(counters, bucket), counters.revision(bucket.space)
+    change = Change(
+        revision=revision,
+        time_ms=counters.state.date_ms,
+        kind=kind,
+        key=key,
+        version=version.revision,
+        null=version.null,
+        is_marker=isinstance(version.body, DeleteMarker),
+        versioned=bucket.versioning != "off",
+        size=version.size,
+        etag=version.etag,
+        origin=counters.envelope.origin or _NO_ORIGIN,
+        number=feed.changes,
+        offset=feed.bytes,
+    )
+    row_key, row = change_key(bucket.space, bucket.bucket_id, revision), encode_row(change)
+    counters.rows.insert(row_key, row)
+    feed.changes += 1
+    feed.bytes += len(row_key) + len(row)
+    counters.feeds.announce(bucket.space, bucket.bucket_id, revision)
+
+
+def record_added(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
+    """Record that the present command has added a version or a delete marker."""
+    command, origin = counters.envelope.command, counters.envelope.origin
+    kind: ChangeKind
+    if isinstance(version.body, DeleteMarker):
+        kind = "expire_marker" if isinstance(command, Expire) else "marker"
+    else:
+        kind = "post" if origin is not None and origin.post else _ADDED[type(command)]
+    record(counters, bucket, key, version, kind)
+
+
+def record_removed(counters: Counters, bucket: Bucket, key: str, version: Version) -> None:
+    """Record that the present command has removed a version or a delete marker."""
+    record(counters, bucket, key, version, "expire" if isinstance(counters.envelope.command, Expire) else "delete")
+
+
+def record_changed(counters: Counters, bucket: Bucket, version: Version) -> None:
+    """Record that the present command has changed the tags, the ACL or the lock of a version."""
+    command = counters.envelope.command
+    if isinstance(command, SetTags):
+        record(counters, bucket, command.key, version, "tags_put" if command.tags else "tags_deleted")
+    elif isinstance(command, SetAcl | SetRetention | SetLegalHold):
+        record(counters, bucket, command.key, version, _CHANGED[type(command)])
+
+
+def feed_on(counters: Counters, bucket: Bucket) -> Feed:
+    """The feed of a bucket that has it on."""
+    feed = counters.feeds.get(bucket.space, bucket.bucket_id)
+    assert feed is not None, "a bucket with its feed on has a FEED row"
+    return feed
+
+
+def feed_full(counters: Counters, bucket: Bucket) -> Failed | None:
+    """The error FeedFull if the objects of a bucket cannot be changed now, or None."""
+    if not bucket.feed or not feed_on(counters, bucket).full:
+        return None
+    message = "the bucket's change feed is full, and one of its targets must not miss a change; try again later"
+    return Failed("unavailable", "FeedFull", message)

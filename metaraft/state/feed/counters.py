@@ -1,0 +1,27 @@
+"""What the commands of feeds need of the state machine."""
+
+from typing import Protocol
+
+from metaraft.protocol.envelope import Envelope
+from metaraft.protocol.model import Bucket
+from metaraft.rows.feeds import FeedCache
+from metaraft.rows.schema import Rows, State
+
+
+class Counters(Protocol):
+    """A part of `metaraft.state.counters.Counters`."""
+
+    rows: Rows
+    state: State
+    feeds: FeedCache
+    envelope: Envelope
+
+    def revise(self, space: int) -> int: ...
+
+    def revision(self, space: int) -> int: ...
+
+    def revise_access(self) -> None: ...
+
+    def bucket(self, name: str) -> Bucket | None: ...
+
+    def put_bucket(self, bucket: Bucket) -> None: ...

@@ -1,0 +1,204 @@
+"""Commands that switch a feed, and that change its subscriptions."""
+
+from msgspec.structs import replace
+
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.feeds import (
+    RemoveSubscription,
+    ReplayChanges,
+    ReportProgress,
+    SetSubscriptions,
+    SkipChanges,
+    SwitchFeed,
+)
+from metaraft.protocol.feed import (
+    CONFIG_BYTES_MAX,
+    SUBSCRIPTIONS_MAX,
+    Feed,
+    Progress,
+    Subscription,
+    SubscriptionId,
+)
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
+from metaraft.rows.feeds import find_subscription, first_change, put_subscription, subscription_key, subscriptions_of
+from metaraft.rows.targets import find_target
+from metaraft.state.feed.changes import feed_on
+from metaraft.state.feed.counters import Counters
+
+
+def switch_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Result:
+    """Switch a feed on or off."""
+    if command.on or bucket.feed:
+        feed = _start(counters, bucket)
+        feed.switched = command.on
+        _settle(counters, bucket.space, feed)
+    return Done(counters.revision(bucket.space))
+
+
+def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscriptions) -> Result:
+    """Replace the subscriptions of a consumer."""
+    rows, space = counters.rows, bucket.space
+    present = subscriptions_of(rows, space, bucket.bucket_id)
+    before = {one.name: one for one in present if one.consumer == command.consumer}
+    reason = _invalid(command, others=len(present) - len(before))
+    if reason is not None:
+        return refused("BadSubscription", reason)
+    for subscriber in command.subscribers:
+        if isinstance(target := find_target(rows, subscriber.name), Failed):
+            return target
+    if {one.subscriber for one in before.values()} == set(command.subscribers):
+        return Done(counters.revision(space))
+    feed = _start(counters, bucket)
+    revision = revise_subscriptions(counters, space)
+    for subscriber in command.subscribers:
+        old = before.pop(subscriber.name, None)
+        if old is None:
+            new = Subscription(bucket.bucket_id, command.consumer, subscriber, revision, revision, Progress(revision))
+            put_subscription(rows, space, new)
+        elif old.subscriber != subscriber:
+            put_subscription(rows, space, restarted(replace(old, subscriber=subscriber), revision))
+    for old in before.values():
+        rows.delete(subscription_key(space, old.id))
+    _settle(counters, space, feed)
+    return Done(revision)
+
+
+def _invalid(command: SetSubscriptions, others: int) -> str | None:
+    names = [one.name for one in command.subscribers]
+    if others + len(names) > SUBSCRIPTIONS_MAX:
+        return f"a bucket has at most {SUBSCRIPTIONS_MAX} subscriptions, not {others + len(names)}"
+    if len(set(names)) < len(names):
+        return "a consumer has at most one subscription for each target"
+    if (size := sum(len(one.config) for one in command.subscribers)) > CONFIG_BYTES_MAX:
+        return f"the configuration has {size} bytes; at most {CONFIG_BYTES_MAX} are allowed"
+    return None
+
+
+def remove_subscription(counters: Counters, space: int, command: RemoveSubscription) -> Result:
+    """Remove a subscription."""
+    found = _find(counters, space, command.subscription)
+    if isinstance(found, Failed):
+        return found
+    counters.rows.delete(subscription_key(space, command.subscription))
+    _settle(counters, space, found[0])
+    return Done(revise_subscriptions(counters, space))
+
+
+def replay_changes(counters: Counters, space: int, command: ReplayChanges) -> Result:
+    """Move a cursor back."""
+    found = _find(counters, space, command.subscription)
+    if isinstance(found, Failed):
+        return found
+    feed, subscription = found
+    if command.after < feed.floor:
+        return refused("CursorExpired", f"the feed of the bucket {feed.bucket!r} does not reach back that far")
+    progress = replace(subscription.progress, cursor=min(subscription.progress.cursor, command.after))
+    revision = revise_subscriptions(counters, space)
+    put_subscription(counters.rows, space, restarted(replace(subscription, progress=progress), revision))
+    return Done(revision)
+
+
+def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result:
+    """Move a cursor forward. The follower continues, so that it does not repeat what it has finished beyond."""
+    found = _find(counters, space, command.subscription)
+    if isinstance(found, Failed):
+        return found
+    feed, subscription = found
+    progress = subscription.progress
+    cursor = max(progress.cursor, min(command.through, counters.revision(space)))
+    skipped = number_after(counters, space, feed, cursor) - number_after(counters, space, feed, progress.cursor)
+    missed = subscription.missed + max(min(skipped, 1), skipped - progress.ahead)
+    subscription = replace(subscription, progress=replace(progress, cursor=cursor), missed=missed)
+    revision = revise_subscriptions(counters, space)
+    if subscription.gap is not None:
+        subscription = restarted(replace(subscription, gap=None), revision)
+    put_subscription(counters.rows, space, subscription)
+    _settle(counters, space, feed)
+    return Done(revision)
+
+
+def report_progress(counters: Counters, space: int, command: ReportProgress) -> Result:
+    """Store the progress of a follower. The cursor never moves back by it."""
+    found = _find(counters, space, command.subscription)
+    if isinstance(found, Failed):
+        return found
+    (feed, subscription), progress = found, command.progress
+    if subscription.generation != command.generation:
+        return refused("SubscriptionChanged", "the subscription has been changed since its follower started")
+    if progress.cursor > counters.revision(space):
+        return refused("BadCommand", f"the cursor {progress.cursor} is beyond the newest revision")
+    progress = replace(
+        progress,
+        cursor=max(progress.cursor, subscription.progress.cursor),
+        error=progress.error[:MESSAGE_CHARACTERS_MAX],
+    )
+    gap = None if command.past_gap else subscription.gap
+    put_subscription(counters.rows, space, replace(subscription, progress=progress, gap=gap))
+    if feed.full:
+        _settle(counters, space, feed)
+    return Done(counters.revision(space))
+
+
+def end_feed(counters: Counters, bucket: Bucket) -> None:
+    """Note that a bucket is being deleted. Its subscriptions still get what the feed has."""
+    if bucket.feed:
+        feed_on(counters, bucket).state = "deleted"
+        counters.feeds.announce(bucket.space, bucket.bucket_id, counters.revise(bucket.space))
+
+
+def revise_subscriptions(counters: Counters, space: int) -> int:
+    """Take a revision for a change of subscriptions, of which the steward must learn."""
+    revision = counters.feeds.news(space).subscriptions = counters.revise(space)
+    return revision
+
+
+def restarted(subscription: Subscription, generation: int) -> Subscription:
+    """The subscription with a new generation, whose follower starts again at the cursor."""
+    return replace(subscription, generation=generation, progress=replace(subscription.progress, ahead=0, failing=0))
+
+
+def number_after(counters: Counters, space: int, feed: Feed, cursor: int) -> int:
+    """The number that the first change after a cursor has, or will have."""
+    change = first_change(counters.rows, space, feed.bucket_id, cursor)
+    return feed.changes if change is None else change.number
+
+
+def _find(counters: Counters, space: int, name: SubscriptionId) -> tuple[Feed, Subscription] | Failed:
+    subscription = find_subscription(counters.rows, space, name)
+    if subscription is None:
+        return refused("NoSuchSubscription", f"the bucket has no {name.consumer} to {name.name!r}")
+    feed = counters.feeds.get(space, name.bucket_id)
+    assert feed is not None, "a feed is removed after its subscriptions"
+    return feed, subscription
+
+
+def _start(counters: Counters, bucket: Bucket) -> Feed:
+    """The feed of a bucket, which is on afterwards."""
+    feed = counters.feeds.get(bucket.space, bucket.bucket_id)
+    feed = feed or counters.feeds.add(bucket.space, Feed(bucket.bucket_id, bucket.name, bucket.owner, bucket.region))
+    if feed.state == "off":
+        _turn(counters, feed, on=True)
+    return feed
+
+
+def _settle(counters: Counters, space: int, feed: Feed) -> None:
+    """Turn off a feed that nobody needs, and admit changes again if no subscription has a reason to block them."""
+    subscriptions = subscriptions_of(counters.rows, space, feed.bucket_id)
+    feed.full = feed.full and any(
+        one.subscriber.blocks and number_after(counters, space, feed, one.progress.cursor) < feed.changes
+        for one in subscriptions
+    )
+    if feed.state == "on" and not feed.switched and not subscriptions:
+        _turn(counters, feed, on=False)
+
+
+def _turn(counters: Counters, feed: Feed, *, on: bool) -> None:
+    bucket = counters.bucket(feed.bucket)
+    assert bucket is not None, "the feed of a deleted bucket is never turned on or off"
+    feed.state = "on" if on else "off"
+    feed.floor, feed.floor_ms = counters.revise(bucket.space), counters.state.date_ms
+    counters.put_bucket(replace(bucket, feed=on))
+    counters.feeds.announce(bucket.space, bucket.bucket_id, feed.floor)
+    # API processes cache a bucket with its access rules, and send the origin of a change only if its feed is on.
+    counters.revise_access()
