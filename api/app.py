@@ -29,6 +29,7 @@ from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
+from api.kms.service import KeyService
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
 from api.native.errors import error_response
@@ -79,6 +80,10 @@ class DataPath:
     writer: Writer
     reader: Reader
     operations: Operations
+    keyring: Keyring
+    sealer: Sealer
+    key_uses: KeyUses
+    keys: KeyService
 
     async def read_revision(self) -> None:
         """Read the newest revision, which uploads store their chunks under."""
@@ -94,10 +99,7 @@ class ObjectApp(DataPath):
     request_limit: RequestLimit
     router: Router
     s3: S3
-    keyring: Keyring
-    sealer: Sealer
     access: BucketAccess
-    key_uses: KeyUses
     key_updates: KeyUpdates
     process: Process
     health: Blueprint
@@ -121,11 +123,11 @@ class Apps(ObjectApp):
 
 def compose(config: Config, name: str, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> Apps:
     """All parts of one API process, connected but not running."""
-    parts = _with_object_port(_data_path(config, me), config, name, root, cluster_key)
+    parts = _with_object_port(_data_path(config, me, root, cluster_key), config, name, root, cluster_key)
     return _with_operator_port(parts, config, name, me, root)
 
 
-def _data_path(config: Config, me: NodeIdentity) -> DataPath:
+def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key: bytes) -> DataPath:
     limits, scheme, commit_s = config.limits, Replicated(config.copies), _deadline_s(config)
     meta = MetaClient(config, me, direct=DirectReader(config, me))
     nodes = Nodes.of(config, me, meta)
@@ -133,6 +135,9 @@ def _data_path(config: Config, me: NodeIdentity) -> DataPath:
     writer = Writer(nodes, meta, buffers, config)
     reader = Reader(nodes, meta, buffers, config)
     clock = trio.current_time
+    sealer, key_uses = Sealer(cluster_key), KeyUses(meta, commit_s)
+    keyring = Keyring(meta, sealer, root, clock, uses=key_uses)
+    keys = KeyService(meta, sealer, keyring, Regions(config.s3.region).of(None))
     operations = Operations.over(
         meta,
         writer,
@@ -143,14 +148,13 @@ def _data_path(config: Config, me: NodeIdentity) -> DataPath:
         commit_s=commit_s,
         day_s=config.timings.lifecycle_day_s,
     )
-    return DataPath(meta, nodes, buffers, writer, reader, operations)
+    return DataPath(meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys)
 
 
 def _with_object_port(data: DataPath, config: Config, name: str, root: Credentials, cluster_key: bytes) -> ObjectApp:
     meta, operations, limits, deadline_s = data.meta, data.operations, config.limits, _deadline_s(config)
-    sealer, key_uses = Sealer(cluster_key), KeyUses(meta, deadline_s)
+    sealer, keyring = data.sealer, data.keyring
     cursors = Cursors(cluster_key, root.secret_key.encode())
-    keyring = Keyring(meta, sealer, root, trio.current_time, uses=key_uses)
     key_updates = KeyUpdates(config, name, keyring, sealer, cursors)
     authorizer = Authorizer(meta, keyring, may_exist, Regions(config.s3.region).of)
     access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root), config.s3.new_buckets == "acls")
@@ -180,10 +184,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         request_limit=limit,
         router=router,
         s3=s3,
-        keyring=keyring,
-        sealer=sealer,
         access=access,
-        key_uses=key_uses,
         key_updates=key_updates,
         process=process,
         health=health,

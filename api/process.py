@@ -121,6 +121,7 @@ async def run_api(
             await services.start(service.run)
         for task in (apps.reader.notes, apps.audit, apps.key_uses, apps.traffic, apps.events, apps.siblings):
             services.start_soon(task.run)
+        services.start_soon(apps.keys.run)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)
         async with trio.open_nursery() as serving:

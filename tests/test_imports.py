@@ -43,6 +43,7 @@ api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.operations.lifecycle < api.operations
+api.access, api.encryption, api.events.senders < api.kms < api.operations
 api.operations < api.operations.permissions, api.operations.settings < api.native, api.s3.protocol
 api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api
 api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buckets, api.s3.objects < api.s3

@@ -118,6 +118,7 @@ class Authorizer:
         """Raises Refused (Unauthorized, AccessDenied, InvalidCredentials, NoSuchBucket, MISSING) if the caller may not
         do it; Unavailable."""
         check = Check(action, bucket, key, context, version, new, upload)
+        call.context = context
         decide_for = partial(self._require, check)
         call.authority.add(self._meta, decide_for, await decide_for(call))
 

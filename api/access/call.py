@@ -8,7 +8,7 @@ import trio
 from blake3 import blake3
 
 from api.access.authority import Authority
-from api.access.principal import Principal
+from api.access.principal import Context, Principal
 from api.http.messages import Notes
 from cluster.errors import Refused
 from metaraft.protocol.base import Query
@@ -55,6 +55,8 @@ class Call:
     postponed_s: float = 0.0
     bucket_tags: dict[str, Mapping[str, str]] = field(default_factory=dict, compare=False)
     """The tags of buckets that its decisions have read."""
+    context: Context = field(default_factory=Context, compare=False)
+    """What its last decision knew of the request, for the decisions about named keys."""
     guest_in: set[str] = field(default_factory=set, compare=False)
     """The admitted buckets that belong to another account than the principal's. Empty for root."""
     recorded_client: str | None = None

@@ -31,6 +31,12 @@ class Encryption(msgspec.Struct, frozen=True, array_like=True):
     checksums: bytes = b""
     list_key: WrappedKey | None = None
 
+    @property
+    def by_named_key(self) -> WrappedKey | None:
+        """The one key in it that a named key has wrapped, if there is any."""
+        wrapped = self.list_key or self.key
+        return wrapped if wrapped.name else None
+
 
 class BucketEncryption(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The encryption of a bucket's new objects whose requests ask for none. With the `mode` None they stay plain.

@@ -247,6 +247,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.lifecycle.GetLifecycle: _in_bucket(lifecycle.get_lifecycle),
     queries.lifecycle.ListScans: lifecycle.list_scans,
     queries.named_keys.GetNamedKey: named_keys.get_named_key,
+    queries.named_keys.FindOutdatedKeys: named_keys.find_outdated_keys,
     queries.named_keys.ListNamedKeys: named_keys.list_named_keys,
     queries.users.GetAccessKey: users.get_access_key,
     queries.users.GetUser: users.get_user,

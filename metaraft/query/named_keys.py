@@ -3,14 +3,37 @@
 from itertools import groupby
 from operator import itemgetter
 
+import msgspec
+
+from metaraft.protocol.commands.named_keys import REWRAPS_MAX
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import Upload, Version
 from metaraft.protocol.named_keys import KEY_NAME
 from metaraft.protocol.queries import QueryResult
-from metaraft.protocol.queries.named_keys import GetNamedKey, ListedKey, ListNamedKeys, NamedKeyFound, NamedKeysFound
+from metaraft.protocol.queries.named_keys import (
+    FindOutdatedKeys,
+    GetNamedKey,
+    ListedKey,
+    ListNamedKeys,
+    NamedKeyFound,
+    NamedKeysFound,
+    OutdatedKeysFound,
+)
 from metaraft.protocol.results import refused
 from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.lookups import access_revision
-from metaraft.rows.named_keys import decode_key, decode_use, find_named_key, named_key_rows
-from metaraft.rows.schema import Reader
+from metaraft.rows.named_keys import (
+    ENCRYPTABLE,
+    decode_key,
+    decode_use,
+    find_named_key,
+    is_encryptable_row,
+    named_key_rows,
+)
+from metaraft.rows.schema import Kind, Reader, space_key, successor
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
 def get_named_key(rows: Reader, _space: int, query: GetNamedKey, _rows_max: int) -> QueryResult:
@@ -33,3 +56,22 @@ def list_named_keys(rows: Reader, _space: int, query: ListNamedKeys, rows_max: i
         key = next((decode_key(value) for is_key, value in values if is_key), None)
         listed.append(ListedKey(name, key, tuple(decode_use(value) for is_key, value in values if not is_key)))
     return NamedKeysFound(tuple(listed), more=False)
+
+
+def find_outdated_keys(rows: Reader, space: int, query: FindOutdatedKeys, rows_max: int) -> QueryResult:
+    """One step of a scan over all versions and uploads."""
+    if query.cursor and not is_encryptable_row(query.cursor):
+        return refused("InvalidArgument", "the cursor is not from an earlier result")
+    found: dict[bytes, Encryption] = {}
+    cursor, rows_read, page_bytes = query.cursor, 0, 0
+    for kind in ENCRYPTABLE:
+        start, stop = max(space_key(space, kind), cursor + b"\x00"), successor(space_key(space, kind))
+        for row_key, value in rows.scan(start, stop) if start < stop else ():
+            if rows_read == rows_max or len(found) == REWRAPS_MAX or page_bytes >= PAGE_BYTES_MAX:
+                return OutdatedKeysFound(found, cursor)
+            cursor, rows_read, page_bytes = row_key, rows_read + 1, page_bytes + len(value)
+            encryption = (_decode_version(value) if kind == Kind.VERSION else _decode_upload(value)).encryption
+            wrapped = None if encryption is None else encryption.by_named_key
+            if encryption is not None and wrapped is not None and wrapped.version < query.newest.get(wrapped.key_id, 0):
+                found[row_key] = encryption
+    return OutdatedKeysFound(found, None)

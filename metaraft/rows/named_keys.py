@@ -7,12 +7,17 @@ from collections.abc import Iterator
 
 import msgspec
 
+from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.named_keys import KEY_NAME, KeyUse, NamedKey
-from metaraft.rows.schema import Kind, Reader, prefix, successor
+from metaraft.rows.schema import UPLOAD_ID_BYTES, VERSION_HEAD_BYTES, Kind, Reader, prefix, successor
 
 decode_key = msgspec.msgpack.Decoder(NamedKey).decode
 decode_use = msgspec.msgpack.Decoder(KeyUse).decode
 
+ENCRYPTABLE = (Kind.VERSION, Kind.UPLOAD)
+"""The kinds of rows that may have wrapped keys, in their order."""
+
+_ROW_KEY_BYTES_MAX = VERSION_HEAD_BYTES + KEY_BYTES_MAX + 1 + UPLOAD_ID_BYTES
 _START = prefix(Kind.NAMED_KEY)
 
 
@@ -24,6 +29,11 @@ def named_key_key(name: str) -> bytes:
 def key_use_key(name: str, key_id: str, version: int) -> bytes:
     """Key of the row with the use of one version."""
     return named_key_key(name) + key_id.encode() + version.to_bytes(8)
+
+
+def is_encryptable_row(row_key: bytes) -> bool:
+    """Whether bytes from a command or a query can be the key of a version's or an upload's row."""
+    return 0 < len(row_key) <= _ROW_KEY_BYTES_MAX and row_key[0] in ENCRYPTABLE
 
 
 def find_named_key(rows: Reader, name: str) -> NamedKey | None:

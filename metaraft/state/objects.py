@@ -33,6 +33,7 @@ from metaraft.rows.lookups import find_part, is_converting
 from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record_changed
+from metaraft.state.key_uses import recount
 from metaraft.state.locks import invalid_lock, new_lock, weakening
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
@@ -326,4 +327,5 @@ def _change(counters: Counters, bucket: Bucket, found: Found, version: Version) 
     counters.revise(bucket.space)
     record_changed(counters, bucket, version)
     counters.rows.put(found.row_key, encode_row(version))
+    recount(counters, found.version, version)
     return object_done(version, bucket.versioning, existed=True)

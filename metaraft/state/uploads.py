@@ -23,6 +23,7 @@ from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, re
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
 from metaraft.state.counters import Counters
+from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import new_lock
 from metaraft.state.parts import OpenUpload, find_upload, part_heads
 from metaraft.state.trash import add_trash, find_assembly
@@ -69,6 +70,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
     )
     row_key = upload_key(space, place.bucket.bucket_id, command.key.encode(), upload.upload_id)
     counters.rows.insert(row_key, encode_row(upload))
+    recount(counters, None, upload)
     return UploadDone(upload)
 
 
@@ -93,6 +95,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     assert isinstance(place, Place), "create_upload checked the key"
     newest = newest_version(counters, place)
     failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, 0)
+    failed = failed or unusable_key(counters, upload.encryption)
     if failed is not None:
         return failed
     version = Version(
@@ -114,6 +117,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     )
     assembly = Assembly(1, version.revision, present(newest) is not None, bucket.versioning)
     counters.rows.delete(found.row_key)
+    recount(counters, upload, None)
     _release_parts(counters, found)
     counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
     unlisted = tuple(sorted(heads.keys() - command.parts))
@@ -160,6 +164,7 @@ def end_upload(counters: Counters, found: OpenUpload) -> int:
     bucket, upload = found.bucket, found.upload
     revision = counters.revise(bucket.space)
     counters.rows.delete(found.row_key)
+    recount(counters, upload, None)
     _release_parts(counters, found)
     heads = parts_key(bucket.space, upload.upload_id)
     if counters.rows.first(heads, successor(heads)) is not None:

@@ -41,6 +41,7 @@ from metaraft.rows.schema import (
 )
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.feed.changes import feed_full, record_added, record_removed
+from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import invalid_lock, protection
 from metaraft.state.trash import Released, add_trash, release_body
 
@@ -102,12 +103,14 @@ def invalid_acl(acl: Acl | None) -> Failed | None:
 def destination(
     counters: Counters, space: int, command: PutObject | CopyObject | CreateUpload, bucket_id: int | None = None
 ) -> Place | Failed:
-    """Where a command writes an object. Refused: NoSuchBucket, InvalidKey, InvalidOwner, BadAcl, an invalid lock."""
+    """Where a command writes an object. Refused: NoSuchBucket, InvalidKey, InvalidOwner, BadAcl, an invalid lock, an
+    unusable key."""
     bucket = counters.bucket_of(space, command.bucket, bucket_id)
     place = bucket if isinstance(bucket, Failed) else place_of(bucket, command.key)
     if isinstance(place, Failed):
         return place
-    return invalid_owner(command.owner) or invalid_acl(command.acl) or invalid_lock(place.bucket, command.lock) or place
+    failed = invalid_owner(command.owner) or invalid_acl(command.acl) or invalid_lock(place.bucket, command.lock)
+    return failed or unusable_key(counters, command.encryption) or place
 
 
 def newest_version(counters: Counters, place: Place) -> Found | None:
@@ -229,6 +232,7 @@ def add_version(
         number = conversion_key(place.bucket.space, place.bucket.bucket_id, version.revision)
         rows.insert(number, encode_row(Conversion(row_key, row_key + b"\x00")))
     _add_usage(counters, place.bucket, version, 1)
+    recount(counters, None, version)
     revision = 0 if replaced is None else replaced.version.revision
     trash = Trash(place.bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)
     add_trash(counters, place.bucket.space, version.revision, trash)
@@ -262,6 +266,7 @@ def _remove(counters: Counters, place: Place, found: Found) -> Released:
     """Delete a version's row and its usage. Its references are removed later, from the trash."""
     counters.rows.delete(found.row_key)
     _add_usage(counters, place.bucket, found.version, -1)
+    recount(counters, found.version, None)
     return release_body(counters, place.bucket.space, found.version.body)
 
 

@@ -275,6 +275,7 @@ async def running_cluster(
             for name in [member.name for member in config.member] + [chunkd.name for chunkd in config.chunkd]:
                 await found.start(name)
             nursery.start_soon(apps.audit.run)
+            nursery.start_soon(apps.keys.run)
             for part in (apps.meta, apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
                 await nursery.start(part.run)
             nursery.start_soon(make_default_bucket, apps, ACCESS, config)

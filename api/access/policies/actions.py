@@ -10,7 +10,7 @@ from typing import Literal
 
 from api.access.policies.faults import PolicyFault, shown
 
-type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy", "none", "other"]
+type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy", "key", "none", "other"]
 """`none`: the action has no resource of its own. `other`: access points and more that do not exist here."""
 
 _TABLE: dict[tuple[str, ResourceType], str] = {
@@ -120,6 +120,7 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
         UntagOpenIDConnectProvider UntagSAMLProvider UntagServerCertificate UpdateOpenIDConnectProviderThumbprint
         UpdateSAMLProvider UpdateServerCertificate UploadServerCertificate
     """,
+    ("kms", "key"): "Decrypt GenerateDataKey",
     ("sts", "role"): """
         AssumeRole AssumeRoleWithSAML AssumeRoleWithWebIdentity SetSourceIdentity TagSession
     """,
@@ -188,8 +189,8 @@ _OTHER_SERVICES = """
 """
 
 OTHER_SERVICES = frozenset(_OTHER_SERVICES.split())
-"""Well-known services that are no part of this store, so nothing here matches their actions. Other prefixes may be
-typing errors."""
+"""Well-known services that are no part of this store, so nothing here matches their actions, except for two of `kms`.
+Other prefixes may be typing errors."""
 
 
 @lru_cache(maxsize=4096)
@@ -204,7 +205,7 @@ def actions_of(pattern: str) -> frozenset[str]:
     service, colon, name = lower.partition(":")
     if not colon or not name or "*" in service or "?" in service:
         raise PolicyFault(f"{shown(pattern)} is not an action; write SERVICE:NAME, such as s3:GetObject, or *")
-    return _names_of(service).matching(lower) if service in ("s3", "iam", "sts") else frozenset()
+    return _names_of(service).matching(lower) if service in ("s3", "iam", "kms", "sts") else frozenset()
 
 
 def matching_actions(pattern: str) -> frozenset[str]:

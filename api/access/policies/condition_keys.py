@@ -92,6 +92,7 @@ _SUPPLIED = {
     s3:object-lock-retain-until-date
     """: "s3:PutObject* s3:BypassGovernanceRetention",
     "s3:LocationConstraint s3:x-amz-bucket-namespace s3:x-amz-object-ownership": "s3:CreateBucket",
+    "kms:CallerAccount kms:EncryptionContext: kms:EncryptionContextKeys kms:ViaService": "kms:*",
     "iam:PermissionsBoundary": "iam:*User* iam:*Role* iam:*AccessKey*",
     "iam:PassedToService": "iam:PassRole",
     "iam:PolicyARN": "iam:Attach* iam:Detach*",
@@ -102,6 +103,9 @@ _SUPPLIED = {
 SUPPLIED = {key: actions.split() for keys, actions in _SUPPLIED.items() for key in keys.lower().split()}
 """The keys that requests have here, in lower case, with patterns of the actions whose requests may have them. A name
 that ends in `/` stands for those of all tags. The claims of web identities are not listed: see `SESSION_CLAIMS`."""
+
+ENCRYPTION_CONTEXT = "kms:encryptioncontext:"
+"""Followed by a name in the encryption context."""
 
 SESSION_CLAIMS = ("amr", "aud", "email", "oaud", "sub")
 """The claims of a web identity that its session has, as `ISSUER:CLAIM`. A trust policy sees all claims."""
@@ -130,10 +134,18 @@ def spelling_hint(name: str) -> str:
     return f"; did you mean {names[near[0]]}{'/...' if slash else ''}?"
 
 
+def family_of(key: str) -> str:
+    """The entry of `SUPPLIED` that covers a key (in lower case), if there is one."""
+    if key.startswith(ENCRYPTION_CONTEXT):
+        return ENCRYPTION_CONTEXT
+    name, slash, _ = key.partition("/")
+    return name + slash
+
+
 def is_key_of(action: str, key: str) -> bool:
     """Whether requests for an action may have a key (in lower case). One that is not in `SUPPLIED` counts for all."""
-    name, slash, _ = key.partition("/")
-    return name + slash not in SUPPLIED or action in actions_with(name + slash)
+    family = family_of(key)
+    return family not in SUPPLIED or action in actions_with(family)
 
 
 @cache
@@ -147,12 +159,12 @@ def provider_of(issuer: str) -> str:
     return issuer.partition("://")[2]
 
 
-def tag_keys(prefix: str, tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
+def tag_keys(prefix: str, tags: Mapping[str, str], separator: str = "/") -> dict[str, str | tuple[str, ...]]:
     """The condition keys `PREFIX/KEY` of tags. `prefix` is in lower case. Tags whose keys differ only in case are one
     condition key with several values, so that none of them hides another from a Deny."""
     values: dict[str, list[str]] = {}
     for key, value in tags.items():
-        values.setdefault(f"{prefix}/{key.lower()}", []).append(value)
+        values.setdefault(f"{prefix}{separator}{key.lower()}", []).append(value)
     return {key: found[0] if len(found) == 1 else tuple(found) for key, found in values.items()}
 
 

@@ -292,6 +292,12 @@ def decide_assume_role(caller: Caller, action: str, role: Role, context: Context
     return _settle(caller, granted, action, role.arn, facts, own=caller.account == role.account)
 
 
+def decide_for_caller(caller: Caller, action: str, arn: str, context: Context) -> Decision:
+    """Whether a caller's own account allows an action, on a resource that is open to that account."""
+    facts = {**context, **caller.context}
+    return _denied(caller, action, arn, facts) or _by_caller(caller, action, arn, facts)
+
+
 def _account_of(caller: Caller, arn: str) -> str:
     """The account of a resource other than an existing bucket: the caller's, unless the ARN names one."""
     return (arn != "*" and arn.split(":", 5)[4]) or caller.account_id

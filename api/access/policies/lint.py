@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterator
 from itertools import islice
 
 from api.access.policies.actions import matching_actions
-from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED, actions_with, spelling_hint
+from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED, actions_with, family_of, spelling_hint
 from api.access.policies.document import Policy, place_of
 from api.access.policies.faults import PolicyFault, shown
 from api.access.policies.statements import Kind, Statement, require_applicable
@@ -76,9 +76,8 @@ def _of_keys(statement: Statement, kind: Kind, providers: Collection[str]) -> It
 
 def _why_missing(key: str, statement: Statement, kind: Kind, providers: Collection[str]) -> str | None:
     """Why no request that a statement is about has a key; None if one may have it."""
-    name, slash, _ = key.partition("/")
-    if name + slash in SUPPLIED:
-        is_idle = statement.actions.isdisjoint(actions_with(name + slash))
+    if (family := family_of(key)) in SUPPLIED:
+        is_idle = statement.actions.isdisjoint(actions_with(family))
         return "no request for these actions has this key" if is_idle else None
     for provider in providers:
         if (claim := key.removeprefix(f"{provider.lower()}:")) != key:

@@ -265,6 +265,8 @@ def resource_types(resource: str) -> frozenset[str]:
         found.add("none")
     if service == "s3":
         found |= {"object"} if "/" in last else {"bucket"} if start == last else {"bucket", "object"}
+    if service == "kms" and (start.startswith("key/") or (start != last and "key/".startswith(start))):
+        found.add("key")
     if service == "iam":
         found |= {
             each

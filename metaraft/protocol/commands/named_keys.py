@@ -1,7 +1,11 @@
 """Commands on named keys, and on the object keys that they wrap."""
 
+import msgspec
+
 from metaraft.protocol.base import Command, Done
-from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
+from metaraft.protocol.model import Which
+from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey, WrappedKey
+from metaraft.protocol.results import ObjectDone
 
 NAMED_KEYS_MAX = 10_000
 """Named keys of a cluster (chosen: one for each bucket)."""
@@ -11,6 +15,9 @@ KEY_VERSIONS_MAX = 16
 
 KEY_ACCOUNTS_MAX = 100
 """Accounts that one key lists (chosen)."""
+
+REWRAPS_MAX = 256
+"""Wrapped keys in one command, which bounds the time to apply it (chosen)."""
 
 
 class AddNamedKey(Command[Done], frozen=True, tag="add_named_key"):
@@ -67,4 +74,49 @@ class RemoveNamedKey(Command[Done], frozen=True, tag="remove_named_key"):
     level_min, heavy, grows = 3, False, False
 
 
-type NamedKeyCommand = AddNamedKey | ChangeNamedKey | RotateNamedKey | ResealNamedKey | RemoveNamedKey
+class Rewrap(msgspec.Struct, frozen=True, array_like=True):
+    """Replace `old` by `new` in the version or upload that `FindOutdatedKeys` has named `row`."""
+
+    row: bytes
+    old: WrappedKey
+    new: WrappedKey
+
+
+class RewrapKeys(Command[Done], frozen=True, tag="rewrap_keys"):
+    """Replace wrapped keys, also of locked versions. A replacement is skipped if its row has changed, or if its key
+    cannot be used."""
+
+    rewraps: tuple[Rewrap, ...]
+    epoch: int = 0
+
+    level_min, heavy, grows = 3, True, False
+
+    @property
+    def changed_keys(self) -> tuple[()]:
+        return ()  # both wrapped keys give the same object key
+
+
+class SetObjectKey(Command[ObjectDone], frozen=True, tag="set_object_key"):
+    """Replace the wrapped key `old` of the current version, or of the version `which`, by `new` in the mode `kms`.
+
+    The result and the refusals are those of SetTags, plus ObjectLocked, NoSuchNamedKey and NamedKeyDisabled.
+    Unavailable: SourceChanged, NamedKeyChanged.
+    """
+
+    bucket: str
+    key: str
+    old: WrappedKey
+    new: WrappedKey
+    bucket_key: bool = False
+    which: Which | None = None
+
+    level_min, heavy, grows = 3, False, False
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
+
+type NamedKeyCommand = (
+    AddNamedKey | ChangeNamedKey | RotateNamedKey | ResealNamedKey | RemoveNamedKey | RewrapKeys | SetObjectKey
+)

@@ -3,6 +3,7 @@
 import msgspec
 
 from metaraft.protocol.base import Query
+from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.named_keys import KeyUse, NamedKey
 
 
@@ -29,6 +30,13 @@ class NamedKeysFound(msgspec.Struct, frozen=True, tag="named_keys_found"):
     more: bool
 
 
+class OutdatedKeysFound(msgspec.Struct, frozen=True, tag="outdated_keys_found"):
+    """Versions and uploads with their encryption, by the keys of their rows. `cursor` is None at the end."""
+
+    rows: dict[bytes, Encryption]
+    cursor: bytes | None
+
+
 class GetNamedKey(Query[NamedKeyFound], frozen=True, tag="get_named_key"):
     name: str
 
@@ -39,7 +47,15 @@ class ListNamedKeys(Query[NamedKeysFound], frozen=True, tag="list_named_keys"):
     after: str = ""
 
 
-type NamedKeyQuery = GetNamedKey | ListNamedKeys
+class FindOutdatedKeys(Query[OutdatedKeysFound], frozen=True, tag="find_outdated_keys"):
+    """The versions and uploads after `cursor` whose keys were wrapped by an older version than the one that `newest`
+    has for that key id. One result has at most `REWRAPS_MAX`."""
+
+    newest: dict[str, int]
+    cursor: bytes = b""
 
 
-type NamedKeyResult = NamedKeyFound | NamedKeysFound
+type NamedKeyQuery = GetNamedKey | ListNamedKeys | FindOutdatedKeys
+
+
+type NamedKeyResult = NamedKeyFound | NamedKeysFound | OutdatedKeysFound

@@ -63,6 +63,8 @@ ChangeNamedKey        3  light  never      all
 RotateNamedKey        3  light  never      all
 ResealNamedKey        3  light  never      all
 RemoveNamedKey        3  light  never      all
+RewrapKeys            3  heavy  never      none
+SetObjectKey          3  light  never      one
 AddUser               1  light  always     all
 RemoveUser            1  light  never      all
 AddAccessKey          1  light  always     all

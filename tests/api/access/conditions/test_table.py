@@ -53,6 +53,9 @@ def on(*types: str) -> set[str]:
     return {action for action in REQUESTS if ACTIONS[action] in types}
 
 
+OF_REQUESTS = {key for key in SUPPLIED if not key.startswith("kms:")}
+"""No request has an action of KMS as its own. `tests/api/kms/test_rights.py` has those keys."""
+
 ALL, S3 = named("*"), named("s3:*")
 WEB = "AssumeRoleWithWebIdentity"
 ASSUMING = named("sts:AssumeRole* sts:TagSession sts:SetSourceIdentity")
@@ -289,7 +292,7 @@ async def test_a_deny_on_each_key_denies_each_action_that_has_it(monkeypatch: py
             if not await denies(scene, row, action, ask, row.keys):  # the request took effect, so the test ends
                 lacking = [key for key in row.keys if not await denies(scene, row, action, ask, {key: row.keys[key]})]
                 pytest.fail(f"row {name!r}: {ask.name} passes a Deny of {action} on {lacking}")
-        assert {family(key) for key in seen if not key.startswith(scene.words["provider"])} == SUPPLIED.keys()
+        assert {family(key) for key in seen if not key.startswith(scene.words["provider"])} == OF_REQUESTS
 
         # Without the Deny, nothing refuses these requests. They take effect, so STS is first and deletions last.
         for caller in ("user", "session"):
@@ -306,7 +309,7 @@ def _turn(ask: Ask) -> tuple[bool, bool]:
 
 def test_each_supplied_key_has_a_row_and_no_warning_for_its_actions() -> None:
     keys = {key for row in TABLE.values() for key in row.keys}
-    assert {family(key) for key in keys if not key.startswith("{")} == SUPPLIED.keys()
+    assert {family(key) for key in keys if not key.startswith("{")} == OF_REQUESTS
     assert {f"{{provider}}:{claim}" for claim in SESSION_CLAIMS} <= TABLE["session"].keys.keys()
     for name, row in TABLE.items():
         assert row.asks(), name

@@ -1,0 +1,23 @@
+"""The ways in which clients name a key. Pure.
+
+Source: AWS KMS Developer Guide, 'Key identifiers'. The name of a key is both its key id and its alias. The region and
+the account in an ARN are ignored, because all keys belong to the cluster.
+"""
+
+import re
+
+from cluster.errors import Refused
+from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_NAME
+
+_KEY_ID = re.compile(
+    rf"(?:alias/|arn:aws[a-z-]*:kms:(?:[^:]*:[^:]*:(?:key|alias)/)?)?(?P<name>aws/s3|{KEY_NAME.pattern})"
+)
+"""The ARN without a region and an account is MinIO's."""
+
+
+def key_name(key_id: str) -> str:
+    """The name of the key that a client's key id stands for. Raises Refused (NoSuchNamedKey) if no key can have it."""
+    found = _KEY_ID.fullmatch(key_id or DEFAULT_KEY)
+    if found is None:
+        raise Refused("NoSuchNamedKey", f"{key_id[:200]!r} is neither the name of a key, nor alias/NAME, nor its ARN")
+    return DEFAULT_KEY if found["name"] == "aws/s3" else found["name"]

@@ -1,0 +1,62 @@
+"""Counts the versions and uploads that each version of a named key has wrapped. Pure.
+
+* Whatever writes or deletes the row of a version or an upload calls `recount`, so the counts are exact.
+* Whatever stores a wrapped key asks `unusable_key` first. So a removed key gets no further use.
+"""
+
+from msgspec.structs import replace
+
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import Upload, Version
+from metaraft.protocol.named_keys import KeyUse
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.named_keys import decode_use, find_named_key, key_use_key
+from metaraft.state.counters import Counters
+
+
+def unusable_key(counters: Counters, encryption: Encryption | None) -> Failed | None:
+    """The refusal NoSuchNamedKey, NamedKeyDisabled or NamedKeyChanged if this must not be stored, or None."""
+    wrapped = None if encryption is None else encryption.by_named_key
+    if wrapped is None:
+        return None
+    key = find_named_key(counters.rows, wrapped.name)
+    if key is None or key.key_id != wrapped.key_id:
+        return refused("NoSuchNamedKey", f"the key {wrapped.name[:200]!r} has been removed")
+    if not key.enabled:
+        return refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
+    if key.version_of(wrapped) is None:
+        return Failed("unavailable", "NamedKeyChanged", f"the key {key.name!r} has been rotated meanwhile; try again")
+    return None
+
+
+def recount(counters: Counters, old: Version | Upload | None, new: Version | Upload | None) -> None:
+    """Note that the row `new` replaces the row `old`. None stands for no row."""
+    if old is not None and old.encryption is not None:
+        _count(counters, old, old.encryption, -1)
+    if new is not None and new.encryption is not None:
+        _count(counters, new, new.encryption, 1)
+
+
+def _count(counters: Counters, row: Version | Upload, encryption: Encryption, step: int) -> None:
+    wrapped = encryption.by_named_key
+    if wrapped is None:
+        return
+    row_key = key_use_key(wrapped.name, wrapped.key_id, wrapped.version)
+    stored = counters.rows.get(row_key)
+    use = KeyUse(wrapped.key_id, wrapped.version) if stored is None else decode_use(stored)
+    if isinstance(row, Upload):
+        use = replace(use, uploads=use.uploads + step)
+    else:
+        use = replace(use, versions=use.versions + step)
+        if row.lock is not None and row.lock.hold:
+            use = replace(use, held=use.held + step)
+        if row.lock is not None and row.lock.retention is not None:
+            retained = use.retained + step
+            until_ms = max(use.until_ms, row.lock.retention.until_ms) if retained else 0
+            use = replace(use, retained=retained, until_ms=until_ms)
+    assert min(use.versions, use.uploads, use.held, use.retained) >= 0, "only what was added is removed"
+    if use.versions or use.uploads:
+        counters.rows.put(row_key, encode_row(use))
+    else:
+        counters.rows.delete(row_key)

@@ -1,0 +1,69 @@
+"""Commands that replace the wrapped key of a version or an upload. Pure: see `metaraft.state.machine`.
+
+The object key stays the same, so no data and no other seal changes, and a version keeps its revision. Each replacement
+is conditional on the wrapped key that its sender has read.
+"""
+
+import msgspec
+from msgspec.structs import replace
+
+from metaraft.protocol.base import Done
+from metaraft.protocol.commands.named_keys import REWRAPS_MAX, Rewrap, RewrapKeys, SetObjectKey
+from metaraft.protocol.model import Bucket, Upload, Version
+from metaraft.protocol.results import Failed, Result, refused
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.named_keys import is_encryptable_row
+from metaraft.rows.schema import Kind
+from metaraft.state.counters import Counters
+from metaraft.state.key_uses import recount, unusable_key
+from metaraft.state.locks import protection
+from metaraft.state.versions import object_done, readable_version
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_upload = msgspec.msgpack.Decoder(Upload).decode
+
+
+def rewrap_keys(counters: Counters, space: int, command: RewrapKeys) -> Result:
+    """Replace wrapped keys by those of another version of the same named key."""
+    if len(command.rewraps) > REWRAPS_MAX:
+        return refused("BadCommand", f"one command has at most {REWRAPS_MAX} rewraps, not {len(command.rewraps)}")
+    for rewrap in command.rewraps:
+        _rewrap(counters, rewrap)
+    return Done(counters.revise(space))
+
+
+def _rewrap(counters: Counters, rewrap: Rewrap) -> None:
+    stored = counters.rows.get(rewrap.row) if is_encryptable_row(rewrap.row) else None
+    if stored is None:
+        return
+    old = _decode_version(stored) if rewrap.row[0] == Kind.VERSION else _decode_upload(stored)
+    if old.encryption is None or old.encryption.by_named_key != rewrap.old or rewrap.new.key_id != rewrap.old.key_id:
+        return
+    encryption = replace(old.encryption, **{"list_key" if old.encryption.list_key else "key": rewrap.new})
+    if encryption.by_named_key is not None and unusable_key(counters, encryption) is None:
+        _put(counters, rewrap.row, old, replace(old, encryption=encryption))
+
+
+def set_object_key(counters: Counters, bucket: Bucket, command: SetObjectKey) -> Result:
+    """Put a version under another named key, in the mode `kms`."""
+    found = readable_version(counters, bucket, command.key, command.which)
+    if isinstance(found, Failed):
+        return found
+    old = found.version
+    if old.encryption is None or old.encryption.key != command.old:
+        return Failed("unavailable", "SourceChanged", "the object or its key has just been changed; try again")
+    if not command.old.name or not command.new.name:
+        return refused("BadCommand", "only a named key can be replaced, and only by a named key")
+    encryption = replace(old.encryption, mode="kms", key=command.new, bucket_key=command.bucket_key)
+    failed = protection(counters.state, old.lock, bypass=False) or unusable_key(counters, encryption)
+    if failed is not None:
+        return failed
+    new = replace(old, encryption=encryption)
+    counters.revise(bucket.space)
+    _put(counters, found.row_key, old, new)
+    return object_done(new, bucket.versioning, existed=True)
+
+
+def _put(counters: Counters, row_key: bytes, old: Version | Upload, new: Version | Upload) -> None:
+    counters.rows.put(row_key, encode_row(new))
+    recount(counters, old, new)
