@@ -111,6 +111,7 @@ class Download:
                     raise
                 self.end()
                 continue
+            piece = self._pages.decryption.plain(self._at, piece)
             self._at += len(piece)
             self._piece = piece
             return piece

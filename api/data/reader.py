@@ -20,6 +20,8 @@ from api.data.pipe import filled
 from api.data.read_notes import ReadNotes
 from api.data.replica_reader import Fault, ReplicaReader, Sink
 from api.data.segments import Page, Pages, gone
+from api.encryption.cipher import ObjectKey
+from api.encryption.decryption import inline_content
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
@@ -63,7 +65,7 @@ class Reader:
 
     @asynccontextmanager
     async def open(
-        self, found: ObjectFound, start: int, stop: int, *, trace_id: str
+        self, found: ObjectFound, start: int, stop: int, *, trace_id: str, key: ObjectKey | None = None
     ) -> AsyncIterator[AsyncIterator[memoryview]]:
         """The bytes [start, stop) of a version, in pieces; a piece is valid until the next one is requested.
 
@@ -71,14 +73,16 @@ class Reader:
         cannot be read at all fails here, with Corrupt (NoGoodCopy) or Unavailable (NoCopyReached, SlowDown). The
         iterator may raise the same errors later; the bytes so far are then correct, and no more follow. For a read from
         chunks the iterator is a `Download`, which takes back the bytes that a client does not read.
+
+        An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was changed.
         """
         body = found.version.body
         if not isinstance(body, Parts | Assembled):
-            yield filled(body.data[start:stop] if isinstance(body, Inline) else b"")
+            yield filled(inline_content(found.version, body, key)[start:stop] if isinstance(body, Inline) else b"")
             return
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
-        pages = Pages(found, start, stop, partial(self._query, trace_id), trio.current_time)
+        pages = Pages(found, start, stop, partial(self._query, trace_id), trio.current_time, key)
         fetch = partial(self._fetch, pages, found.bucket.space, trace_id)
         download = Download(self._nursery, self._buffers, pages, fetch, start, stop)
         try:

@@ -4,6 +4,7 @@ The request's task copies packets into buffers. Slower work runs in tasks of the
 `limits.upload_chunks_in_flight_max` chunks are in flight, including the one being filled. The first failure of any task
 ends the request. A chunk starts in a small buffer, and moves to a whole-chunk buffer when the small one is full. If an
 upload has held a whole-chunk buffer for long while other uploads wait, it stores the bytes so far as a shorter chunk.
+Digests are of the plain bytes. An encrypted chunk is named and sent only as ciphertext.
 """
 
 from collections import deque
@@ -16,6 +17,7 @@ import trio
 from api.data.buffers import SMALL_BYTES, Buffer
 from api.data.chunk_upload import NamedChunk, Resources
 from api.data.pending_chunks import PendingChunks
+from api.encryption.cipher import PartKey
 from api.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.http.records import record
 from chunkd.protocol.chunk_format import name_chunk
@@ -65,15 +67,23 @@ class Received:
 class BodyReceiver:
     """One body being received. `receive` is called once; then `close`, whatever happened.
 
-    A body of more than `inline_max` bytes goes to chunks. With -1 every body does, even an empty one.
+    A body of more than `inline_max` bytes goes to chunks. With -1 every body does, even an empty one. With a `key`
+    the body is stored encrypted.
     """
 
     def __init__(
-        self, shared: Resources, pending: PendingChunks, *, inline_max: int, algorithms: Iterable[ChecksumAlgorithm]
+        self,
+        shared: Resources,
+        pending: PendingChunks,
+        *,
+        inline_max: int,
+        algorithms: Iterable[ChecksumAlgorithm],
+        key: PartKey | None = None,
     ) -> None:
         self._shared = shared
         self._limits = shared.config.limits
         self._pending = pending
+        self._key = key
         self._inline_max = inline_max
         self._size = 0
         self._digester = Digester(algorithms)
@@ -143,6 +153,8 @@ class BodyReceiver:
                 raise self._failure
         else:
             self._digester.update(inline)
+            if self._key is not None:
+                inline = self._key.apply(0, inline)
         chunks = tuple(ref for ref in self._refs if ref is not None)
         assert inline is not None or sum(ref.length for ref in chunks) == self._size, "chunks do not add up to the body"
         return Received(self._size, self._digester.digests(), inline, chunks)
@@ -270,6 +282,10 @@ class BodyReceiver:
     async def _store(self, buffer: Buffer, length: int, number: int, digest_until: int) -> None:
         """Store one chunk, and wait until it is digested; then its slot is free for the next."""
         try:
+            if self._key is not None:
+                encrypted = await self._encrypt(self._key, buffer, length, digest_until)
+                buffer.release()
+                buffer = encrypted
             view = buffer.view[:length]
             if length <= _NAMED_INLINE_BYTES:
                 chunk_id, hashes = name_chunk(view)
@@ -284,6 +300,30 @@ class BodyReceiver:
             self._storing -= 1
             self._slots.release()
             self._progress.unpark_all()
+
+    async def _encrypt(self, key: PartKey, plain: Buffer, length: int, digest_until: int) -> Buffer:
+        """A buffer with the ciphertext of a chunk, which the caller must release.
+
+        Encrypting in place must wait for the digests, which take longer than storing the chunk. So a second buffer is
+        used while memory is plentiful.
+        """
+        buffers = self._shared.buffers
+        spare = self._digested < digest_until and buffers.lent_bytes < buffers.bytes_max // 2
+        into = (buffers.maybe_acquire_nowait(plain.size) if spare else None) or plain.keep()
+        try:
+            if into is not plain and into.size == CHUNK_BYTES:
+                await into.prepare()
+            while into is plain and self._digested < digest_until:
+                await self._progress.park()
+            encrypt = partial(key.apply_into, digest_until - length, plain.view[:length], into.view[:length])
+            if length <= _NAMED_INLINE_BYTES:
+                encrypt()
+            else:
+                await trio.to_thread.run_sync(encrypt, limiter=self._shared.threads)
+        except BaseException:
+            into.release()
+            raise
+        return into
 
     def _spawn(self, work: Callable[[], Awaitable[None]]) -> None:
         """Run `work` in a background task, until it ends or the upload is closed."""

@@ -11,6 +11,8 @@ from collections.abc import Awaitable, Callable, Iterable
 from itertools import islice
 from typing import NamedTuple
 
+from api.encryption.cipher import ObjectKey, parts_of
+from api.encryption.decryption import Decryption
 from api.http.ranges import Span
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, UploadedPart, Version
@@ -130,11 +132,18 @@ class Page:
 
 
 class Pages:
-    """The pages of one range."""
+    """The pages of one range. `decryption` has the keys of their parts."""
 
     def __init__(
-        self, found: ObjectFound, start: int, stop: int, read_parts: ReadParts, clock: Callable[[], float]
+        self,
+        found: ObjectFound,
+        start: int,
+        stop: int,
+        read_parts: ReadParts,
+        clock: Callable[[], float],
+        key: ObjectKey | None = None,
     ) -> None:
+        self.decryption = Decryption(found.version, key)
         self._body = found.version.body
         self._read_parts = read_parts
         self._clock = clock
@@ -143,7 +152,12 @@ class Pages:
         self._ahead: deque[Page] = deque()
         self._given: deque[Page] = deque(maxlen=2)  # a reader may be sending the end of one while it reads the next
         match self._body:
-            case Parts():
+            case Parts(parts):
+                at = 0
+                for (number, size), part in zip(parts_of(self._body), parts, strict=True):
+                    if at < stop and start < at + size:
+                        self.decryption.open_part(at, number, size, part.chunks, part.seal)
+                    at += size
                 self._ahead.append(Page(start, segments(self._body, start, stop), found.holders, clock()))
             case Assembled():
                 self._todo = part_ranges(self._body, start, stop)
@@ -198,11 +212,13 @@ class Pages:
         """Make a page from the next parts of the range. Returns None if `parts` lacks the very next one."""
         by_number = {part.head.number: part for part in parts}
         found: list[Segment] = []
-        count = 0
+        count, at = 0, self._known
         for todo in self._todo:
             part = by_number.get(todo.number)
             if part is None:
                 break
+            self.decryption.open_part(at - todo.start, todo.number, todo.size, part.chunks, part.head.seal)
+            at += todo.stop - todo.start
             assert part.head.size == todo.size, "a part of a completed object has changed"
             found += _part_segments(part.chunks, part.head.scheme, todo.start, todo.stop)
             count += 1

@@ -23,6 +23,7 @@ from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
 from api.data.pending_chunks import PendingChunks
 from api.data.receiver import BodyReceiver, Packet, Received, check_size
+from api.encryption.cipher import ObjectKey, PartAttempt
 from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
@@ -37,16 +38,26 @@ _CHECK_S = 0.5
 class Stored:
     """A body that is stored and not yet committed: as a `body` of its own, or as a `part` of an upload.
 
-    `etag` is the S3 ETag without quotes. `checksums` are in the order in which they were requested.
+    `etag` is the S3 ETag without quotes. `checksums` are in the order in which they were requested. With
+    `attempt` the body is encrypted; `checksums` then have their values even if its rows do not.
     """
 
     def __init__(
-        self, received: Received, expected: ExpectedDigests, scheme: Replicated, chunks: PendingChunks
+        self,
+        received: Received,
+        expected: ExpectedDigests,
+        scheme: Replicated,
+        chunks: PendingChunks,
+        attempt: PartAttempt | None = None,
     ) -> None:
         self.size: int = received.size
         self.digests: ContentDigests = received.digests
-        self.etag: str = received.digests.md5.hex()
         self.checksums: dict[ChecksumAlgorithm, Checksum] = received.digests.checksums(expected.algorithms)
+        self._md5, self._row_checksums, self._seal = received.digests.md5, self.checksums, b""
+        if attempt is not None:
+            where = received.chunks if received.inline is None else received.inline
+            self._md5, self._row_checksums, self._seal = attempt.finish(self.size, where, self._md5, self.checksums)
+        self.etag: str = self._md5.hex()
         self.is_committed = False
         self._inline = received.inline
         self._refs = received.chunks
@@ -56,15 +67,13 @@ class Stored:
     @property
     def body(self) -> Body:
         """Where the bytes are, as part of a version."""
-        return Parts((self.part,)) if self._inline is None else Inline(self._inline)
+        return Parts((self.part,)) if self._inline is None else Inline(self._inline, self._seal)
 
     @property
     def part(self) -> Part:
         """The chunks, as a part of an upload has them. Only for a body that is not inline."""
         assert self._inline is None, "this body is not in chunks"
-        return Part(
-            size=self.size, md5=self.digests.md5, chunks=self._refs, scheme=self._scheme, checksums=self.checksums
-        )
+        return Part(self.size, self._md5, self._refs, self._scheme, self._row_checksums, self._seal)
 
     def chunks(self) -> tuple[StoredChunk, ...]:
         """The chunks with all acknowledgements so far: call it each time a command is built."""
@@ -137,6 +146,8 @@ class Writer:
         expected: ExpectedDigests,
         trace_id: str,
         inline: bool = True,
+        key: ObjectKey | None = None,
+        number: int = 1,
     ) -> AsyncIterator[Stored]:
         """Read the whole body and store it; the result can be committed while the context is open.
 
@@ -145,6 +156,8 @@ class Writer:
         (BadDigest, IncompleteBody, EntityTooLarge), Unavailable (NoSpace, TooFewDisks, SlowDown, what the metadata
         raises), and whatever the body raises. If the context is left without `committed`, all transfers in flight are
         cancelled.
+
+        With a `key` the body is encrypted, as the part `number` of that key's object.
         """
         if self._shared is None:
             raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
@@ -154,7 +167,10 @@ class Writer:
         check_size(self._config.limits, size or 0)
         chunks = PendingChunks(self._shared, scheme, space=bucket.space, trace_id=trace_id)
         inline_max = self._config.limits.inline_bytes if inline else -1
-        upload = BodyReceiver(self._shared, chunks, inline_max=inline_max, algorithms=expected.needed())
+        attempt = None if key is None else PartAttempt(key, number)
+        upload = BodyReceiver(
+            self._shared, chunks, inline_max=inline_max, algorithms=expected.needed(), key=attempt and attempt.key
+        )
         stored: Stored | None = None
         is_refused = False
         self._uploads[upload] = None
@@ -163,7 +179,7 @@ class Writer:
             received.digests.check(expected)
             if expected.late is not None:
                 received.digests.check(expected.late())
-            stored = Stored(received, expected, scheme, chunks)
+            stored = Stored(received, expected, scheme, chunks, attempt)
             yield stored
         except Refused:
             is_refused = True

@@ -142,6 +142,21 @@ class ObjectKey:
         return with_values(version.checksums, values)
 
 
+class PartAttempt:
+    """One attempt to write the part `number` of an object. `key` is new, and encrypts one content only."""
+
+    def __init__(self, object_key: ObjectKey, number: int) -> None:
+        self._object_key = object_key
+        self._number = number
+        self.key = PartKey()
+
+    def finish(self, size: int, where: Where, md5: bytes, checksums: Checksums) -> tuple[bytes, Checksums, bytes]:
+        """The MD5, the checksums and the seal for the part's row, from the digests of its plain content."""
+        key = self._object_key
+        sealed = key.seal_part(self._number, size, where, PartSecret(self.key, md5, values_of(checksums)))
+        return key.shown_md5(self._number, md5), key.shown_checksums(checksums), sealed
+
+
 def list_tag(list_key: bytes, parts: PartList) -> bytes:
     """The tag that shows that an object has these parts and no others."""
     return mac(list_key, _encode_list(parts))

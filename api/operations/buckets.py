@@ -12,9 +12,17 @@ from api.operations.names import check_bucket, may_exist
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting, SetScheme, SetVersioning
+from metaraft.protocol.commands.buckets import (
+    CreateBucket,
+    DeleteBucket,
+    SetBucketEncryption,
+    SetBucketSetting,
+    SetScheme,
+    SetVersioning,
+)
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
+from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Bucket, Replicated, Scheme, Upload
 from metaraft.protocol.queries.buckets import (
@@ -31,8 +39,9 @@ from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
-CACHE_S = 10.0
-"""Maximum age of a cached row (chosen). Only writes use the cache, because their commit checks the bucket again."""
+CACHE_S = 0.5
+"""Maximum age of a cached row, from the start of its read (chosen). Only writes use the cache, because their commit
+checks the bucket again. The commit comes too late for encryption, so `set_encryption` waits for this long."""
 _CACHE_MAX = 1024
 
 ABORTS_S = 30.0
@@ -127,6 +136,16 @@ class Buckets:
         _check_may_exist(name)
         await commit(self._meta, SetBucketLock(name, lock), call, call.commit_key("SetBucketLock", name, "", lock))
 
+    async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
+        """Replace or remove the encryption of new objects. It applies to every write that begins after this returns.
+
+        Raises Refused (NoSuchBucket, LevelTooLow).
+        """
+        _check_may_exist(name)
+        commit_key = call.commit_key("SetBucketEncryption", name, "", encryption)
+        await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
+        await trio.sleep(CACHE_S)
+
     async def has_lock(self, name: str, call: Call) -> bool:
         """Whether a bucket has object lock. It never loses that, so only a cached row without it is read again."""
         if (await self.for_writing(name, call)).lock is not None:
@@ -182,15 +201,16 @@ class Buckets:
         cached = self._cache.get(name)
         if cached is not None and cached[0] > self._clock() and call.admitted.get(name) in (None, cached[1].bucket_id):
             return cached[1]
+        began = self._clock()
         bucket = (await self.find(name, call)).bucket
-        self.keep(bucket)
+        self.keep(bucket, began)
         return bucket
 
-    def keep(self, bucket: Bucket) -> None:
-        """Cache a row that was just read."""
+    def keep(self, bucket: Bucket, began: float) -> None:
+        """Cache a row from a read that was sent at `began`."""
         if len(self._cache) >= _CACHE_MAX:
             self._cache.clear()
-        self._cache[bucket.name] = (self._clock() + CACHE_S, bucket)
+        self._cache[bucket.name] = (began + CACHE_S, bucket)
 
     def forget(self, name: str) -> None:
         """Remove a row that may be out of date from the cache."""

@@ -102,7 +102,6 @@ class Objects(Reads):
             row = await self._buckets.for_writing(bucket, call)
         else:
             row, current = found.bucket, found.version
-            self._buckets.keep(row)
         failed = write_must_fail(condition, None if current is None else (current.etag, current.created_ms))
         if failed is not None:
             raise precondition_failed(key, failed, missing=current is None)
@@ -135,7 +134,6 @@ class Objects(Reads):
             raise Unavailable("BucketReplaced", f"bucket {row.name!r} was created again during the upload; try again")
         if row.name in call.admitted:
             call.admit(fresh)  # the owner is the same, so the authorization still holds
-        self._buckets.keep(fresh)
         return fresh
 
     async def copy(

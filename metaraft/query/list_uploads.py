@@ -5,7 +5,7 @@ Pure reads.
 import msgspec
 
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
-from metaraft.protocol.model import Bucket, PartHead, Upload
+from metaraft.protocol.model import Bucket, ChunkRef, PartHead, Upload
 from metaraft.protocol.queries.uploads import (
     GetUpload,
     ListParts,
@@ -18,7 +18,7 @@ from metaraft.protocol.queries.uploads import (
 )
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, scan_after, scan_groups, span_after
-from metaraft.rows.lookups import decode_bucket, decode_part_head, no_upload
+from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head, no_upload
 from metaraft.rows.schema import (
     UPLOAD_ID_BYTES,
     Kind,
@@ -38,6 +38,9 @@ _TAIL_BYTES = 1 + UPLOAD_ID_BYTES
 _CURSOR_BYTES_MAX = _HEAD_BYTES - _SPACE_BYTES + KEY_BYTES_MAX + _TAIL_BYTES
 _NUMBER_MAX = (1 << 16) - 1
 
+_REFERENCES_MAX = 4096
+"""A page of parts ends once it has so many chunk references (chosen: about 200 KiB)."""
+
 _decode_upload = msgspec.msgpack.Decoder(Upload).decode
 
 
@@ -56,7 +59,7 @@ def _upload(rows: Reader, bucket: Bucket, key: str, upload_id: bytes) -> Upload 
 
 
 def list_parts(rows: Reader, bucket: Bucket, query: ListParts, rows_max: int) -> PartsListed | Failed:
-    """A page of an upload's parts, without their chunks."""
+    """A page of an upload's parts."""
     upload = _upload(rows, bucket, query.key, query.upload_id)
     if upload is None:
         return no_upload(query.upload_id)
@@ -64,12 +67,19 @@ def list_parts(rows: Reader, bucket: Bucket, query: ListParts, rows_max: int) ->
     parts: list[PartHead] = []
     if limit < 1 or query.after >= _NUMBER_MAX:
         return PartsListed(bucket, upload, (), more=False)
+    chunks: dict[int, tuple[ChunkRef, ...]] = {}
+    references = 0
     start = part_key(bucket.space, query.upload_id, max(query.after, 0) + 1)
     for _, value in rows.scan(start, successor(parts_key(bucket.space, query.upload_id))):
-        if len(parts) == limit:
-            return PartsListed(bucket, upload, tuple(parts), more=True)
-        parts.append(decode_part_head(value))
-    return PartsListed(bucket, upload, tuple(parts), more=False)
+        if len(parts) == limit or references >= _REFERENCES_MAX:
+            return PartsListed(bucket, upload, tuple(parts), more=True, chunks=chunks)
+        parts.append(head := decode_part_head(value))
+        if head.seal and not all(checksum.value for checksum in head.checksums.values()):
+            row = rows.get(part_key(bucket.space, query.upload_id, head.number, Kind.PART_CHUNKS))
+            assert row is not None, "a part has a row of references, though it may be empty"
+            chunks[head.number] = decode_part_chunks(row)
+            references += head.references
+    return PartsListed(bucket, upload, tuple(parts), more=False, chunks=chunks)
 
 
 def list_uploads(rows: Reader, bucket: Bucket, query: ListUploads, rows_max: int) -> UploadsFound:

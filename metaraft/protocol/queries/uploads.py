@@ -3,7 +3,7 @@
 import msgspec
 
 from metaraft.protocol.base import Query
-from metaraft.protocol.model import Bucket, PartHead, Upload
+from metaraft.protocol.model import Bucket, ChunkRef, PartHead, Upload
 
 
 class UploadFound(msgspec.Struct, frozen=True, tag="upload_found"):
@@ -12,12 +12,16 @@ class UploadFound(msgspec.Struct, frozen=True, tag="upload_found"):
 
 
 class PartsListed(msgspec.Struct, frozen=True, tag="parts_listed"):
-    """One page of the parts of `upload`, as of the upload's `generation`. `more`: parts with higher numbers follow."""
+    """One page of the parts of `upload`, as of the upload's `generation`. `more`: parts with higher numbers follow.
+
+    `chunks` has the references of each part with sealed checksums, by its number. Its seal covers them.
+    """
 
     bucket: Bucket
     upload: Upload
     parts: tuple[PartHead, ...]
     more: bool
+    chunks: dict[int, tuple[ChunkRef, ...]] = {}
 
 
 class UploadsFound(msgspec.Struct, frozen=True, tag="uploads_found"):
@@ -46,7 +50,7 @@ class GetUpload(Query[UploadFound], frozen=True, tag="get_upload"):
 
 
 class ListParts(Query[PartsListed], frozen=True, tag="list_parts"):
-    """Parts of an upload with numbers above `after`, in order, at most `limit` (up to 1,000), without their chunks.
+    """Parts of an upload with numbers above `after`, in order, at most `limit` (up to 1,000).
     Refused: NoSuchBucket, NoSuchUpload."""
 
     bucket: str

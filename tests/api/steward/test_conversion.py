@@ -2,6 +2,7 @@
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
+from math import inf
 from pathlib import Path
 
 import pytest
@@ -93,7 +94,7 @@ async def test_an_upload_that_began_before_the_change_succeeds(tmp_path: Path) -
             assert row.scheme == Replicated(before)
             data = random_bytes(DATA_BYTES)
             await set_copies(o, after)
-            o.do.buckets.keep(row)  # as in the cache of another API process
+            o.do.buckets.keep(row, inf)  # as in the cache of another API process
             await o.put(f"late{after}", data)
             await converter.settle()
             assert await o.get(f"late{after}") == data

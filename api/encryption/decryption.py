@@ -1,0 +1,59 @@
+"""Decrypts the verified bytes of a version. A seal that is missing or unexpected is an error, so that a reader never
+returns ciphertext as content."""
+
+from bisect import bisect_right
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from api.encryption.cipher import ObjectKey, PartKey, parts_of
+from api.encryption.sealing import bad_seal
+from metaraft.protocol.model import ChunkRef, Inline, Version
+
+
+class _OpenPart(NamedTuple):
+    start: int
+    stop: int
+    key: PartKey
+
+
+class Decryption:
+    """The keys of the parts that one read has reached. `key` is None for a plain version, and otherwise has checked the
+    version's list of parts."""
+
+    def __init__(self, version: Version, key: ObjectKey | None) -> None:
+        assert (key is None) == (version.encryption is None), "an encrypted version is read with its key"
+        self._key = key
+        self._parts: list[_OpenPart] = []
+
+    def open_part(self, start: int, number: int, size: int, chunks: Sequence[ChunkRef], seal: bytes) -> None:
+        """Open the next part, which begins at the byte `start` of the object. Raises Corrupt."""
+        if self._key is not None:
+            self._parts.append(_OpenPart(start, start + size, self._key.open_part(number, size, chunks, seal).key))
+        elif seal:
+            raise bad_seal(f"part {number} has a seal, but its object has no key")
+
+    def plain(self, offset: int, piece: memoryview) -> memoryview:
+        """The content for stored bytes that begin at `offset` in the object. A writable piece is decrypted in place."""
+        if self._key is None:
+            return piece
+        if piece.readonly:
+            piece = memoryview(bytearray(piece))
+        index, rest = bisect_right(self._parts, offset, key=lambda part: part.start) - 1, piece
+        while rest:
+            part = self._parts[index]
+            assert part.start <= offset <= part.stop, "a part is opened before its bytes are read"
+            some, rest = rest[: part.stop - offset], rest[part.stop - offset :]
+            part.key.apply_into(offset - part.start, some, some)
+            index, offset = index + 1, offset + len(some)
+        return piece
+
+
+def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> bytes:
+    """The content of an inline body. `key` is as in `Decryption`. Raises Corrupt."""
+    assert (key is None) == (version.encryption is None), "an encrypted version is read with its key"
+    if key is None:
+        if body.seal:
+            raise bad_seal("its content has a seal, but it has no key")
+        return body.data
+    ((number, size),) = parts_of(body)
+    return key.open_part(number, size, body.data, body.seal).key.apply(0, body.data)
