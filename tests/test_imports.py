@@ -178,8 +178,10 @@ def folder(root: Path, module: str) -> str:
     """The layer of a module: its package, unless it is a package or has a place of its own in LAYERS."""
     if module.endswith(".base") or module == "api.steward.jobs":
         return module
-    if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries")):
+    if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries", "metaraft.protocol.replication")):
         return "metaraft.protocol"  # they import its model, and its client imports them
+    if within(module, ("metaraft.state.replication",)):
+        return "metaraft.state"  # it changes versions, and the commands on versions call it
     return module if root.joinpath(*module.split(".")).is_dir() else module.rpartition(".")[0]
 
 

@@ -13,6 +13,7 @@ from metaraft.protocol.clock import Clock
 from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import BucketLock, Lock
+from metaraft.protocol.replication.model import Replicas, VersionOrigin
 
 DEFAULT_SPACE = 1
 """The only space that exists so far."""
@@ -156,8 +157,14 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     acl: Acl | None = None
     lock: Lock | None = None
     encryption: Encryption | None = None
+    replicas: Replicas | None = None
 
-    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "replicas": 3}
+
+    @property
+    def origin(self) -> VersionOrigin:
+        """What identifies the version in all clusters. The source is empty unless the version is a replica."""
+        return VersionOrigin("", self.revision, self.created_ms) if self.replicas is None else self.replicas.origin
 
 
 class Which(msgspec.Struct, frozen=True, array_like=True):
@@ -185,8 +192,9 @@ class Upload(msgspec.Struct, frozen=True, array_like=True):
     initiator: str = ""
     lock: Lock | None = None
     encryption: Encryption | None = None
+    origin: VersionOrigin | None = None
 
-    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3, "origin": 3}
 
 
 class PartHead(msgspec.Struct, frozen=True, array_like=True):
@@ -236,8 +244,18 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     encryption: BucketEncryption | None = None
     feed: bool = False
     """Whether its change feed is on."""
+    replication: tuple[int, ...] = ()
+    """The ids of its links to the targets that it is replicated to."""
 
-    added: ClassVar = {"region": 2, "lifecycle": 3, "lock": 3, "limited": 3, "encryption": 3, "feed": 3}
+    added: ClassVar = {
+        "region": 2,
+        "lifecycle": 3,
+        "lock": 3,
+        "limited": 3,
+        "encryption": 3,
+        "feed": 3,
+        "replication": 3,
+    }
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):

@@ -15,6 +15,7 @@ from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas
+from metaraft.protocol.replication.queries import GetReplication, ListBacklog, ListLinks
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.targets import GetTarget, ListTargets
 from metaraft.query import (
@@ -27,6 +28,7 @@ from metaraft.query import (
     named_keys,
     objects,
     quotas,
+    replication,
     targets,
     users,
 )
@@ -259,6 +261,9 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     ListQuotas: quotas.list_quotas,
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
+    GetReplication: _in_bucket(replication.get_replication),
+    ListLinks: replication.list_links,
+    ListBacklog: replication.list_backlog,
     access.GetIdentity: identities.get_identity,
     access.GetRoleIdentity: identities.get_role_identity,
     access.GetEntity: entities.get_entity,

@@ -44,6 +44,8 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
 | TARGET | name | `Target` |
+| REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
+| BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
 | FEED | space, bucket id | `Feed`; without a bucket id, the `FeedNews` of the space |
 | SUBSCRIPTION | space, bucket id, consumer, `0x00`, name | `Subscription` |
@@ -138,6 +140,8 @@ class Kind(enum.IntEnum):
     FEED = 0x42
     SUBSCRIPTION = 0x43
     TARGET = 0x44
+    REPLICATION = 0x46
+    BACKLOG = 0x47
     NAMED_KEY = 0x48
 
 
@@ -337,6 +341,11 @@ def versions_key(space: int, bucket_id: int, key: bytes) -> bytes:
 def version_key(versions: bytes, revision: int) -> bytes:
     """Key of one version; `versions` is the result of `versions_key`."""
     return versions + _REVISION.pack(REVISION_MAX - revision)
+
+
+def object_key_of(row_key: bytes) -> str:
+    """The object key in the key of a version."""
+    return row_key[VERSION_HEAD_BYTES:-VERSION_TAIL_BYTES].decode()
 
 
 def versions_stop(versions: bytes) -> bytes:

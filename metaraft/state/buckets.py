@@ -24,6 +24,8 @@ from metaraft.state.feed.subscriptions import end_feed
 from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.locks import fixed_versioning, invalid_default
 from metaraft.state.parts import open_uploads
+from metaraft.state.replication.backlog import needs_versioning
+from metaraft.state.replication.links import drop_replication
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
 
@@ -117,6 +119,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
     for row_key in _settings(counters, bucket):
         counters.rows.delete(row_key)
     drop_lifecycle(counters, bucket)
+    drop_replication(counters, bucket)
     end_feed(counters, bucket)
     counters.drop_bucket(bucket)
     return Done(counters.revise(space))
@@ -126,7 +129,7 @@ def set_versioning(counters: Counters, bucket: Bucket, command: SetVersioning) -
     """Enable or suspend versioning. The type of the command has no `off`."""
     if bucket.versioning == command.versioning:
         return Done(counters.revision(bucket.space))
-    failed = fixed_versioning(bucket)
+    failed = fixed_versioning(bucket) or needs_versioning(bucket)
     if failed is not None:
         return failed
     counters.put_bucket(msgspec.structs.replace(bucket, versioning=command.versioning))

@@ -5,6 +5,7 @@ Rules:
   feature level freezes their meaning. Each expiry names the facts that it depends on, and apply checks them again.
 * A bucket has a LIFECYCLE_RULES row and a LIFECYCLE_SCAN row if and only if its `lifecycle` is not 0.
 * A version leaves through `delete_object`, so whatever refuses a client's delete also stops its expiry.
+* A version that awaits replication does not expire. As in S3, the delete marker of an expiry is not replicated.
 """
 
 from itertools import islice
@@ -30,6 +31,7 @@ from metaraft.rows.schema import REVISION_MAX, Kind, bucket_key, space_key, vers
 from metaraft.state.counters import Counters
 from metaraft.state.objects import delete_object
 from metaraft.state.parts import find_upload
+from metaraft.state.replication.backlog import awaits_replication
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import Found, Place, place_of, version_at
 
@@ -87,7 +89,11 @@ def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
     if isinstance(place, Failed) or not 0 < expiry.revision <= REVISION_MAX:
         return False
     found = version_at(counters, place, expiry.revision)
-    if found is None or not _has_tags(found, expiry):
+    if (
+        found is None
+        or not _has_tags(found, expiry)
+        or awaits_replication(counters, bucket, place.key, expiry.revision)
+    ):
         return False
     which: Which | None = Which(None if found.version.null else expiry.revision)
     if expiry.action == "current":
@@ -97,7 +103,7 @@ def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
     else:
         holds = found.is_marker and _is_alone(counters, place)
     command = DeleteObject(bucket.name, expiry.key, which=which, owner=bucket.owner)
-    return holds and not isinstance(delete_object(counters, bucket, command), Failed)
+    return holds and not isinstance(delete_object(counters, bucket, command, send=False), Failed)
 
 
 # ---- the checks

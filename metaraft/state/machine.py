@@ -34,6 +34,7 @@ from metaraft.protocol.iam import commands as access
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import DEFAULT_SPACE, Bucket
 from metaraft.protocol.quotas import SetQuota
+from metaraft.protocol.replication import commands as replication
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.targets import RemoveTarget, SetTarget
 from metaraft.raft.log import BrokenInvariant
@@ -74,6 +75,7 @@ from metaraft.state.feed import subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.lease import fenced
+from metaraft.state.replication import links
 
 RESULT_KEPT_MS = 60_000
 """How long a command's result is kept after its `not_after`."""
@@ -164,6 +166,11 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.uploads.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
     commands.lifecycle.SetLifecycle: _in_bucket(lifecycle.set_lifecycle),
     commands.lifecycle.Expire: fenced(_in_bucket(lifecycle.expire)),
+    replication.SetReplication: _in_bucket(links.set_replication),
+    replication.AdvanceLink: fenced(links.advance_link),
+    replication.NoteDelivery: fenced(links.note_delivery),
+    replication.NoteLinkError: fenced(links.note_link_error),
+    replication.RecheckKey: links.recheck_key,
     commands.named_keys.AddNamedKey: named_keys.add_named_key,
     commands.named_keys.ChangeNamedKey: named_keys.change_named_key,
     commands.named_keys.RotateNamedKey: named_keys.rotate_named_key,

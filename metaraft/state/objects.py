@@ -30,11 +30,13 @@ from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inlin
 from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
+from metaraft.rows.schema import object_key_of
 from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record_changed
 from metaraft.state.key_uses import recount
 from metaraft.state.locks import invalid_lock, new_lock, weakening
+from metaraft.state.replication.backlog import as_replica, note_changed, superseded
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (
     Found,
@@ -65,6 +67,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         return refused("BadBody", reason)
     newest = newest_version(counters, place)
     failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, command.size)
+    failed = superseded(command.origin, newest and newest.version) or failed
     if failed is not None:
         return failed
     changes: list[ChunkChange] | Failed = []
@@ -87,6 +90,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         tags=command.tags,
         acl=command.acl,
         lock=new_lock(counters.state, place.bucket, command.lock),
+        replicas=as_replica(command.origin),
         encryption=command.encryption,
     )
     write_references(counters, space, changes)
@@ -199,8 +203,11 @@ def source_changed(source: Version, revision: int) -> Failed | None:
     return Failed("unavailable", "SourceChanged", message)
 
 
-def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> ObjectDone | Failed:
-    """Delete a version. Add a delete marker instead if no version is named and the bucket's versioning is not off."""
+def delete_object(
+    counters: Counters, bucket: Bucket, command: DeleteObject, *, send: bool = True
+) -> ObjectDone | Failed:
+    """Delete a version. Add a delete marker instead if no version is named and the bucket's versioning is not off.
+    Without `send`, that marker is not replicated."""
     failed = invalid_owner(command.owner) or feed_full(counters, bucket)
     if failed is not None:
         return failed
@@ -210,12 +217,14 @@ def delete_object(counters: Counters, bucket: Bucket, command: DeleteObject) -> 
     if isinstance(place, Place):
         newest = newest_version(counters, place)
         found = newest if which is None else named_version(counters, place, which, newest)
-    failed = unmet(command.condition, present(found), command.key)
+    failed = superseded(command.origin, newest and newest.version) or unmet(
+        command.condition, present(found), command.key
+    )
     if failed is not None:
         return failed
     now = counters.state.date_ms
     if isinstance(place, Place) and which is None and bucket.versioning != "off":
-        return _add_marker(counters, place, newest, command.owner)
+        return _add_marker(counters, place, newest, command, send=send)
     if newest is None or found is None or isinstance(place, Failed):
         null = which is None or which.revision is None
         return ObjectDone(
@@ -259,7 +268,9 @@ def delete_objects(counters: Counters, bucket: Bucket, command: DeleteObjects) -
     return deleted
 
 
-def _add_marker(counters: Counters, place: Place, newest: Found | None, owner: str) -> ObjectDone:
+def _add_marker(
+    counters: Counters, place: Place, newest: Found | None, command: DeleteObject, *, send: bool
+) -> ObjectDone:
     marker = Version(
         revision=counters.revise(place.bucket.space),
         created_ms=counters.state.date_ms,
@@ -267,10 +278,11 @@ def _add_marker(counters: Counters, place: Place, newest: Found | None, owner: s
         etag="",
         content_type="",
         body=DeleteMarker(),
-        owner=owner,
+        owner=command.owner,
         null=makes_null(place.bucket),
+        replicas=as_replica(command.origin),
     )
-    return add_version(counters, place, newest, marker)
+    return add_version(counters, place, newest, marker, send=send)
 
 
 def set_tags(counters: Counters, bucket: Bucket, command: SetTags) -> Result:
@@ -325,6 +337,7 @@ def _change(counters: Counters, bucket: Bucket, found: Found, version: Version) 
     if (failed := feed_full(counters, bucket)) is not None:
         return failed
     counters.revise(bucket.space)
+    version = note_changed(counters, bucket, object_key_of(found.row_key), found.version, version)
     record_changed(counters, bucket, version)
     counters.rows.put(found.row_key, encode_row(version))
     recount(counters, found.version, version)

@@ -8,6 +8,7 @@ from metaraft.protocol.base import Done
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX, RemoveTarget, SetTarget
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.replication import all_links
 from metaraft.rows.targets import all_targets, find_target, target_key
 from metaraft.state.counters import Counters
 
@@ -44,5 +45,8 @@ def remove_target(counters: Counters, space: int, command: RemoveTarget) -> Resu
     target = find_target(counters.rows, command.name)
     if isinstance(target, Failed):
         return target
+    for link in all_links(counters.rows, space):
+        if link.target == target.name and not link.removed:
+            return refused("TargetInUse", f"the bucket {link.bucket!r} is replicated to the target {target.name!r}")
     counters.rows.delete(target_key(target.name))
     return Done(counters.revise(space))

@@ -26,6 +26,7 @@ from metaraft.state.counters import Counters
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import new_lock
 from metaraft.state.parts import OpenUpload, find_upload, part_heads
+from metaraft.state.replication.backlog import as_replica, superseded
 from metaraft.state.trash import add_trash, find_assembly
 from metaraft.state.versions import (
     Place,
@@ -52,6 +53,9 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         return place
     if len(command.nonce) != NONCE_BYTES:
         return refused("BadCommand", f"a nonce has {NONCE_BYTES} bytes, not {len(command.nonce)}")
+    newest = command.origin and newest_version(counters, place)
+    if failed := superseded(command.origin, newest and newest.version):
+        return failed
     upload = Upload(
         upload_id=_REVISION.pack(counters.revise(space)) + command.nonce,
         key=command.key,
@@ -66,6 +70,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         acl=command.acl,
         initiator=command.initiator,
         lock=command.lock,
+        origin=command.origin,
         encryption=command.encryption,
     )
     row_key = upload_key(space, place.bucket.bucket_id, command.key.encode(), upload.upload_id)
@@ -96,6 +101,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     newest = newest_version(counters, place)
     failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, 0)
     failed = failed or unusable_key(counters, upload.encryption)
+    failed = superseded(upload.origin, newest and newest.version) or failed
     if failed is not None:
         return failed
     version = Version(
@@ -113,6 +119,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         tags=upload.tags,
         acl=upload.acl,
         lock=new_lock(counters.state, bucket, upload.lock),
+        replicas=as_replica(upload.origin),
         encryption=_encryption_of(upload, command),
     )
     assembly = Assembly(1, version.revision, present(newest) is not None, bucket.versioning)

@@ -43,6 +43,7 @@ from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.feed.changes import feed_full, record_added, record_removed
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import invalid_lock, protection
+from metaraft.state.replication.backlog import note_added, note_removed
 from metaraft.state.trash import Released, add_trash, release_body
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -206,9 +207,11 @@ def add_version(
     unlisted: tuple[PartRows, ...] = (),
     *,
     converted: bool = True,
+    send: bool = True,
 ) -> ObjectDone:
     """Add `version` as the newest version of its key, after `newest`. The replaced version and the `unlisted` parts go
-    to the trash. `converted` says whether the part rows of `version` have the bucket's scheme.
+    to the trash. `converted` says whether the part rows of `version` have the bucket's scheme. Without
+    `send`, the version is not replicated.
 
     The caller must add the references of `version` first. Then a chunk that `version` shares with the replaced version
     keeps a count above 0.
@@ -224,6 +227,7 @@ def add_version(
             rows.delete(place.null_row)
     elif not version.null and newest is not None and newest.version.null:
         rows.insert(place.null_row, encode_row(newest.version.revision))
+    version = note_added(counters, place.bucket, place.key, version, newest and newest.version, send=send)
     row_key = version_key(place.versions, version.revision)
     rows.insert(row_key, encode_row(version))
     if isinstance(version.body, Parts):
@@ -265,6 +269,7 @@ def remove_version(counters: Counters, place: Place, newest: Found, found: Found
 def _remove(counters: Counters, place: Place, found: Found) -> Released:
     """Delete a version's row and its usage. Its references are removed later, from the trash."""
     counters.rows.delete(found.row_key)
+    note_removed(counters, place.bucket, place.key, found.version)
     _add_usage(counters, place.bucket, found.version, -1)
     recount(counters, found.version, None)
     return release_body(counters, place.bucket.space, found.version.body)

@@ -24,6 +24,7 @@ from metaraft.protocol.commands.steward import StewardCommand
 from metaraft.protocol.commands.uploads import UploadCommand
 from metaraft.protocol.iam.commands import AccessCommand
 from metaraft.protocol.quotas import SetQuota
+from metaraft.protocol.replication.commands import ReplicationCommand
 from metaraft.protocol.targets import TargetCommand
 
 type AnyCommand = (
@@ -37,6 +38,7 @@ type AnyCommand = (
     | FeedCommand
     | LifecycleCommand
     | LockCommand
+    | ReplicationCommand
     | NamedKeyCommand
     | SetQuota
     | TargetCommand

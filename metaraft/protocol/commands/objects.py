@@ -10,6 +10,7 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Body, Checksum, ChecksumAlgorithm, Which
+from metaraft.protocol.replication.model import VersionOrigin
 from metaraft.protocol.results import ObjectDone, ObjectsDeleted
 
 DELETIONS_MAX = 250
@@ -40,6 +41,7 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
 
     If versioning is enabled, the version is added to the older ones. Otherwise it replaces the key's null version.
     It gets the bucket's default retention, unless `lock` has a retention. A `lock` may be refused as in SetRetention.
+    With an `origin` it is a replica, and is refused (ReplicaSuperseded) unless it follows the key's newest version.
 
     Refused: NoSuchBucket (also if the bucket of that name has another id than `bucket_id`), PreconditionFailed,
     InvalidKey, InvalidOwner, BadAcl, BadBody (sizes or acknowledgements do not match the references). Unavailable:
@@ -63,8 +65,9 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     acl: Acl | None = None
     lock: Lock | None = None
     encryption: Encryption | None = None
+    origin: VersionOrigin | None = None
 
-    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "origin": 3}
     level_min, heavy, grows = 1, False, True
 
     @property
@@ -124,8 +127,9 @@ class DeleteObject(Command[ObjectDone], frozen=True, tag="delete_object"):
     which: Which | None = None
     owner: str = ""
     bypass: bool = False
+    origin: VersionOrigin | None = None
 
-    added: ClassVar = {"bypass": 3}
+    added: ClassVar = {"bypass": 3, "origin": 3}
     level_min, heavy, grows = 1, False, False
 
     @property

@@ -9,6 +9,7 @@ from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, Part, Which
+from metaraft.protocol.replication.model import VersionOrigin
 from metaraft.protocol.results import ObjectDone, PartDone, UploadDone
 
 
@@ -29,8 +30,9 @@ class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
     initiator: str = ""
     lock: Lock | None = None
     encryption: Encryption | None = None
+    origin: VersionOrigin | None = None
 
-    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3, "origin": 3}
     level_min, heavy, grows = 1, False, True
 
 

@@ -16,6 +16,7 @@ from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
 from metaraft.protocol.quotas import QuotaQuery, QuotasFound
+from metaraft.protocol.replication.queries import ReplicationQuery, ReplicationResult
 from metaraft.protocol.results import Failed
 from metaraft.protocol.targets import TargetQuery, TargetsFound
 
@@ -31,6 +32,7 @@ type AnyQuery = (
     | TargetQuery
     | QuotaQuery
     | LifecycleQuery
+    | ReplicationQuery
 )
 type QueryResult = (
     BucketResult
@@ -42,6 +44,7 @@ type QueryResult = (
     | NamedKeyResult
     | AccessQueryResult
     | LifecycleResult
+    | ReplicationResult
     | TargetsFound
     | QuotasFound
     | Failed

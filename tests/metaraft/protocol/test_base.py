@@ -56,6 +56,11 @@ RaiseLevel            1  light  never      all
 SetQuota              3  heavy  never      all
 SetTarget             3  light  sometimes  all
 RemoveTarget          3  heavy  never      all
+SetReplication        3  heavy  sometimes  all
+AdvanceLink           3  heavy  always     all
+NoteDelivery          3  light  never      one
+NoteLinkError         3  light  never      none
+RecheckKey            3  heavy  never      one
 ConfirmClock          3  light  never      all
 Touch                 1  light  never      all
 AddNamedKey           3  light  always     all
@@ -95,6 +100,7 @@ GROWS_IF = {
     "SetBucketSetting": lambda command: command.value is not None,
     "SetSubscriptions": lambda command: bool(command.subscribers),
     "SetLifecycle": lambda command: command.rules is not None,
+    "SetReplication": lambda command: command.rules is not None,
     "SetTarget": lambda command: not command.target.revision,
     "SetInlinePolicy": lambda command: command.document is not None,
     "SetAcl": lambda command: command.acl not in (None, ()),

@@ -37,6 +37,7 @@ from metaraft.protocol.iam.model import (
 )
 from metaraft.protocol.levels import version_needed
 from metaraft.protocol.model import Checksum, Disk, Inline, Part, Parts, RepairProgress, Replicated
+from metaraft.protocol.replication.model import Route
 from metaraft.protocol.targets import Target
 from metaraft.rows.schema import LEVEL
 from tests.metaraft.metadata import put
@@ -123,8 +124,8 @@ FIELDS_OF_3 = {
     "Deletion": ["key", "condition", "which", "checks_access", "access", "bypass"],
     "RepairProgress": ["crowded"],
     "CreateBucket": ["settings", "lock", "encryption"],
-    "CreateUpload": ["initiator", "lock", "encryption"],
-    "PutObject": ["lock", "encryption"],
+    "CreateUpload": ["initiator", "lock", "encryption", "origin"],
+    "PutObject": ["lock", "encryption", "origin"],
     "CopyObject": ["lock", "encryption"],
     "CompleteUpload": ["list_tag", "sealed_checksums"],
     "Part": ["seal"],
@@ -133,7 +134,7 @@ FIELDS_OF_3 = {
     "WrappedKey": ["sealed", "name", "key_id", "version"],
     "BucketEncryption": ["mode", "key", "bucket_key", "blocks_customer_keys"],
     "SetBucketEncryption": ["bucket", "encryption"],
-    "DeleteObject": ["bypass"],
+    "DeleteObject": ["bypass", "origin"],
     "SwitchFeed": ["bucket", "on"],
     "SetSubscriptions": ["bucket", "consumer", "subscribers"],
     "Subscriber": ["name", "config", "blocks"],
@@ -169,6 +170,15 @@ FIELDS_OF_3 = {
     "SetQuota": ["kind", "name", "bytes_max", "objects_max"],
     "SetTarget": ["target"],
     "RemoveTarget": ["name"],
+    "SetReplication": ["bucket", "rules", "replaces"],
+    "Rules": ["document", "targets", "routes"],
+    "Route": [*Route.__struct_fields__],
+    "AdvanceLink": ["link", "epoch"],
+    "NoteDelivery": ["key", "revision", "turn", "delivery", "error", "epoch"],
+    "Delivery": ["link", "state", "version_id"],
+    "NoteLinkError": ["link", "error", "epoch"],
+    "RecheckKey": ["link", "key"],
+    "VersionOrigin": ["source", "revision", "order_ms"],
     "Target": [*Target.__struct_fields__],
     "ConfirmClock": ["wall_ms"],
     "SetLifecycle": ["bucket", "rules", "replaces"],

@@ -27,6 +27,7 @@ from metaraft.protocol.model import (
     Version,
 )
 from metaraft.protocol.quotas import Quota
+from metaraft.protocol.replication.model import Link, Rules, Waiting
 from metaraft.protocol.results import BucketDone, ObjectDone, Result, UploadDone
 from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership
@@ -37,6 +38,7 @@ from tests.metaraft.structs import drawn, structs_in
 
 STORED = (
     *(Change, Feed, FeedNews, Subscription),
+    *(Link, Rules, Waiting),
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
@@ -52,6 +54,7 @@ PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Rol
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
 Change=13 Feed=11 FeedNews=3 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=8
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
+Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=3 VersionOrigin=3
 Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Encryption=7 WrappedKey=4 BucketEncryption=4
 """

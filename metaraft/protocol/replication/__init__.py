@@ -1,0 +1,1 @@
+"""Replication of buckets to other stores: its values, commands and queries. Members below level 3 lack them."""

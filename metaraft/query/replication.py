@@ -1,0 +1,44 @@
+"""Reads of bucket replication: rules, links and backlogs. Pure reads."""
+
+from collections.abc import Iterable
+
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.replication.model import Link, Waiting
+from metaraft.protocol.replication.queries import BacklogFound, GetReplication, LinksFound, ListBacklog, ListLinks
+from metaraft.rows import replication as stored
+from metaraft.rows.schema import Reader, successor, versions_key
+
+
+def get_replication(rows: Reader, bucket: Bucket, _query: GetReplication, _rows_max: int) -> LinksFound:
+    """The rules and links of a bucket."""
+    return LinksFound(
+        _dated(rows, bucket.space, stored.links_of(rows, bucket)), bucket, stored.find_rules(rows, bucket)
+    )
+
+
+def list_links(rows: Reader, space: int, _query: ListLinks, _rows_max: int) -> LinksFound:
+    """All links."""
+    return LinksFound(_dated(rows, space, stored.all_links(rows, space)))
+
+
+def _dated(rows: Reader, space: int, links: Iterable[Link]) -> tuple[tuple[Link, int | None], ...]:
+    return tuple((link, stored.oldest_ms(rows, space, link.link_id)) for link in links)
+
+
+def list_backlog(rows: Reader, space: int, query: ListBacklog, rows_max: int) -> BacklogFound:
+    """A page of a backlog. Each key costs one seek."""
+    link = stored.find_link(rows, space, query.link)
+    if link is None or link.removed:
+        return BacklogFound(())
+    base = stored.backlog_key(space, link.link_id, b"k")
+    start = base + query.start.encode()[: KEY_BYTES_MAX + 1]
+    found: list[Waiting] = []
+    while len(found) < min(query.limit, rows_max, LIST_LIMIT_MAX) and (row := rows.first(start, successor(base))):
+        waiting = stored.decode_waiting(row[1])
+        key = waiting.key.encode()
+        if stored.is_unsearched(link, versions_key(space, link.bucket_id, key)):
+            break
+        found.append(waiting)
+        start = base + key + b"\x01"
+    return BacklogFound(tuple(found))

@@ -1,0 +1,1 @@
+"""Replication of buckets to other stores, as far as the state machine takes part in it."""
