@@ -83,6 +83,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     journal_tail_bytes: int = 64 * MIB  # log kept for lagging members; one that lags more fetches a snapshot
     journal_cache_bytes: int = 16 * MIB  # newest entries, kept in memory; older ones are read from the segments
     direct_read_bytes_max: int = 4 * GIB  # up to this size an API on the members' host reads their database itself
+    feed_bytes_max: int = GIB  # all change feeds together, some five million changes; the largest are trimmed to fit
     scan_rows_max: int = 10_000  # rows scanned by one read call
     snapshot_bytes_per_s: int = 64 * MIB  # making and sending a snapshot; commits must not slow down
     map_bytes: int = 1024 * GIB  # LMDB address space, not disk
@@ -134,6 +135,7 @@ class Timings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
     horizon_full_s: float = 180.0  # replaces horizon_s while a disk is nearly full; writers renew 4 times in this time
     upload_abandoned_s: float = 604800.0  # age at which an incomplete upload without a lifecycle rule is aborted
     lifecycle_day_s: float = 86400.0  # length of a day in lifecycle rules, to try them out; locks keep real days
+    feed_retention_s: float = 604800.0  # changes are kept this long, and longer while a target lacks them: 7 days
     late_acks_s: float = 0.2  # batching of acknowledgements that arrive after the commit
     failed_login_s: float = 2.0  # longest delay of a response to an address with many failed authentications
     console_session_s: float = 43200.0  # after signing in to the web console: 12 hours
@@ -167,6 +169,8 @@ def invalid_timings(timings: Timings) -> str | None:
         )
     if not 0.1 <= timings.lifecycle_day_s <= 86400:
         return f"lifecycle_day_s {timings.lifecycle_day_s} must be from 0.1 to 86400"
+    if timings.feed_retention_s < 0.1:
+        return f"feed_retention_s {timings.feed_retention_s} must be at least 0.1"
     if timings.leader_fallback_s <= timings.heartbeat_s:
         return f"leader_fallback_s {timings.leader_fallback_s} must be above heartbeat_s {timings.heartbeat_s}"
     return None

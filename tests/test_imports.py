@@ -41,6 +41,7 @@ chunkd.protocol < chunkd.store < chunkd
 api.http < api.access, api.data, api.server
 api.access.policies < api.access
 api.http < api.operations.lifecycle
+api.http < api.feed < api.events, api.operations
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.operations.lifecycle < api.operations
 api.access, api.encryption, api.events.senders < api.kms < api.operations

@@ -9,6 +9,7 @@ import trio
 from api.data.nodes import Nodes
 from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDisks
+from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
 from api.steward.jobs import Job, run_jobs
@@ -16,6 +17,7 @@ from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
+from api.steward.subscriptions import Subscriptions
 from cluster.config import Config, StewardConfig
 from cluster.identity import NodeIdentity
 from cluster.limits import Timings
@@ -65,6 +67,8 @@ async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes)
     reconciler = Reconciler(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon)
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
     expiration = Expiration(meta, timings)
+    subscriptions = Subscriptions(meta, timings, {})
+    feed_trimming = FeedTrimming(meta, config.limits, timings)
     down_disks = DownDisks(meta, nodes, timings)
 
     async def work(epoch: int) -> None:
@@ -74,6 +78,8 @@ async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes)
             *reconciler.jobs(epoch),
             conversion.job(epoch),
             expiration.job(epoch),
+            subscriptions.job(epoch),
+            feed_trimming.job(epoch),
             garbage.job(epoch),
         ]
         await run_jobs(jobs, timings)

@@ -24,6 +24,7 @@ from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
 from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.protocol.queries.feeds import AwaitNews
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.retry import (
     Backoff,
@@ -118,6 +119,7 @@ class MetaClient:
         self._known = Members(tuple(self._members), spread)
         self._level = 0  # the highest that a member has reported
         self._called = trio.Event()  # set at each call, to wake `_follow_leader`
+        self._urgent = 0  # calls in flight, without those that the leader may hold back
         self._channels = {
             slot: Channel(
                 address(member.dial or member.listen, config.base),
@@ -209,7 +211,7 @@ class MetaClient:
         while True:
             await self._called.wait()
             self._called = trio.Event()
-            while (slot := self._known.leader) is not None and self._channels[slot].has_calls:
+            while (slot := self._known.leader) is not None and self._urgent and self._channels[slot].has_calls:
                 await trio.sleep(LEADER_CHECK_S)
                 if self._channels[slot].idle_s() < LEADER_SILENT_S:
                     continue
@@ -263,13 +265,14 @@ class MetaClient:
             found = self._direct.get_object(query, space, self.access_revision)
             if found is not None:
                 return cast(A, self._known.result(*found))
-        return await self._run(Read(self._known, query, deadline=deadline, space=space), trace_id, space)
+        call = Read(self._known, query, deadline=deadline, space=space)
+        return await self._run(call, trace_id, space, urgent=type(query) is not AwaitNews)
 
     async def index(self, *, deadline: float) -> int:
         """The log index that covers every command acknowledged before this call. Raises Refused, Unavailable."""
         return await self._run(Index(self._known, deadline=deadline), "", DEFAULT_SPACE)
 
-    async def _run[T](self, call: Call[T], trace_id: str, space: int) -> T:
+    async def _run[T](self, call: Call[T], trace_id: str, space: int, *, urgent: bool = True) -> T:
         while True:
             try:
                 step = call.next(trio.current_time())
@@ -281,6 +284,7 @@ class MetaClient:
                 continue
             channel = self._channels[step.slot]
             self._called.set()
+            self._urgent += urgent
             try:
                 body = await channel.call(step.method, step.body, deadline=step.until, trace_id=trace_id, space=space)
             except TrilithError as error:
@@ -289,6 +293,8 @@ class MetaClient:
                 result = call.answered(body, trio.current_time())
                 if result is not None:
                     return result
+            finally:
+                self._urgent -= urgent
 
     async def status(self) -> list[MemberStatus]:
         """The status of every member, including unreachable members, sorted by slot. Not linearizable."""

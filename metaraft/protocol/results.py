@@ -72,6 +72,12 @@ class Expired(msgspec.Struct, frozen=True, tag="expired"):
     skipped: int
 
 
+class Trimmed(msgspec.Struct, frozen=True, tag="trimmed"):
+    """Whether a feed may have more changes to delete."""
+
+    more: bool
+
+
 class GarbageChunk(msgspec.Struct, frozen=True, array_like=True):
     """A chunk without references under its scheme, and the disks to delete it from."""
 
@@ -137,6 +143,7 @@ type Result = (
     | Dereferenced
     | Converted
     | Expired
+    | Trimmed
     | GarbageMarked
     | LeaseGranted
     | Failed

@@ -14,6 +14,7 @@ from metaraft.protocol.iam import queries as access
 from metaraft.protocol.iam.changes import Subjects
 from metaraft.protocol.model import Bucket, RepairProgress, SpaceInfo, UnderReplicated, Usage
 from metaraft.protocol.queries import QueryResult
+from metaraft.protocol.queries.feeds import AwaitNews, NewsFound
 from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.replication.queries import GetReplication, ListBacklog, ListLinks
 from metaraft.protocol.results import Failed, refused
@@ -78,11 +79,12 @@ type _Found = QueryResult | StoredObjectFound
 
 class Answer(NamedTuple):
     """An encoded `QueryResult`, the access revision of the rows that it was read from, and what has changed since the
-    access revision of the request."""
+    access revision of the request. With `can_wait`, the client prefers a later answer that has news."""
 
     encoded: bytes
     access_revision: int
     access_changes: Subjects = ()
+    can_wait: bool = False
 
 
 def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
@@ -99,7 +101,8 @@ def run_query(rows: Reader, encoded: bytes, rows_max: int) -> Answer:
         found = _FUNCTIONS[type(query)](rows, request.space, query, rows_max)
     else:
         found = _no_such_space(request.space)
-    return Answer(encode(found), *access_news(rows, request.access_revision))
+    can_wait = type(query) is AwaitNews and isinstance(found, NewsFound) and found.is_empty(query.after)
+    return Answer(encode(found), *access_news(rows, request.access_revision), can_wait)
 
 
 def _usage(rows: Reader, bucket: Bucket) -> Usage:
@@ -245,7 +248,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.feeds.GetFeed: _in_bucket(feeds.get_feed),
     queries.feeds.ListFeeds: feeds.list_feeds,
     queries.feeds.ReadChanges: feeds.read_changes,
-    queries.feeds.AwaitNews: feeds.await_news,
+    AwaitNews: feeds.await_news,
     queries.lifecycle.GetLifecycle: _in_bucket(lifecycle.get_lifecycle),
     queries.lifecycle.ListScans: lifecycle.list_scans,
     queries.named_keys.GetNamedKey: named_keys.get_named_key,

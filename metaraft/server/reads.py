@@ -3,9 +3,12 @@
 A read waits, then joins a round of the core, which confirms that this member still led after the read arrived, and
 returns the index that was committed by then. It is answered once that index is applied here. All reads that wait when a
 round starts share it. If leadership ends first, or the deadline passes, the read did not happen: retry anywhere.
+
+A query for news that finds none is **held**: it runs again after each applied entry, and shortly before its deadline.
 """
 
 import itertools
+import math
 import time
 from collections import deque
 from collections.abc import Callable
@@ -22,6 +25,9 @@ from metaraft.server.proposals import Reply, not_leader, overloaded
 SLICE_S = 0.004
 """How long answering may block the event loop at a time: far below a heartbeat (chosen)."""
 
+HELD_MARGIN_S = 0.4
+"""A held read is answered this long before its deadline (chosen)."""
+
 
 class _Read(NamedTuple):
     query: bytes | None  # None: only the index is wanted
@@ -37,6 +43,10 @@ class Reads:
         self._waiting: list[_Read] = []
         self._rounds: dict[int, list[_Read]] = {}
         self._confirmed: deque[tuple[int, _Read]] = deque()
+        self._held: list[_Read] = []
+        self._held_index = 0
+        self.held_until = math.inf
+        """When `serve` must be called for the held reads."""
         self._pending = 0
 
     @property
@@ -46,7 +56,7 @@ class Reads:
     @property
     def confirmed_waiting(self) -> bool:
         """Whether confirmed reads are not answered yet."""
-        return bool(self._confirmed)
+        return bool(self._confirmed or self._held)
 
     def add(self, query: bytes | None, reply: Reply, *, deadline: float) -> bool:
         """Accept a read, or refuse it at once (False). Without `query` the response is its index."""
@@ -69,9 +79,9 @@ class Reads:
 
     def lost(self, leader: int | None) -> None:
         """Leadership ended: unconfirmed rounds never will be confirmed. Confirmed reads stay valid."""
-        for read in itertools.chain(self._waiting, *self._rounds.values()):
+        for read in itertools.chain(self._waiting, self._held, *self._rounds.values()):
             self._fail(read, not_leader(leader))
-        self._waiting, self._rounds = [], {}
+        self._waiting, self._rounds, self._held, self.held_until = [], {}, [], math.inf
 
     def serve(
         self,
@@ -83,6 +93,9 @@ class Reads:
     ) -> bool:
         """Answer confirmed reads whose index is applied, for about `slice_s`. True: more could be answered."""
         confirmed = self._confirmed
+        if self._held and (applied > self._held_index or now >= self.held_until):
+            confirmed.extendleft((0, read) for read in self._held)
+            self._held, self.held_until = [], math.inf
         stop = time.perf_counter() + slice_s
         while confirmed and confirmed[0][0] <= applied:
             index, read = confirmed.popleft()
@@ -101,11 +114,19 @@ class Reads:
                     raise
                 read.reply.error(error)
                 continue
+            if found.can_wait and now < read.deadline - HELD_MARGIN_S:
+                self._hold(read, applied)
+                continue
             answer = msgspec.Raw(found.encoded)
             read.reply.ok(encode(ReadResponse(state_time_ms, answer, found.access_revision, found.access_changes)))
             if time.perf_counter() > stop:
                 return bool(confirmed) and confirmed[0][0] <= applied
         return False
+
+    def _hold(self, read: _Read, applied: int) -> None:
+        self._pending += 1
+        self._held.append(read)
+        self._held_index, self.held_until = applied, min(self.held_until, read.deadline - HELD_MARGIN_S)
 
     def _fail(self, read: _Read, error: TrilithError) -> None:
         self._pending -= 1

@@ -335,6 +335,7 @@ class ReadyLoop:
     def _answer_ready_reads(self) -> None:
         if self._answer_some():
             self._wake_reads.ring()
+        self._wake_reads.ring_at(self.reads.held_until)
 
     def _answer_some(self) -> bool:
         return self._logic.serve_reads(self.applier.applied, trio.current_time(), self._wall_ms())
@@ -342,7 +343,7 @@ class ReadyLoop:
     async def _answer_reads(self) -> None:
         """Continues where a step stopped, so that long answers never block the event loop for long."""
         while True:
-            await self._wake_reads.wait(float("inf"))
+            await self._wake_reads.wait(self.reads.held_until)
             with failing_disk():
                 while self._answer_some():
                     await trio.lowlevel.checkpoint()

@@ -4,6 +4,7 @@ It has the RPC service, the validation of commands, the state machine and the qu
 journal or database: it leads from the start, and applies each command at once to rows in memory.
 """
 
+import math
 import os
 from functools import partial
 
@@ -21,6 +22,7 @@ from metaraft.rows.schema import LEVEL
 from metaraft.server.member import wall_ms
 from metaraft.server.proposals import ProposalQueue
 from metaraft.server.reads import Reads
+from metaraft.server.ready_loop import WakeEvent
 from metaraft.server.state_clock import StateClock
 from metaraft.state.machine import Machine, initialize
 from metaraft.storage.applier import Executed
@@ -41,6 +43,7 @@ class MemoryMember:
         self._reads = Reads(config.limits)
         self._clock = StateClock()
         self._index = 0
+        self._wake = WakeEvent()
 
     async def run(self, *, task_status: trio.TaskStatus[object]) -> None:
         """Serve on the member's socket until cancelled."""
@@ -53,7 +56,15 @@ class MemoryMember:
         }
         service = Service(SERVICE, handlers={Method.STATUS: self._status}, inline=inline)
         me = NodeIdentity(config.cluster_id, node.name)
-        await serve(service, listen_address(config, node), me, config.limits, config.timings, task_status=task_status)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._answer_held_reads)
+            address = listen_address(config, node)
+            await serve(service, address, me, config.limits, config.timings, task_status=task_status)
+
+    async def _answer_held_reads(self) -> None:
+        while True:
+            await self._wake.wait(self._reads.held_until)
+            self._serve_reads()
 
     def _state_time_ms(self) -> int:
         return self._clock.stamp(trio.current_time(), wall_ms())
@@ -76,13 +87,18 @@ class MemoryMember:
             results = self._machine.apply(batch)
             self._machine.flush()
             self._commits.executed(Executed(self._index, TERM, results))
+        self._serve_reads()
 
     def _read(self, query: bytes | None, request: Request, reply: Reply) -> None:
         self._reads.add(query, reply, deadline=request.deadline)
         self._reads.round_started(0)
         self._reads.confirmed(0, self._index)
+        self._serve_reads()
+
+    def _serve_reads(self) -> None:
         answer = partial(run_query, self._rows, rows_max=self._config.limits.scan_rows_max)
-        self._reads.serve(self._index, trio.current_time(), self._state_time_ms(), answer)
+        self._reads.serve(self._index, trio.current_time(), self._state_time_ms(), answer, math.inf)
+        self._wake.ring_at(self._reads.held_until)
 
     async def _status(self, _request: Request) -> bytes:
         await trio.lowlevel.checkpoint()

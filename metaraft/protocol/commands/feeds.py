@@ -2,6 +2,7 @@
 
 from metaraft.protocol.base import Command, Done
 from metaraft.protocol.feed import Consumer, Progress, Subscriber, SubscriptionId
+from metaraft.protocol.results import Trimmed
 
 TRIMMED_MAX = 2000
 """Changes that one command deletes, which bounds the time to apply it (chosen)."""
@@ -76,17 +77,17 @@ class ReportProgress(Command[Done], frozen=True, tag="report_progress"):
         return ()
 
 
-class TrimFeed(Command[Done], frozen=True, tag="trim_feed"):
+class TrimFeed(Command[Trimmed], frozen=True, tag="trim_feed"):
     """Delete up to `TRIMMED_MAX` of the oldest changes of a feed.
 
-    A change is deleted if it is older than `retention_ms` and all subscriptions have it, or if the feed has more than
-    `bytes_max`. A subscription that misses a change so gets a gap; if it `blocks`, the change stays and the feed is
+    A change is deleted if it is older than `retention_ms` and all subscriptions have it, or if its `offset` is below
+    `offset_min`. A subscription that misses a change so gets a gap; if it `blocks`, the change stays and the feed is
     full instead. A feed that is not on is removed with its last change. Refused: StaleSteward.
     """
 
     bucket_id: int
     retention_ms: int
-    bytes_max: int
+    offset_min: int
     epoch: int = 0
 
     level_min, heavy, grows = 3, True, False

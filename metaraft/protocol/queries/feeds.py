@@ -81,6 +81,10 @@ class NewsFound(msgspec.Struct, frozen=True, tag="news_found"):
     bucket_ids: tuple[int, ...] | None
     subscriptions: int
 
+    def is_empty(self, after: int) -> bool:
+        """Whether nothing has happened after a revision."""
+        return self.bucket_ids == () and self.subscriptions <= after
+
 
 class GetFeed(Query[FeedFound], frozen=True, tag="get_feed"):
     """Refused: NoSuchBucket."""

@@ -4,10 +4,9 @@ from itertools import islice
 
 from msgspec.structs import replace
 
-from metaraft.protocol.base import Done
 from metaraft.protocol.commands.feeds import TRIMMED_MAX, TrimFeed
 from metaraft.protocol.feed import Change, Feed, Gap, Subscription
-from metaraft.protocol.results import Result
+from metaraft.protocol.results import Result, Trimmed
 from metaraft.rows.feeds import (
     change_key,
     changes_after,
@@ -26,7 +25,7 @@ def trim_feed(counters: Counters, space: int, command: TrimFeed) -> Result:
     """Trim a feed, if it still exists."""
     rows, feed = counters.rows, counters.feeds.get(space, command.bucket_id)
     if feed is None:
-        return Done(counters.revision(space))
+        return Trimmed(more=False)
     subscriptions = subscriptions_of(rows, space, feed.bucket_id)
     if feed.state == "deleted":
         subscriptions = [one for one in subscriptions if not _maybe_end(counters, space, one)]
@@ -40,7 +39,7 @@ def trim_feed(counters: Counters, space: int, command: TrimFeed) -> Result:
                 _leave_gap(counters, space, subscription, trimmed)
     if feed.state != "on" and not subscriptions and first_change(rows, space, feed.bucket_id, 0) is None:
         counters.feeds.drop(space, feed)
-    return Done(counters.revision(space))
+    return Trimmed(more=len(trimmed) == TRIMMED_MAX)
 
 
 def _choose(
@@ -55,7 +54,7 @@ def _choose(
         change = decode_change(value)
         is_outdated = change.revision <= feed.floor or feed.state != "on" or change.time_ms < before_ms
         if not (is_outdated and change.revision <= delivered):
-            if feed.bytes - change.offset <= command.bytes_max:
+            if change.offset >= command.offset_min:
                 return chosen, False
             if change.revision > expendable:
                 return chosen, True

@@ -144,7 +144,7 @@ FIELDS_OF_3 = {
     "SkipChanges": ["subscription", "through"],
     "ReportProgress": ["subscription", "generation", "progress", "past_gap", "epoch"],
     "Progress": ["cursor", "ahead", "delivered", "failures", "failing", "error", "error_ms"],
-    "TrimFeed": ["bucket_id", "retention_ms", "bytes_max", "epoch"],
+    "TrimFeed": ["bucket_id", "retention_ms", "offset_min", "epoch"],
     "SetBucketLock": ["bucket", "lock"],
     "SetRetention": ["bucket", "key", "retention", "which", "bypass"],
     "SetLegalHold": ["bucket", "key", "hold", "which"],

@@ -1,0 +1,90 @@
+"""Waits for changes in feeds. All tasks of a process share one query, which the leader answers when there is news."""
+
+import math
+
+import trio
+
+from cluster.errors import TrilithError
+from cluster.limits import Timings
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.queries.feeds import AwaitNews, FeedState, ListFeeds
+
+PAUSE_S = 0.02
+"""The least time between two queries, so that a busy feed is read in batches (chosen)."""
+
+SUBSCRIPTIONS = 0
+"""In place of a bucket's id: any subscription was added, changed or removed."""
+
+_REMEMBERED_MAX = 10_000
+
+
+class News:
+    """What a process knows of the latest changes. It has no task of its own: one of the waiting tasks asks."""
+
+    def __init__(self, meta: Metadata, timings: Timings) -> None:
+        self._meta = meta
+        self._timings = timings
+        self._revision = 0
+        self._floor = 0  # any feed may have changed up to this revision
+        self._changed: dict[int, int] = {}  # by bucket: its feed has no change between this revision and `_revision`
+        self._waiting: dict[trio.Event, int] = {}
+        self._is_asking = False
+        self._next_at = -math.inf
+
+    async def wait(self, bucket_id: int, cursor: int) -> None:
+        """Return once the feed of a bucket may have changed after a cursor. Waits on while the metadata is down."""
+        await trio.lowlevel.checkpoint()
+        try:
+            while max(self._floor, self._changed.get(bucket_id, 0)) <= cursor:
+                await (self._sleep(bucket_id) if self._is_asking else self._ask())
+        finally:
+            if self._waiting and not self._is_asking:
+                next(iter(self._waiting)).set()  # that task asks next
+
+    async def _sleep(self, bucket_id: int) -> None:
+        woken = trio.Event()
+        self._waiting[woken] = bucket_id
+        try:
+            await woken.wait()
+        finally:
+            del self._waiting[woken]
+
+    async def _ask(self) -> None:
+        self._is_asking = True
+        try:
+            await trio.sleep_until(self._next_at)
+            deadline = trio.current_time() + self._timings.metadata_deadline_s
+            found = await self._meta.read(AwaitNews(self._revision), deadline=deadline)
+        except TrilithError:
+            self._next_at = trio.current_time() + self._timings.reconnect_s
+            return
+        finally:
+            self._is_asking = False
+        self._next_at = trio.current_time() + PAUSE_S
+        asked_after, self._revision = self._revision, found.revision
+        if found.bucket_ids is None or len(self._changed) > _REMEMBERED_MAX:
+            self._floor, self._changed = found.revision, {}
+        self._changed |= dict.fromkeys(found.bucket_ids or (), found.revision) | {SUBSCRIPTIONS: found.subscriptions}
+        for woken, bucket_id in self._waiting.items():
+            if self._floor == found.revision or self._changed.get(bucket_id, 0) > asked_after:
+                woken.set()
+
+
+async def read_feeds(meta: Metadata, deadline: float, *, configs: bool = False) -> list[FeedState]:
+    """All feeds; none below level 3. Raises Unavailable."""
+    return (await read_feeds_as_of(meta, deadline, configs=configs))[0]
+
+
+async def read_feeds_as_of(meta: Metadata, deadline: float, *, configs: bool) -> tuple[list[FeedState], int]:
+    """All feeds, and a revision whose changes they all show. Raises Unavailable."""
+    try:
+        page = await meta.read(ListFeeds(0, configs), deadline=deadline)
+    except TrilithError as error:
+        if error.code == "BadQuery":  # the leader runs a release without feeds
+            return [], 0
+        raise
+    feeds, revision = list(page.feeds), page.revision
+    while page.cursor is not None:
+        page = await meta.read(ListFeeds(page.cursor, configs), deadline=deadline)
+        feeds += page.feeds
+    return feeds, revision

@@ -1,0 +1,80 @@
+"""The steward's job that keeps change feeds within their retention and their common cap.
+
+Changes that a subscription still needs have the first claim on the cap, and history gets the rest. Either is shared out
+equally, and what a small feed does not use goes to the larger ones. So only the largest feeds are trimmed.
+"""
+
+from collections.abc import Sequence
+from functools import partial
+
+import trio
+
+from api.feed.news import read_feeds
+from api.steward.jobs import Job
+from cluster.limits import Limits, Timings
+from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.commands.feeds import TrimFeed
+from metaraft.protocol.queries.feeds import FeedState
+
+POLL_S = 2.0
+"""How often the steward looks at the feeds (chosen)."""
+
+
+def allowances(feeds: Sequence[FeedState], cap_bytes: int) -> list[int]:
+    """The bytes that each feed may keep."""
+    backlogs = _shares([state.backlog_bytes for state in feeds], cap_bytes)
+    histories = _shares([state.stored.bytes - state.backlog_bytes for state in feeds], cap_bytes - sum(backlogs))
+    return [backlog + history for backlog, history in zip(backlogs, histories, strict=True)]
+
+
+def _shares(sizes: Sequence[int], total: int) -> list[int]:
+    """Each size, cut to the highest common limit at which they fit into `total`."""
+    for count, size in enumerate(sorted(sizes)):
+        limit = total // (len(sizes) - count)
+        if size > limit:
+            return [min(one, limit) for one in sizes]
+        total -= size
+    return list(sizes)
+
+
+class FeedTrimming:
+    """The trimming job of one steward."""
+
+    def __init__(self, meta: TimedMetadata, limits: Limits, timings: Timings) -> None:
+        self._meta = meta
+        self._cap_bytes = limits.feed_bytes_max
+        self._timings = timings
+        self._retention_ms = int(timings.feed_retention_s * 1000)
+        self._poll_s = min(POLL_S, timings.feed_retention_s)
+
+    def job(self, epoch: int) -> Job:
+        """The job for the steward of that epoch."""
+        return Job("feed trimming", partial(self._step, epoch), POLL_S)
+
+    async def _step(self, epoch: int) -> float:
+        began = trio.current_time()
+        feeds = await read_feeds(self._meta, self._deadline())
+        is_behind = False
+        for state, allowed in zip(feeds, allowances(feeds, self._cap_bytes), strict=True):
+            is_over = state.stored.bytes > allowed
+            if is_over or state.feed.full or self._has_outdated(state):
+                # What a feed has recorded since it was listed is left to the next step.
+                excess = state.feed.bytes - allowed if is_over else 0
+                command = TrimFeed(state.feed.bucket_id, self._retention_ms, excess, epoch)
+                is_behind |= (await self._meta.commit(command, deadline=self._deadline())).more
+        elapsed_s = trio.current_time() - began
+        return elapsed_s if is_behind else max(self._poll_s, 10 * elapsed_s)
+
+    def _has_outdated(self, state: FeedState) -> bool:
+        """Whether a feed has changes or subscriptions that nobody needs. Retention may be exceeded by a hundredth, so
+        that changes are deleted in batches."""
+        oldest, is_needed = state.stored.oldest, state.backlog_bytes == state.stored.bytes
+        if state.feed.state != "on":
+            has_finished = any(not (one.backlog.changes or one.subscription.gap) for one in state.subscriptions)
+            return has_finished or not is_needed or not state.subscriptions
+        if oldest is None or is_needed:
+            return False
+        return oldest.revision <= state.feed.floor or state.stored.age_ms > self._retention_ms * 1.01
+
+    def _deadline(self) -> float:
+        return trio.current_time() + self._timings.metadata_deadline_s

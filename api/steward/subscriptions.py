@@ -1,0 +1,76 @@
+"""The steward's job that runs one follower for each subscription of a change feed."""
+
+from collections.abc import Mapping
+from functools import partial
+
+import trio
+
+from api.feed.follower import Follower, OpenHandler
+from api.feed.news import SUBSCRIPTIONS, News, read_feeds_as_of
+from api.steward.jobs import Job
+from cluster.errors import Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.client import TimedMetadata
+from metaraft.protocol.feed import Consumer, SubscriptionId
+
+POLL_S = 1.0
+"""How often the steward looks for a first feed. A query that waits would cost the leader a read for each write."""
+
+PAUSE_S = 0.05
+"""The least time between two listings of the subscriptions (chosen)."""
+
+
+class Subscriptions:
+    """The followers of one steward. `handlers` opens the handler of each consumer."""
+
+    def __init__(self, meta: TimedMetadata, timings: Timings, handlers: Mapping[Consumer, OpenHandler]) -> None:
+        self._meta = meta
+        self._timings = timings
+        self._handlers = handlers
+        self._news = News(meta, timings)
+
+    def job(self, epoch: int) -> Job:
+        """The job for the steward of that epoch. Its one step lasts as long as the lease."""
+        return Job("subscriptions", partial(self._follow_all, epoch), POLL_S)
+
+    async def _follow_all(self, epoch: int) -> float:
+        running: dict[SubscriptionId, tuple[Follower, trio.CancelScope]] = {}
+        stopped: dict[SubscriptionId, trio.Event] = {}
+
+        async def follow(name: SubscriptionId, follower: Follower, scope: trio.CancelScope) -> None:
+            with scope:
+                await follower.run(self._handlers[name.consumer])
+            stopped.pop(name).set()
+
+        async with trio.open_nursery() as nursery:
+            while True:
+                try:
+                    deadline = trio.current_time() + self._timings.metadata_deadline_s
+                    feeds, revision = await read_feeds_as_of(self._meta, deadline, configs=True)
+                except Unavailable:
+                    await trio.sleep(self._timings.reconnect_s)
+                    continue
+                wanted = {
+                    one.subscription.id: (state.feed, one.subscription)
+                    for state in feeds
+                    for one in state.subscriptions
+                    if one.subscription.consumer in self._handlers
+                }
+                for name, (follower, scope) in list(running.items()):
+                    if name in wanted and wanted[name][1].generation == follower.generation:
+                        follower.skip(wanted[name][1].progress.cursor)
+                    else:
+                        scope.cancel()
+                        del running[name]
+                for name in wanted.keys() - running.keys():
+                    if name in stopped:  # the attempts of two generations must not overlap
+                        await stopped[name].wait()
+                    running[name] = (
+                        Follower(self._meta, self._news, self._timings, epoch, *wanted[name]),
+                        trio.CancelScope(),
+                    )
+                    stopped[name] = trio.Event()
+                    nursery.start_soon(follow, name, *running[name])
+                await trio.sleep(PAUSE_S if feeds else POLL_S)
+                if feeds:
+                    await self._news.wait(SUBSCRIPTIONS, revision)
