@@ -15,7 +15,7 @@ from cluster.placement import score
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Replicated
 from metaraft.protocol.zones import Zones
-from metaraft.state import chunks
+from metaraft.state import chunks, references
 
 OPERATIONS = 3000
 """Per seed."""
@@ -36,11 +36,11 @@ def _(_: Any, self: Seen, name: Name) -> int:
     return self._names.get(name, 0)
 
 
-@_chunk_mutant("accepts old acknowledgements", chunks, "_reference", "garbage collection")
-def _(original: Any, counters: Any, space: int, scheme: Any, key: bytes, stored: StoredChunk, count: int) -> Any:
+@_chunk_mutant("accepts old acknowledgements", references, "_acknowledged", "garbage collection")
+def _(original: Any, counters: Any, space: int, stored: StoredChunk) -> Any:
     """a commit counts acknowledgements below the horizon"""
     acks = tuple(msgspec.structs.replace(ack, seen=1 << 62) for ack in stored.acks)
-    return original(counters, space, scheme, key, msgspec.structs.replace(stored, acks=acks), count)
+    return original(counters, space, msgspec.structs.replace(stored, acks=acks))
 
 
 @_chunk_mutant("commits again without renewal", PendingChunks, "put_again", "garbage collection")
@@ -66,8 +66,8 @@ async def _(*_: Any) -> bool:
 _ZONES = "zones: a chunk survives the loss of any one"
 
 
-def _drop_any(original: Any, counters: Any, _scheme: Any, chunk: Any, replica: Any) -> Any:
-    return original(counters, Replicated(1), chunk, replica)
+def _drop_any(original: Any, counters: Any, space: int, _scheme: Any, chunk: Any, replica: Any) -> Any:
+    return original(counters, space, Replicated(1), chunk, replica)
 
 
 def _keep_first(_: Any, chunk: Any, holders: list[bytes], _zones: Zones) -> tuple[bytes, ...]:
@@ -84,7 +84,7 @@ def _(_: Any, self: Zones, scheme: Any, holders: Any) -> bool:
     return bool(len(self.by_disk.keys() & holders) >= scheme.write_quorum)
 
 
-@_chunk_mutant("commits by disks", chunks, "_is_durable", _ZONES)
+@_chunk_mutant("commits by disks", references, "is_durable", _ZONES)
 def _(*_: Any) -> bool:
     """a commit counts disks, although the zones have changed since the writer chose them"""
     return True

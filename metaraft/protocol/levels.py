@@ -25,7 +25,7 @@ from msgspec.structs import fields, replace
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.iam.model import ADDED_KINDS, EntityKind
-from metaraft.protocol.model import ADDED_ALGORITHMS, Checksum, ChecksumAlgorithm
+from metaraft.protocol.model import ADDED_ALGORITHMS, CODING_LEVEL, Checksum, ChecksumAlgorithm, Coded
 
 _ADDED_WORDS = {**ADDED_ALGORITHMS, **ADDED_KINDS}
 
@@ -35,7 +35,7 @@ def version_needed(command: AnyCommand) -> int:
     if type(command) is RegisterDisk:
         # The state machine ignores these two fields here, and released programs send them at level 1.
         command = RegisterDisk(replace(command.disk, down_since_ms=None, seat=b""))
-    level = command.level_min
+    level = max(command.level_min, CODING_LEVEL if isinstance(getattr(command, "scheme", None), Coded) else 1)
     values: list[Any] = [command]
     for value in values:  # the list grows as the loop runs: recursion took twice as long (measured)
         kind: type = type(value)

@@ -9,6 +9,7 @@ from typing import ClassVar, Literal
 
 import msgspec
 
+from cluster.limits import MIB
 from metaraft.protocol.clock import Clock
 from metaraft.protocol.encryption import BucketEncryption, Encryption
 from metaraft.protocol.iam.model import Acl
@@ -53,7 +54,7 @@ class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies"):
 
 
 class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded"):
-    """Scheme with k data fragments and m parity fragments; k + 1 of them acknowledge a write."""
+    """Scheme with k data fragments and m parity fragments, of which any k restore a chunk."""
 
     k: int
     m: int
@@ -64,11 +65,40 @@ class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded"):
 
     @property
     def write_quorum(self) -> int:
-        """Disks that must have fsynced their fragment before the chunk may be referenced."""
-        return self.k + 1
+        """The fewest disks on which a stripe can be durable: each of two has k fragments."""
+        return 2
 
 
 type Scheme = Replicated | Coded
+
+CODING_LEVEL = 3
+"""The feature level that introduced coded schemes."""
+
+FRAGMENTS_MAX = 16
+"""The most fragments of a stripe. The acknowledgements of a 5 GiB object then fill most of a command."""
+
+CODED_BYTES_MIN = MIB
+"""Smaller parts keep replicas, because each fragment costs a file, a sync and a row (chosen)."""
+
+
+def invalid_coding(scheme: Coded) -> str | None:
+    """Why no cluster can have this scheme, or None."""
+    if scheme.k >= 2 and 1 <= scheme.m <= scheme.k and scheme.disks <= FRAGMENTS_MAX:
+        return None
+    rule = f"at least 2 data fragments, 1 to as many parity fragments, and at most {FRAGMENTS_MAX} together"
+    return f"a coding has {rule}; {scheme.k}+{scheme.m} does not"
+
+
+def is_storable(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
+    """Whether rows can have this scheme at a feature level."""
+    if isinstance(scheme, Coded):
+        return level >= CODING_LEVEL and invalid_coding(scheme) is None
+    return 0 < scheme.n <= 255
+
+
+def scheme_for(scheme: Scheme, part_bytes: int) -> Scheme:
+    """How a part of this size is stored where `scheme` is set. Small parts survive the loss of as many disks."""
+    return Replicated(scheme.m + 1) if isinstance(scheme, Coded) and part_bytes < CODED_BYTES_MIN else scheme
 
 
 class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -368,7 +398,7 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
 
     `zero_since` is the revision at which the count fell to 0, or None while the chunk is referenced. `garbage` is set
     when `MarkGarbage` finds `zero_since` below the horizon. The disks may already have deleted such a chunk, so only
-    new acknowledgements make it usable again.
+    new acknowledgements make it usable again. `stripe` is empty, or for a fragment the id of the chunk that it encodes.
     """
 
     size: int
@@ -376,6 +406,17 @@ class Chunk(msgspec.Struct, frozen=True, array_like=True):
     zero_since: int | None
     holders: tuple[bytes, ...]
     garbage: bool = False
+    stripe: bytes = b""
+
+    added: ClassVar = {"stripe": 3}
+
+
+class Stripe(msgspec.Struct, frozen=True, array_like=True):
+    """A STRIPE row: the chunk's length, its number of references, and the ids of its fragments in order."""
+
+    size: int
+    count: int
+    fragments: tuple[bytes, ...]
 
 
 class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):

@@ -1,6 +1,6 @@
 """The rule of durability: which sets of disks keep a chunk through the loss of any one zone. Pure.
 
-The writer, the state machine, the steward and the commands on disks all decide by `Zones.is_durable`.
+The writer, the state machine, the steward and the commands on disks all decide by `Zones`.
 
 Rules:
 * A cluster has the zones of all its disks that were not removed. A disk that is down, full, draining or without weight
@@ -8,13 +8,14 @@ Rules:
 * With three zones or more, a chunk must survive the loss of any one zone.
 * With fewer zones, each disk counts as a zone of its own. Otherwise the loss of one of two zones would stop all writes.
 * A scheme with a single copy survives no loss, and needs only its one disk.
+* A stripe survives a loss if k distinct fragments remain. Several fragments may share a disk while others are down.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Self
 
-from metaraft.protocol.model import Disk, Scheme
+from metaraft.protocol.model import Coded, Disk, Scheme
 
 ZONES_MIN = 3
 """From this number of zones on, a chunk must survive the loss of a whole zone."""
@@ -39,7 +40,10 @@ class Zones:
         return cls({disk.disk_id: disk.zone for disk in disks if disk.state != "removed"})
 
     def is_durable(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-        """Whether a chunk on these disks may be acknowledged: they are a write quorum, and survive a loss."""
+        """Whether a chunk on these disks may be acknowledged: they are a write quorum, and survive a loss.
+
+        For a coded scheme: whether a writer that has only these disks can make a stripe durable.
+        """
         counted = self.by_disk.keys() & holders
         return len(counted) >= scheme.write_quorum and (scheme.disks == 1 or self.survives(counted))
 
@@ -48,6 +52,26 @@ class Zones:
         per_zone = self._per_zone(holders)
         largest_loss = max(per_zone.values(), default=0) if self.count >= ZONES_MIN else 1
         return per_zone.total() > largest_loss
+
+    def is_stripe_durable(self, scheme: Coded, holders: Sequence[Iterable[bytes]]) -> bool:
+        """Whether k distinct fragments remain, whichever zone is lost. `holders` has the disks of each fragment."""
+        return self.worst_loss(holders)[1] >= scheme.k
+
+    def worst_loss(self, holders: Sequence[Iterable[bytes]]) -> tuple[str | bytes, int]:
+        """The `domain` whose loss leaves the fewest distinct fragments of a stripe, and their number."""
+        domains = [{self.domain(disk_id) for disk_id in disks if disk_id in self.by_disk} for disks in holders]
+        only_in = Counter(domain for some in domains if len(some) == 1 for domain in some)
+        worst, lost = max(only_in.items(), key=lambda item: item[1], default=("", 0))
+        return worst, sum(map(bool, domains)) - lost
+
+    def domain(self, disk_id: bytes) -> str | bytes:
+        """What is lost together with a disk: its zone, or only the disk if the zones are too few."""
+        return self.by_disk[disk_id] if self.count >= ZONES_MIN else disk_id
+
+    def carries(self, scheme: Coded, disk_ids: Iterable[bytes]) -> bool:
+        """Whether a stripe can be durable on these disks with one fragment on a disk, so at most m in a zone."""
+        per_domain = Counter(map(self.domain, self.by_disk.keys() & disk_ids))
+        return sum(min(disks, scheme.m) for disks in per_domain.values()) >= scheme.disks
 
     def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
         """Whether replicas share a zone although the cluster has a further zone for one of them. A missing replica is

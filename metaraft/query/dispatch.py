@@ -36,6 +36,7 @@ from metaraft.query import (
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
+from metaraft.query.stripes import get_stripes
 from metaraft.rows.lookups import (
     BUCKET_NAME_CHARACTERS_MAX,
     access_news,
@@ -236,6 +237,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.objects.GetObject: objects.get_object,
     queries.objects.GetParts: objects.get_parts,
     queries.chunks.GetHolders: objects.get_holders,
+    queries.stripes.GetStripes: get_stripes,
     queries.chunks.FindOrphans: _find_orphans,
     queries.chunks.ListChunks: chunks.list_chunks,
     queries.chunks.ListReferences: chunks.list_references,

@@ -8,12 +8,14 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from metaraft.protocol.model import Assembled, Body, Bucket, Chunk, Parts, Replicated, UploadedPart, Which
+from metaraft.protocol.model import Assembled, Body, Bucket, Chunk, Parts, UploadedPart, Which, is_storable
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.chunks import GetHolders, HoldersFound
 from metaraft.protocol.queries.objects import GetObject, GetParts, PartsFound
+from metaraft.protocol.queries.stripes import ListedStripe
 from metaraft.protocol.results import Failed, refused
 from metaraft.query.list_objects import decode_head
+from metaraft.query.stripes import first_stripes
 from metaraft.rows.lookups import (
     bucket_row,
     chunk_schemes,
@@ -66,6 +68,7 @@ class StoredObjectFound(msgspec.Struct, frozen=True, tag="object_found", omit_de
     holders: dict[bytes, tuple[bytes, ...]] = {}
     parts: tuple[UploadedPart, ...] = ()
     current: bool = True
+    stripes: tuple[ListedStripe, ...] = ()
 
 
 def get_object(rows: Reader, _space: int, query: GetObject, _rows_max: int) -> StoredObjectFound | Failed:
@@ -86,20 +89,25 @@ def get_object(rows: Reader, _space: int, query: GetObject, _rows_max: int) -> S
         return refused("NoSuchKey", f"there is no {query.key!r} in the bucket {query.bucket!r}")
     holders = _NO_HOLDERS
     parts: tuple[UploadedPart, ...] = ()
+    stripes: tuple[ListedStripe, ...] = ()
     head = decode_head(found[1])
     body = bytes(head.body)
+    offset = query.offset if query.offset >= 0 else max(0, head.size + query.offset)
     if body.startswith(_ASSEMBLED_HEAD):
         if query.with_holders or query.part is not None:
-            parts = _assembled_parts(rows, bucket.space, _decode_body(body), head.size, query)
+            parts, offset = _assembled_parts(rows, bucket.space, _decode_body(body), offset, query.part)
         if query.with_holders:
             holders = _holders_of(rows, bucket.space, parts)
+            stripes = first_stripes(rows, bucket.space, parts, offset)
     elif query.with_holders and body.startswith(_PARTS_HEAD):
         decoded = _decode_body(body)
         assert isinstance(decoded, Parts), "the first bytes are those of Parts"
         holders = {}
         for part in decoded.parts:
             note_holders(rows, bucket.space, part.scheme, part.chunks, holders)
-    return StoredObjectFound(msgspec.Raw(stored_bucket), msgspec.Raw(found[1]), holders, parts, found is newest)
+        stripes = first_stripes(rows, bucket.space, decoded.parts, offset)
+    version = msgspec.Raw(found[1])
+    return StoredObjectFound(msgspec.Raw(stored_bucket), version, holders, parts, found is newest, stripes)
 
 
 type _Row = tuple[bytes, bytes]
@@ -137,26 +145,26 @@ def _at(rows: Reader, bucket: Bucket, key: bytes, revision: int, newest: _Row) -
     return None if value is None else (row_key, value)
 
 
-def _assembled_parts(rows: Reader, space: int, body: Body, size: int, query: GetObject) -> tuple[UploadedPart, ...]:
-    """The requested parts, from their rows."""
+def _assembled_parts(
+    rows: Reader, space: int, body: Body, offset: int, part: int | None
+) -> tuple[tuple[UploadedPart, ...], int]:
+    """The requested parts, from their rows, and the offset at which a read begins in the first."""
     assert isinstance(body, Assembled), "the first bytes are those of Assembled"
-    numbers = _needed(body, size, query)
+    numbers, offset = _needed(body, offset, part)
     parts = _parts(rows, space, body.upload_id, numbers, FIRST_REFERENCES_MAX)
     assert parts or not numbers, "a version's parts have rows"
-    return parts
+    return parts, offset
 
 
-def _needed(body: Assembled, size: int, query: GetObject) -> Sequence[int]:
-    """The numbers of the requested parts, in order."""
-    if query.part is not None:
-        return [number for number, _ in body.parts if number == query.part]
-    offset = query.offset if query.offset >= 0 else max(0, size + query.offset)
-    end = 0
+def _needed(body: Assembled, offset: int, part: int | None) -> tuple[Sequence[int], int]:
+    """The numbers of the requested parts in order, and the offset in the first."""
+    if part is not None:
+        return [number for number, _ in body.parts if number == part], 0
     for place, (_, length) in enumerate(body.parts):
-        end += length
-        if end > offset:
-            return [number for number, _ in body.parts[place : place + FIRST_REFERENCES_MAX]]
-    return []
+        if offset < length:
+            return [number for number, _ in body.parts[place : place + FIRST_REFERENCES_MAX]], offset
+        offset -= length
+    return [], 0
 
 
 def _parts(
@@ -202,7 +210,7 @@ def get_holders(rows: Reader, space: int, query: GetHolders, rows_max: int) -> Q
     """Chunk rows by id, with registered disks as holders."""
     if len(query.chunk_ids) > rows_max:
         return refused("TooManyChunks", f"{len(query.chunk_ids)} chunks were asked for; at most {rows_max}")
-    if not isinstance(query.scheme, Replicated) or not 0 < query.scheme.n <= 255:
+    if not is_storable(query.scheme):
         return refused("InvalidScheme", f"there are no chunks of {query.scheme}")
     schemes = [scheme_bytes(query.scheme)]
     if query.converted:

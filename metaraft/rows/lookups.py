@@ -4,7 +4,7 @@ Decoded buckets are cached by the bytes of their rows, so the cache is never sta
 """
 
 import functools
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Set
 
 import msgspec
 
@@ -13,13 +13,16 @@ from metaraft.protocol.model import (
     Bucket,
     Chunk,
     ChunkRef,
+    Coded,
     Disk,
     LifecycleScan,
     LifecycleTotals,
     Part,
     PartHead,
     Scheme,
+    Stripe,
 )
+from metaraft.protocol.queries.stripes import ListedFragment, ListedStripe
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.schema import (
     ACCESS_CHANGES_KEY,
@@ -45,6 +48,7 @@ BUCKET_NAME_CHARACTERS_MAX = 255
 decode_name = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Name).decode)
 decode_bucket = functools.lru_cache(1024)(msgspec.msgpack.Decoder(Bucket).decode)
 decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
+decode_stripe = msgspec.msgpack.Decoder(Stripe).decode
 _decode_state = msgspec.msgpack.Decoder(State).decode
 _decode_subjects = functools.lru_cache(1)(msgspec.msgpack.Decoder(tuple[int, ...]).decode)
 _decode_disk = msgspec.msgpack.Decoder(Disk).decode
@@ -107,13 +111,29 @@ def no_upload(upload_id: bytes) -> Failed:
 def note_holders(
     rows: Reader, space: int, scheme: Scheme, chunks: Iterable[ChunkRef], holders: dict[bytes, tuple[bytes, ...]]
 ) -> None:
-    """Add the holders of referenced chunks to `holders`."""
+    """Add the holders of referenced chunks to `holders`. Coded chunks have none: see `listed_stripe`."""
+    if isinstance(scheme, Coded):
+        return
     in_key = scheme_bytes(scheme)
     for ref in chunks:
         if ref.chunk_id not in holders:
             row = rows.get(chunk_key(space, in_key, ref.chunk_id))
             assert row is not None, "a version's chunks have rows"
             holders[ref.chunk_id] = decode_chunk(row).holders
+
+
+def listed_stripe(
+    rows: Reader, space: int, scheme: Coded, chunk_id: bytes, stripe: Stripe, registered: Set[bytes]
+) -> ListedStripe:
+    """A stripe with those holders of its fragments that are `registered`."""
+    in_key, fragments = scheme_bytes(scheme), []
+    for fragment_id in stripe.fragments:
+        row = rows.get(chunk_key(space, in_key, fragment_id))
+        assert row is not None, "a stripe's fragments have rows"
+        chunk = decode_chunk(row)
+        holders = tuple(disk_id for disk_id in chunk.holders if disk_id in registered)
+        fragments.append(ListedFragment(fragment_id, chunk.size, holders))
+    return ListedStripe(scheme, chunk_id, stripe.size, stripe.count, tuple(fragments))
 
 
 def is_converting(rows: Reader, bucket: Bucket) -> bool:
@@ -146,9 +166,9 @@ def registered_disks(rows: Reader) -> frozenset[bytes]:
     return frozenset(disk.disk_id for disk in disks_of(rows) if disk.state != "removed")
 
 
-def chunk_schemes(rows: Reader, space: int) -> list[bytes]:
-    """The schemes that have chunk rows, encoded as in the keys of these rows. Costs one seek per scheme."""
-    start = space_key(space, Kind.CHUNK)
+def chunk_schemes(rows: Reader, space: int, kind: Kind = Kind.CHUNK) -> list[bytes]:
+    """The schemes that have CHUNK rows, or STRIPE rows, encoded as in their keys. Costs one seek per scheme."""
+    start = space_key(space, kind)
     stop = successor(start)
     size = len(start) + SCHEME_BYTES
     schemes = []

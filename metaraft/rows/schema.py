@@ -52,6 +52,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |
 | ZERO | space, zero_since, scheme, chunk id | empty: the chunks without references, oldest first |
+| STRIPE | space, scheme, chunk id | `Stripe`: a chunk of a coded scheme, whose fragments have CHUNK rows |
 
 Rules:
 * An object key has 1 to 1,024 bytes of UTF-8 and no U+0000, so the NUL after it sorts before any longer key.
@@ -135,6 +136,7 @@ class Kind(enum.IntEnum):
     LIFECYCLE_TOTALS = 0x2E
     CHUNK = 0x30
     ZERO = 0x31
+    STRIPE = 0x32
     ACCESS_CHANGES = 0x40
     CHANGE = 0x41
     FEED = 0x42
@@ -416,6 +418,11 @@ def parse_scheme(data: bytes) -> Scheme:
 def chunk_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:
     """`scheme` is the result of `scheme_bytes`."""
     return _SPACE.pack(Kind.CHUNK, space) + scheme + chunk_id
+
+
+def stripe_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:
+    """`scheme` is the result of `scheme_bytes`."""
+    return _SPACE.pack(Kind.STRIPE, space) + scheme + chunk_id
 
 
 def zero_key(space: int, zero_since: int, scheme: bytes, chunk_id: bytes) -> bytes:

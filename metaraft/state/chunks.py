@@ -1,4 +1,4 @@
-"""Chunk rows: reference counts, holders, and the marking of garbage. Pure: see `metaraft.state.machine`.
+"""Chunk rows: their holders and the marking of garbage, and the rules of `metaraft.state.references`. Pure.
 
 These rules decide which replicas may be deleted. The chunk daemons enforce the other half with their `seen` revisions.
 * A new reference to a chunk needs acknowledgements of the same request from W registered disks. No acknowledgement may
@@ -24,28 +24,29 @@ These rules decide which replicas may be deleted. The chunk daemons enforce the 
   has not been referenced since that horizon. A later reference came with newer acknowledgements, so the disks have kept
   their replicas or received them again. If the count has fallen to 0 again since then, `zero_since` is at or above that
   horizon, so the command still has no effect.
+
+Under a coded scheme, references count in the chunk's STRIPE row, and the rules above hold for each fragment.
+* A new reference needs acknowledgements of the same request for k distinct fragments, whichever zone is lost. It writes
+  the rows of all fragments, also of those without an acknowledgement, so that late ones count.
+* A stripe references each of its fragments once, while its own count is above 0. Its row is deleted when the first
+  fragment is marked as garbage. So a read that began before the object was deleted still finds the fragments.
 """
 
-from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from itertools import islice
-from typing import NamedTuple
 
 import msgspec
 
-from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.base import Done
 from metaraft.protocol.commands.chunks import (
     AddHolders,
     DropHolder,
     DropSurplus,
     MarkGarbage,
-    StoredChunk,
     SurplusReplica,
 )
-from metaraft.protocol.model import COPIES_MAX, Bucket, Chunk, Part, Replicated, Scheme
+from metaraft.protocol.model import Chunk, Coded, Scheme, is_storable
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
-from metaraft.protocol.zones import ZONES_LEVEL
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import chunk_schemes
 from metaraft.rows.schema import (
@@ -56,211 +57,26 @@ from metaraft.rows.schema import (
     parse_scheme,
     scheme_bytes,
     space_key,
+    stripe_key,
     zero_key,
 )
 from metaraft.state.counters import Counters
+from metaraft.state.references import is_durable, read_chunk, read_stripe, registered_holders, stripe_holders
 
 ROWS_MAX = 1000
 """References, holders or garbage chunks that one command may change, which bounds the time to apply it."""
-
-SHARED_CHECKED_MAX = 4096
-"""References of a copy whose holders are checked (chosen): 32 GiB in full chunks. S3 copies at most 5 GiB at once."""
 
 _ALWAYS_REVISED_LEVEL = 2
 """From this feature level on, `mark_garbage` always raises the revision."""
 
 _ZERO_HEAD_BYTES = len(zero_key(0, 0, b"", b""))
-_decode_chunk = msgspec.msgpack.Decoder(Chunk).decode
-
-
-class ChunkChange(NamedTuple):
-    """A chunk row before and after the references of a command are added."""
-
-    key: bytes
-    scheme: bytes
-    chunk_id: bytes
-    before: Chunk | None
-    after: Chunk
-
-
-def _read(counters: Counters, key: bytes) -> Chunk | None:
-    row = counters.rows.get(key)
-    return None if row is None else _decode_chunk(row)
-
-
-# ---- adding and removing references
-
-
-def check_new(
-    counters: Counters, space: int, scheme: Scheme, parts: Iterable[Part], stored: Iterable[StoredChunk]
-) -> list[ChunkChange] | Failed:
-    """The changes to chunk rows for the references of a new body, or the refusal. Writes nothing.
-
-    The chunks may have been stored before the bucket got its present `scheme`; from level 2 on that is accepted.
-    """
-    parts = tuple(parts)
-    if counters.state.level >= 2 and parts:
-        scheme = parts[0].scheme
-        if not isinstance(scheme, Replicated) or not 0 < scheme.n <= COPIES_MAX:
-            return refused("BadBody", f"there are no chunks of {scheme}")
-    by_id = {chunk.chunk_id: chunk for chunk in stored}
-    key_scheme = scheme_bytes(scheme)
-    counts: Counter[bytes] = Counter()
-    for part in parts:
-        if part.scheme != scheme:
-            return refused("BadBody", f"a part is stored as {part.scheme}; the bucket keeps {scheme}")
-        for ref in part.chunks:
-            chunk = by_id.get(ref.chunk_id)
-            if chunk is None or chunk.size != ref.chunk_bytes:
-                return refused("BadBody", f"no acknowledgement of chunk {ref.chunk_id.hex()} came with its reference")
-            counts[ref.chunk_id] += 1
-    changes = []
-    for chunk_id, count in counts.items():
-        change = _reference(counters, space, scheme, key_scheme, by_id[chunk_id], count)
-        if isinstance(change, Failed):
-            return change
-        changes.append(change)
-    return changes
-
-
-def _reference(
-    counters: Counters, space: int, scheme: Scheme, key_scheme: bytes, stored: StoredChunk, count: int
-) -> ChunkChange | Failed:
-    chunk_id = stored.chunk_id
-    if len(chunk_id) != CHUNK_ID_BYTES or not 0 < stored.size <= CHUNK_BYTES:
-        message = f"a chunk has an id of {CHUNK_ID_BYTES} bytes and 1 to {CHUNK_BYTES} bytes, not {stored.size}"
-        return refused("BadBody", message)
-    horizon = counters.horizon(space)
-    acknowledged: list[bytes] = []
-    for ack in stored.acks:
-        if ack.seen < horizon:
-            message = f"chunk {chunk_id.hex()} was acknowledged at revision {ack.seen}; the horizon is {horizon}"
-            return Failed("unavailable", "PutAgain", message)
-        if ack.disk_id not in acknowledged and counters.registered(ack.disk_id):
-            acknowledged.append(ack.disk_id)
-    if len(acknowledged) < scheme.write_quorum:
-        message = f"chunk {chunk_id.hex()} is on {len(acknowledged)} registered disks; {scheme.write_quorum} are needed"
-        return Failed("unavailable", "PutAgain", message)
-    if not _is_durable(counters, scheme, acknowledged):
-        return Failed("unavailable", "PutAgain", f"chunk {chunk_id.hex()} was acknowledged in only one zone")
-    key = chunk_key(space, key_scheme, chunk_id)
-    before = _read(counters, key)
-    if before is None:
-        return ChunkChange(key, key_scheme, chunk_id, None, Chunk(stored.size, count, None, tuple(acknowledged)))
-    if before.size != stored.size:
-        return refused("BadBody", f"chunk {chunk_id.hex()} has {before.size} bytes, not {stored.size}")
-    kept = () if before.garbage else _registered(counters, before.holders)
-    holders = kept + tuple(disk for disk in acknowledged if disk not in kept)
-    return ChunkChange(key, key_scheme, chunk_id, before, Chunk(before.size, before.count + count, None, holders))
-
-
-def _is_durable(counters: Counters, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-    return counters.state.level < ZONES_LEVEL or counters.zones.is_durable(scheme, holders)
-
-
-def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
-    """The refusal NotDurable if a copy in `bucket` must not share the chunks of these parts, because the loss of one
-    zone would destroy it. The caller then stores the bytes anew.
-
-    Only the first `SHARED_CHECKED_MAX` references are checked, which bounds the time to apply the command.
-    """
-    if counters.state.level < ZONES_LEVEL or bucket.scheme.disks == 1:
-        return None
-    references = ((scheme_bytes(part.scheme), ref.chunk_id) for part in parts for ref in part.chunks)
-    for scheme, chunk_id in islice(references, SHARED_CHECKED_MAX):
-        chunk = _read(counters, chunk_key(bucket.space, scheme, chunk_id))
-        assert chunk is not None, "a version's chunks have rows"
-        if not counters.zones.survives(chunk.holders):
-            return refused("NotDurable", f"chunk {chunk_id.hex()} of the source would not survive the loss of a zone")
-    return None
-
-
-def check_copy(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
-    """The changes to chunk rows for one more reference to each chunk of existing parts. Writes nothing."""
-    changes = []
-    for (scheme, chunk_id), count in count_references(parts).items():
-        key = chunk_key(space, scheme, chunk_id)
-        before = _read(counters, key)
-        assert before is not None, "a version's chunks have rows"
-        assert before.count > 0, "a version's chunks are referenced"
-        after = msgspec.structs.replace(before, count=before.count + count)
-        changes.append(ChunkChange(key, scheme, chunk_id, before, after))
-    return changes
-
-
-def write_references(counters: Counters, space: int, changes: Iterable[ChunkChange]) -> None:
-    """Write the changes that `check_new` or `check_copy` returned in the same command."""
-    rows = counters.rows
-    for change in changes:
-        before = change.before
-        if before is None:
-            rows.insert(change.key, encode_row(change.after))
-            continue
-        rows.put(change.key, encode_row(change.after))
-        if before.zero_since is not None:
-            rows.delete(zero_key(space, before.zero_since, change.scheme, change.chunk_id))
-
-
-def count_references(parts: Iterable[Part]) -> Counter[tuple[bytes, bytes]]:
-    """Number of references by (scheme, chunk id)."""
-    counts: Counter[tuple[bytes, bytes]] = Counter()
-    for part in parts:
-        scheme = scheme_bytes(part.scheme)
-        for ref in part.chunks:
-            counts[scheme, ref.chunk_id] += 1
-    return counts
-
-
-def remove_references(counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int]) -> None:
-    """Remove references, counted by (scheme, chunk id). A chunk that loses its last reference may be marked as garbage
-    once the horizon is above `revision`."""
-    for (scheme, chunk_id), count in counts.items():
-        key = chunk_key(space, scheme, chunk_id)
-        chunk = _read(counters, key)
-        assert chunk is not None, "a chunk in the trash has a row"
-        assert chunk.count >= count, "a reference is removed once"
-        if chunk.count > count:
-            counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=chunk.count - count)))
-        else:
-            counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=0, zero_since=revision)))
-            counters.rows.insert(zero_key(space, revision, scheme, chunk_id), b"")
-
-
-def move_references(
-    counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int], scheme: Scheme
-) -> bool:
-    """Move references, counted by (scheme, chunk id), to `scheme`. Returns whether any chunk has fewer replicas than
-    `scheme` requires.
-
-    The replicas stay on their disks. The holders of the old row are added to the holders of the new row, or replace
-    them if the new row is marked as garbage. The old row changes as if its references had been deleted.
-    """
-    key_scheme = scheme_bytes(scheme)
-    lacking = False
-    for (old_scheme, chunk_id), count in counts.items():
-        old = _read(counters, chunk_key(space, old_scheme, chunk_id))
-        assert old is not None, "a version's chunks have rows"
-        assert old.count >= count, "a version's chunks are referenced"
-        key = chunk_key(space, key_scheme, chunk_id)
-        before = _read(counters, key)
-        kept = () if before is None or before.garbage else before.holders
-        holders = kept + tuple(disk for disk in old.holders if disk not in kept)
-        after = Chunk(old.size, count + (0 if before is None else before.count), None, holders)
-        write_references(counters, space, (ChunkChange(key, key_scheme, chunk_id, before, after),))
-        lacking |= len(_registered(counters, holders)) < scheme.disks
-    remove_references(counters, space, revision, counts)
-    return lacking
 
 
 # ---- holders
 
 
-def _registered(counters: Counters, holders: tuple[bytes, ...]) -> tuple[bytes, ...]:
-    return tuple(disk for disk in holders if counters.registered(disk))
-
-
-def _invalid_chunks(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
-    if not isinstance(scheme, Replicated) or not 0 < scheme.n <= 255:
+def _invalid_chunks(counters: Counters, scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
+    if not is_storable(scheme, counters.state.level):
         return refused("InvalidScheme", f"there are no chunks of {scheme}")
     for chunk_id in chunk_ids:
         if len(chunk_id) != CHUNK_ID_BYTES:
@@ -273,7 +89,7 @@ def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
     without a row."""
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
-    invalid = _invalid_chunks(command.scheme, (chunk.chunk_id for chunk in command.chunks))
+    invalid = _invalid_chunks(counters, command.scheme, (chunk.chunk_id for chunk in command.chunks))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)
@@ -281,10 +97,10 @@ def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
     changed = False
     for stored in command.chunks:
         key = chunk_key(space, scheme, stored.chunk_id)
-        chunk = _read(counters, key)
+        chunk = read_chunk(counters, key)
         if chunk is None:
             continue
-        holders = list(_registered(counters, chunk.holders))
+        holders = list(registered_holders(counters, chunk.holders))
         for ack in stored.acks:
             if ack.seen >= horizon and ack.disk_id not in holders and counters.registered(ack.disk_id):
                 holders.append(ack.disk_id)
@@ -298,15 +114,15 @@ def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result
     """Remove disks from the holders of chunks that other disks keep."""
     if len(command.replicas) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} replicas in one command, not {len(command.replicas)}")
-    invalid = _invalid_chunks(command.scheme, (replica.chunk_id for replica in command.replicas))
+    invalid = _invalid_chunks(counters, command.scheme, (replica.chunk_id for replica in command.replicas))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)
     changed = False
     for replica in command.replicas:
         key = chunk_key(space, scheme, replica.chunk_id)
-        chunk = _read(counters, key)
-        if chunk is None or not _is_surplus(counters, command.scheme, chunk, replica):
+        chunk = read_chunk(counters, key)
+        if chunk is None or not _is_surplus(counters, space, command.scheme, chunk, replica):
             continue
         holders = tuple(disk for disk in chunk.holders if disk != replica.disk_id)
         counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, holders=holders)))
@@ -314,20 +130,29 @@ def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result
     return Done(counters.revise(space) if changed else counters.revision(space))
 
 
-def _is_surplus(counters: Counters, scheme: Scheme, chunk: Chunk, replica: SurplusReplica) -> bool:
+def _is_surplus(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, replica: SurplusReplica) -> bool:
     if chunk.garbage or replica.disk_id not in chunk.holders or replica.disk_id in replica.kept or not replica.kept:
         return False
-    return {*replica.kept} <= {*_registered(counters, chunk.holders)} and _is_durable(counters, scheme, replica.kept)
+    if not {*replica.kept} <= {*registered_holders(counters, chunk.holders)}:
+        return False
+    if not isinstance(scheme, Coded):
+        return is_durable(counters, scheme, replica.kept)
+    stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk.stripe)
+    if stripe is None:
+        return False
+    holders = stripe_holders(counters, space, scheme, chunk.stripe)
+    holders[stripe.fragments.index(replica.chunk_id)] = replica.kept
+    return counters.zones.is_stripe_durable(scheme, holders)
 
 
 def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
     """Remove a disk from a chunk row. The last holder is kept; if the chunk is garbage, the row is deleted instead."""
-    invalid = _invalid_chunks(command.scheme, (command.chunk_id,))
+    invalid = _invalid_chunks(counters, command.scheme, (command.chunk_id,))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)
     key = chunk_key(space, scheme, command.chunk_id)
-    chunk = _read(counters, key)
+    chunk = read_chunk(counters, key)
     unchanged = Done(counters.revision(space))
     if chunk is None or command.disk_id not in chunk.holders:
         return unchanged
@@ -391,12 +216,14 @@ def _mark_one(
 ) -> tuple[bytes, ...]:
     """Mark a chunk as garbage. Returns the disks that must delete it; if there are none, the row is deleted at once."""
     key = chunk_key(space, scheme, chunk_id)
-    chunk = _read(counters, key)
+    chunk = read_chunk(counters, key)
     assert chunk is not None, "a ZERO row belongs to a chunk"
     assert chunk.count == 0, "a chunk with a ZERO row has no references"
-    others = [_read(counters, chunk_key(space, other, chunk_id)) for other in schemes if other != scheme]
+    if read_stripe(counters, space, scheme, chunk.stripe) is not None:
+        counters.rows.delete(stripe_key(space, scheme, chunk.stripe))
+    others = [read_chunk(counters, chunk_key(space, other, chunk_id)) for other in schemes if other != scheme]
     in_use = {disk for other in others if other is not None and not other.garbage for disk in other.holders}
-    holders = tuple(disk for disk in _registered(counters, chunk.holders) if disk not in in_use)
+    holders = tuple(disk for disk in registered_holders(counters, chunk.holders) if disk not in in_use)
     if not holders:
         _remove(counters, space, scheme, chunk_id, chunk)
     elif not chunk.garbage or holders != chunk.holders:

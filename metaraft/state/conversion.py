@@ -8,6 +8,7 @@ Rules:
   with their upload, or when the upload is completed.
 * Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
   replicas, until only one bucket has the parts and that bucket is converted.
+* Only replicas are converted here. A part that is coded, or should be, needs new files and is left as it is.
 """
 
 from collections import Counter
@@ -17,7 +18,18 @@ from itertools import islice
 import msgspec
 
 from metaraft.protocol.commands.chunks import Convert
-from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Part, Parts, Scheme, Version
+from metaraft.protocol.model import (
+    Assembled,
+    Bucket,
+    ChunkRef,
+    Part,
+    PartHead,
+    Parts,
+    Replicated,
+    Scheme,
+    Version,
+    scheme_for,
+)
 from metaraft.protocol.results import Converted, Result
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
@@ -33,9 +45,10 @@ from metaraft.rows.schema import (
     space_key,
     successor,
 )
-from metaraft.state.chunks import ROWS_MAX, count_references, move_references
+from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
 from metaraft.state.disks import note_grown
+from metaraft.state.references import count_references, move_references
 from metaraft.state.trash import find_assembly
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -115,10 +128,10 @@ class _ConversionStep:
 
     def _convert_stored(self, bucket: Bucket, key: bytes, version: Version, parts: tuple[Part, ...]) -> None:
         """Convert the parts in a version's row."""
-        others = [part for part in parts if part.scheme != bucket.scheme]
-        if others:
-            self._move(count_references(others), bucket.scheme)
-            converted = tuple(msgspec.structs.replace(part, scheme=bucket.scheme) for part in parts)
+        scheme = _replicas_for(bucket, parts[0]) if parts else None
+        if scheme is not None:  # a command gives all parts of a row the same scheme
+            self._move(count_references(parts), scheme)
+            converted = tuple(msgspec.structs.replace(part, scheme=scheme) for part in parts)
             self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=Parts(converted))))
 
     def _convert_parts(self, bucket: Bucket, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
@@ -134,18 +147,26 @@ class _ConversionStep:
             row = rows.get(row_key)
             assert row is not None, "a version or upload has its parts"
             head = decode_part_head(row)
-            if head.scheme == bucket.scheme or (shared and head.scheme.disks > bucket.scheme.disks):
+            scheme = _replicas_for(bucket, head)
+            if scheme is None or (shared and head.scheme.disks > scheme.disks):
                 continue
             refs = rows.get(part_key(self._space, upload_id, number, Kind.PART_CHUNKS))
             assert refs is not None, "a part has a row of references, though it may be empty"
-            self._move(_count(head.scheme, decode_part_chunks(refs)), bucket.scheme)
-            rows.put(row_key, encode_row(msgspec.structs.replace(head, scheme=bucket.scheme)))
+            self._move(_count(head.scheme, decode_part_chunks(refs)), scheme)
+            rows.put(row_key, encode_row(msgspec.structs.replace(head, scheme=scheme)))
         return None
 
-    def _move(self, counts: Counter[tuple[bytes, bytes]], scheme: Scheme) -> None:
+    def _move(self, counts: Counter[tuple[bytes, bytes]], scheme: Replicated) -> None:
         self.lacking |= move_references(self._counters, self._space, self.revision, counts, scheme)
         self.moved += counts.total()
         self.left -= counts.total()
+
+
+def _replicas_for(bucket: Bucket, part: Part | PartHead) -> Replicated | None:
+    """The scheme that a part's references move to, or None if they stay."""
+    scheme = scheme_for(bucket.scheme, part.size)
+    is_movable = isinstance(part.scheme, Replicated) and part.scheme != scheme
+    return scheme if is_movable and isinstance(scheme, Replicated) else None
 
 
 def _count(scheme: Scheme, refs: Iterable[ChunkRef]) -> Counter[tuple[bytes, bytes]]:

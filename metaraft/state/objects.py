@@ -31,11 +31,11 @@ from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsD
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
 from metaraft.rows.schema import object_key_of
-from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record_changed
 from metaraft.state.key_uses import recount
 from metaraft.state.locks import invalid_lock, new_lock, weakening
+from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.replication.backlog import as_replica, note_changed, superseded
 from metaraft.state.trash import share_parts
 from metaraft.state.versions import (

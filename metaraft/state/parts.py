@@ -45,9 +45,9 @@ from metaraft.rows.schema import (
     successor,
     upload_key,
 )
-from metaraft.state.chunks import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.objects import invalid_part, source_changed
+from metaraft.state.references import ChunkChange, check_copy, check_new, check_shared, write_references
 from metaraft.state.trash import add_trash
 from metaraft.state.versions import readable_version
 

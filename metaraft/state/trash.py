@@ -37,8 +37,9 @@ from metaraft.rows.schema import (
     successor,
     trash_key,
 )
-from metaraft.state.chunks import ROWS_MAX, count_references, remove_references
+from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
+from metaraft.state.references import count_references, remove_references
 
 _decode_trash = msgspec.msgpack.Decoder(Trash).decode
 _decode_assembly = msgspec.msgpack.Decoder(Assembly).decode

@@ -18,7 +18,7 @@ from metaraft.protocol.base import Done
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.model import Assembled, Bucket, Upload, Version
+from metaraft.protocol.model import Assembled, Bucket, Upload, Version, scheme_for
 from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
@@ -129,7 +129,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
     unlisted = tuple(sorted(heads.keys() - command.parts))
     rows = (PartRows(upload.upload_id, unlisted),) if unlisted else ()
-    converted = all(heads[number].scheme == bucket.scheme for number in command.parts)
+    converted = all(heads[one].scheme == scheme_for(bucket.scheme, heads[one].size) for one in command.parts)
     return add_version(counters, place, newest, version, rows, converted=converted)
 
 

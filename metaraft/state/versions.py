@@ -23,7 +23,7 @@ from metaraft.protocol.commands.objects import CopyObject, PutObject
 from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.conditions import Present
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
-from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
+from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which, scheme_for
 from metaraft.protocol.results import Failed, ObjectDone, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import over_quota
@@ -231,7 +231,7 @@ def add_version(
     row_key = version_key(place.versions, version.revision)
     rows.insert(row_key, encode_row(version))
     if isinstance(version.body, Parts):
-        converted = all(part.scheme == place.bucket.scheme for part in version.body.parts)
+        converted = all(part.scheme == scheme_for(place.bucket.scheme, part.size) for part in version.body.parts)
     if isinstance(version.body, Parts | Assembled) and not converted and counters.state.level >= 2:
         number = conversion_key(place.bucket.space, place.bucket.bucket_id, version.revision)
         rows.insert(number, encode_row(Conversion(row_key, row_key + b"\x00")))

@@ -1,5 +1,7 @@
 """Commands on chunks: their holders, their references and their garbage collection."""
 
+from typing import ClassVar
+
 import msgspec
 
 from metaraft.protocol.base import Command, Done
@@ -15,17 +17,30 @@ class Ack(msgspec.Struct, frozen=True, array_like=True):
     seen: int
 
 
-class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk that a command references, with the acknowledgements of the same write."""
+class StoredFragment(msgspec.Struct, frozen=True, array_like=True):
+    """A fragment of a `StoredChunk`, with its acknowledgements so far, which may be none."""
 
-    chunk_id: bytes
+    fragment_id: bytes
     size: int
     acks: tuple[Ack, ...]
 
 
+class StoredChunk(msgspec.Struct, frozen=True, array_like=True):
+    """A chunk that a command references, with the acknowledgements of the same write. Under a coded scheme it has no
+    `acks` of its own, but all of its `fragments` in order."""
+
+    chunk_id: bytes
+    size: int
+    acks: tuple[Ack, ...]
+    fragments: tuple[StoredFragment, ...] = ()
+
+    added: ClassVar = {"fragments": 3}
+
+
 class AddHolders(Command[Done], frozen=True, tag="add_holders"):
     """Add holders to referenced chunks, from acknowledgements that arrived after the commit. An acknowledgement is
-    ignored if it is below the horizon, or if its chunk does not exist."""
+    ignored if it is below the horizon, or if its chunk does not exist. Here and in the commands below, the chunks of a
+    coded scheme are fragments."""
 
     scheme: Scheme
     chunks: tuple[StoredChunk, ...]

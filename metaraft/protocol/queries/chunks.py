@@ -73,7 +73,7 @@ class SpaceFound(msgspec.Struct, frozen=True, tag="space_found"):
 
 
 class GetHolders(Query[HoldersFound], frozen=True, tag="get_holders"):
-    """Chunk rows by id; ids without a row are left out.
+    """Chunk rows by id; ids without a row are left out. Under a coded scheme the ids are those of fragments.
 
     The bucket of a chunk may have changed its scheme. So with `converted`, a chunk that has no references under
     `scheme` is returned with its row under another scheme, if that row has references.

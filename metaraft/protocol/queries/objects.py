@@ -5,18 +5,21 @@ import msgspec
 from metaraft.protocol.base import Query
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
+from metaraft.protocol.queries.stripes import ListedStripe
 
 
 class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
     """`holders` maps each chunk id to the disks that hold the chunk. A holder that was just added may be missing;
     `GetHolders` returns all holders. `parts` has the requested parts of an `Assembled` version. `current` is True if
-    the key has no newer version."""
+    the key has no newer version. Coded chunks have no `holders`; `stripes` has the first ones that a read needs, and
+    `GetStripes` returns the others."""
 
     bucket: Bucket
     version: Version
     holders: dict[bytes, tuple[bytes, ...]] = {}
     parts: tuple[UploadedPart, ...] = ()
     current: bool = True
+    stripes: tuple[ListedStripe, ...] = ()
 
 
 class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):

@@ -1,0 +1,41 @@
+"""The query on stripes: the chunks of coded schemes, each stored as k + m fragments."""
+
+import msgspec
+
+from metaraft.protocol.base import Query
+from metaraft.protocol.model import Coded
+
+
+class ListedFragment(msgspec.Struct, frozen=True, array_like=True):
+    """A fragment, and the registered disks that hold it."""
+
+    fragment_id: bytes
+    size: int
+    holders: tuple[bytes, ...]
+
+
+class ListedStripe(msgspec.Struct, frozen=True, array_like=True):
+    """A stripe with its fragments in order, data first. With a `count` of 0 it will become garbage."""
+
+    scheme: Coded
+    chunk_id: bytes
+    size: int
+    count: int
+    fragments: tuple[ListedFragment, ...]
+
+    @property
+    def holders(self) -> list[tuple[bytes, ...]]:
+        """The holders of each fragment."""
+        return [fragment.holders for fragment in self.fragments]
+
+
+class StripesFound(msgspec.Struct, frozen=True, tag="stripes_found"):
+    stripes: tuple[ListedStripe, ...]
+
+
+class GetStripes(Query[StripesFound], frozen=True, tag="get_stripes"):
+    """The stripes of at most 200 chunks under `scheme`, or under all schemes. Garbage is left out. Refused:
+    TooManyChunks, InvalidScheme."""
+
+    chunk_ids: tuple[bytes, ...]
+    scheme: Coded | None = None

@@ -1,0 +1,67 @@
+"""Reads of stripes with the holders of their fragments. Pure reads."""
+
+from collections.abc import Iterable, Set
+
+from metaraft.protocol.model import Coded, Part, UploadedPart, invalid_coding
+from metaraft.protocol.queries.stripes import GetStripes, ListedStripe, StripesFound
+from metaraft.protocol.results import Failed, refused
+from metaraft.rows.lookups import chunk_schemes, decode_stripe, listed_stripe, registered_disks
+from metaraft.rows.schema import (
+    CHUNK_ID_BYTES,
+    SCHEME_BYTES,
+    Kind,
+    Reader,
+    parse_scheme,
+    scheme_bytes,
+    stripe_key,
+)
+
+STRIPES_MAX = 200
+"""Stripes in one response: about as many rows as a page of chunks."""
+
+FIRST_STRIPES_MAX = 8
+"""Stripes in the response to `GetObject`: 64 MiB, to keep short ranges cheap."""
+
+
+def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> StripesFound | Failed:
+    """Stripes by the ids of their chunks."""
+    if len(query.chunk_ids) > STRIPES_MAX:
+        return refused("TooManyChunks", f"{len(query.chunk_ids)} stripes were asked for; at most {STRIPES_MAX}")
+    if query.scheme is None:
+        schemes = chunk_schemes(rows, space, Kind.STRIPE)
+    elif reason := invalid_coding(query.scheme):
+        return refused("InvalidScheme", reason)
+    else:
+        schemes = [scheme_bytes(query.scheme)]
+    places = (scheme + one for scheme in schemes for one in query.chunk_ids if len(one) == CHUNK_ID_BYTES)
+    return StripesFound(_found(rows, space, places, registered_disks(rows)))
+
+
+def first_stripes(
+    rows: Reader, space: int, parts: Iterable[Part | UploadedPart], offset: int
+) -> tuple[ListedStripe, ...]:
+    """The first stripes that a read of these parts needs, if it begins at their byte `offset`."""
+    places: dict[bytes, None] = {}
+    for part in parts:
+        head = part if isinstance(part, Part) else part.head
+        if not isinstance(head.scheme, Coded):
+            offset -= head.size
+            continue
+        scheme = scheme_bytes(head.scheme)
+        for ref in part.chunks:
+            offset -= ref.length
+            if offset < 0 and len(places) < FIRST_STRIPES_MAX:
+                places[scheme + ref.chunk_id] = None
+    return _found(rows, space, places, registered_disks(rows)) if places else ()
+
+
+def _found(rows: Reader, space: int, places: Iterable[bytes], registered: Set[bytes]) -> tuple[ListedStripe, ...]:
+    """The stripes that have rows. A place is a scheme and a chunk id, as in the key of a row."""
+    found = []
+    for place in places:
+        scheme, chunk_id = parse_scheme(place[:SCHEME_BYTES]), place[SCHEME_BYTES:]
+        row = rows.get(stripe_key(space, place[:SCHEME_BYTES], chunk_id))
+        if row is not None:
+            assert isinstance(scheme, Coded), "only coded schemes have stripes"
+            found.append(listed_stripe(rows, space, scheme, chunk_id, decode_stripe(row), registered))
+    return tuple(found)

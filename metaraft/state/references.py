@@ -1,0 +1,308 @@
+"""Adds, moves and removes references to chunks and stripes. Pure. `metaraft.state.chunks` has the rules."""
+
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+import msgspec
+
+from cluster.limits import CHUNK_BYTES
+from metaraft.protocol.commands.chunks import (
+    StoredChunk,
+)
+from metaraft.protocol.model import COPIES_MAX, Bucket, Chunk, Coded, Part, Replicated, Scheme, Stripe, is_storable
+from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.zones import ZONES_LEVEL
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.lookups import decode_chunk, decode_stripe, listed_stripe
+from metaraft.rows.schema import (
+    CHUNK_ID_BYTES,
+    chunk_key,
+    parse_scheme,
+    scheme_bytes,
+    stripe_key,
+    zero_key,
+)
+from metaraft.state.counters import Counters
+
+SHARED_CHECKED_MAX = 4096
+"""References of a copy whose holders are checked (chosen): 32 GiB in full chunks. S3 copies at most 5 GiB at once."""
+
+_STRIPE_COST = 6
+"""A stripe counts as so many of these references, so that 5 GiB of full stripes are still checked."""
+
+
+class ChunkChange(NamedTuple):
+    """A chunk row before and after the references of a command are added. A stripe's row has no `before`."""
+
+    key: bytes
+    scheme: bytes
+    chunk_id: bytes
+    before: Chunk | None
+    after: Chunk | Stripe
+
+
+def check_new(
+    counters: Counters, space: int, scheme: Scheme, parts: Iterable[Part], stored: Iterable[StoredChunk]
+) -> list[ChunkChange] | Failed:
+    """The changes to chunk rows for the references of a new body, or the refusal. Writes nothing.
+
+    The chunks may have been stored before the bucket got its present `scheme`; from level 2 on that is accepted.
+    """
+    parts = tuple(parts)
+    if counters.state.level >= 2 and parts:
+        scheme = parts[0].scheme
+        if not is_storable(scheme, counters.state.level) or (isinstance(scheme, Replicated) and scheme.n > COPIES_MAX):
+            return refused("BadBody", f"there are no chunks of {scheme}")
+    by_id = {chunk.chunk_id: chunk for chunk in stored}
+    counts: Counter[bytes] = Counter()
+    for part in parts:
+        if part.scheme != scheme:
+            return refused("BadBody", f"a part is stored as {part.scheme}; the bucket keeps {scheme}")
+        for ref in part.chunks:
+            chunk = by_id.get(ref.chunk_id)
+            if chunk is None or chunk.size != ref.chunk_bytes:
+                return refused("BadBody", f"no acknowledgement of chunk {ref.chunk_id.hex()} came with its reference")
+            counts[ref.chunk_id] += 1
+    changes: list[ChunkChange] = []
+    for chunk_id, count in counts.items():
+        chunk = by_id[chunk_id]
+        if isinstance(scheme, Coded):
+            more = _reference_stripe(counters, space, scheme, chunk, count)
+        else:
+            more = _reference(counters, space, scheme, chunk, count)
+        if isinstance(more, Failed):
+            return more
+        changes += more
+    return changes
+
+
+def _reference(
+    counters: Counters, space: int, scheme: Replicated, stored: StoredChunk, count: int
+) -> list[ChunkChange] | Failed:
+    chunk_id = stored.chunk_id
+    acknowledged = _acknowledged(counters, space, stored)
+    if isinstance(acknowledged, Failed):
+        return acknowledged
+    if len(acknowledged) < scheme.write_quorum:
+        message = f"chunk {chunk_id.hex()} is on {len(acknowledged)} registered disks; {scheme.write_quorum} are needed"
+        return Failed("unavailable", "PutAgain", message)
+    if not is_durable(counters, scheme, acknowledged):
+        return Failed("unavailable", "PutAgain", f"chunk {chunk_id.hex()} was acknowledged in only one zone")
+    change = _merged(counters, space, scheme_bytes(scheme), chunk_id, Chunk(stored.size, count, None, acknowledged))
+    return change if isinstance(change, Failed) else [change]
+
+
+def _reference_stripe(
+    counters: Counters, space: int, scheme: Coded, stored: StoredChunk, count: int
+) -> list[ChunkChange] | Failed:
+    chunk_id, key_scheme = stored.chunk_id, scheme_bytes(scheme)
+    if isinstance(failed := _acknowledged(counters, space, stored), Failed):
+        return failed
+    ids = tuple(fragment.fragment_id for fragment in stored.fragments)
+    before = read_stripe(counters, space, key_scheme, chunk_id) or Stripe(stored.size, 0, ids)
+    if not len(ids) == len({*ids}) == scheme.disks or (before.size, before.fragments) != (stored.size, ids):
+        return refused("BadBody", f"these are not the {scheme.disks} fragments of chunk {chunk_id.hex()}")
+    after = Stripe(stored.size, before.count + count, ids)
+    changes = [ChunkChange(stripe_key(space, key_scheme, chunk_id), key_scheme, chunk_id, None, after)]
+    holders = []
+    for fragment in stored.fragments:
+        acknowledged = _acknowledged(counters, space, StoredChunk(fragment.fragment_id, fragment.size, fragment.acks))
+        if isinstance(acknowledged, Failed):
+            return acknowledged
+        holders.append(acknowledged)
+        added = Chunk(fragment.size, 0 if before.count else 1, None, acknowledged, stripe=chunk_id)
+        if isinstance(change := _merged(counters, space, key_scheme, fragment.fragment_id, added), Failed):
+            return change
+        changes.append(change)
+    if (left := counters.zones.worst_loss(holders)[1]) < scheme.k:
+        message = f"the loss of a zone would leave {left} fragments of chunk {chunk_id.hex()}; {scheme.k} are needed"
+        return Failed("unavailable", "PutAgain", message)
+    return changes
+
+
+def _acknowledged(counters: Counters, space: int, stored: StoredChunk) -> tuple[bytes, ...] | Failed:
+    """The registered disks that acknowledged a chunk, or the refusal."""
+    if len(stored.chunk_id) != CHUNK_ID_BYTES or not 0 < stored.size <= CHUNK_BYTES:
+        message = f"a chunk has an id of {CHUNK_ID_BYTES} bytes and 1 to {CHUNK_BYTES} bytes, not {stored.size}"
+        return refused("BadBody", message)
+    horizon = counters.horizon(space)
+    acknowledged: list[bytes] = []
+    for ack in stored.acks:
+        if ack.seen < horizon:
+            message = f"chunk {stored.chunk_id.hex()} was acknowledged at revision {ack.seen}; the horizon is {horizon}"
+            return Failed("unavailable", "PutAgain", message)
+        if ack.disk_id not in acknowledged and counters.registered(ack.disk_id):
+            acknowledged.append(ack.disk_id)
+    return tuple(acknowledged)
+
+
+def _merged(counters: Counters, space: int, scheme: bytes, chunk_id: bytes, added: Chunk) -> ChunkChange | Failed:
+    """The change that adds the references and holders of `added` to a chunk's row."""
+    key = chunk_key(space, scheme, chunk_id)
+    before = read_chunk(counters, key)
+    if before is None:
+        return ChunkChange(key, scheme, chunk_id, None, added)
+    if before.size != added.size:
+        return refused("BadBody", f"chunk {chunk_id.hex()} has {before.size} bytes, not {added.size}")
+    if before.stripe != added.stripe:
+        return refused("BadBody", f"fragment {chunk_id.hex()} belongs to another chunk")
+    kept = () if before.garbage else registered_holders(counters, before.holders)
+    holders = kept + tuple(disk for disk in added.holders if disk not in kept)
+    after = Chunk(before.size, before.count + added.count, None, holders, stripe=added.stripe)
+    return ChunkChange(key, scheme, chunk_id, before, after)
+
+
+def check_shared(counters: Counters, bucket: Bucket, parts: Iterable[Part]) -> Failed | None:
+    """The refusal NotDurable if a copy in `bucket` must not share the chunks of these parts, because the loss of one
+    zone would destroy it. The caller then stores the bytes anew.
+
+    Only the first `SHARED_CHECKED_MAX` references are checked, which bounds the time to apply the command.
+    """
+    if counters.state.level < ZONES_LEVEL or bucket.scheme.disks == 1:
+        return None
+    left = SHARED_CHECKED_MAX
+    for scheme, chunk_id in ((part.scheme, ref.chunk_id) for part in parts for ref in part.chunks):
+        if isinstance(scheme, Coded):
+            left -= _STRIPE_COST
+            survives = counters.zones.is_stripe_durable(
+                scheme, stripe_holders(counters, bucket.space, scheme, chunk_id)
+            )
+        else:
+            left -= 1
+            chunk = read_chunk(counters, chunk_key(bucket.space, scheme_bytes(scheme), chunk_id))
+            assert chunk is not None, "a version's chunks have rows"
+            survives = counters.zones.survives(chunk.holders)
+        if not survives:
+            return refused("NotDurable", f"chunk {chunk_id.hex()} of the source would not survive the loss of a zone")
+        if left <= 0:
+            break
+    return None
+
+
+def check_copy(counters: Counters, space: int, parts: Iterable[Part]) -> list[ChunkChange]:
+    """The changes to chunk rows for one more reference to each chunk of existing parts. Writes nothing."""
+    changes = []
+    for (scheme, chunk_id), count in count_references(parts).items():
+        if (stripe := read_stripe(counters, space, scheme, chunk_id)) is not None:
+            assert stripe.count > 0, "a version's stripes are referenced"
+            more = msgspec.structs.replace(stripe, count=stripe.count + count)
+            changes.append(ChunkChange(stripe_key(space, scheme, chunk_id), scheme, chunk_id, None, more))
+            continue
+        key = chunk_key(space, scheme, chunk_id)
+        before = read_chunk(counters, key)
+        assert before is not None, "a version's chunks have rows"
+        assert before.count > 0, "a version's chunks are referenced"
+        after = msgspec.structs.replace(before, count=before.count + count)
+        changes.append(ChunkChange(key, scheme, chunk_id, before, after))
+    return changes
+
+
+def write_references(counters: Counters, space: int, changes: Iterable[ChunkChange]) -> None:
+    """Write the changes that `check_new` or `check_copy` returned in the same command."""
+    rows = counters.rows
+    for change in changes:
+        before = change.before
+        if before is None and isinstance(change.after, Chunk):
+            rows.insert(change.key, encode_row(change.after))
+            continue
+        rows.put(change.key, encode_row(change.after))
+        if before is not None and before.zero_since is not None:
+            rows.delete(zero_key(space, before.zero_since, change.scheme, change.chunk_id))
+
+
+def count_references(parts: Iterable[Part]) -> Counter[tuple[bytes, bytes]]:
+    """Number of references by (scheme, chunk id)."""
+    counts: Counter[tuple[bytes, bytes]] = Counter()
+    for part in parts:
+        scheme = scheme_bytes(part.scheme)
+        for ref in part.chunks:
+            counts[scheme, ref.chunk_id] += 1
+    return counts
+
+
+def remove_references(counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int]) -> None:
+    """Remove references, counted by (scheme, chunk id). A chunk that loses its last reference may be marked as garbage
+    once the horizon is above `revision`."""
+    for (scheme, chunk_id), count in counts.items():
+        stripe = read_stripe(counters, space, scheme, chunk_id)
+        if stripe is None:
+            _release(counters, space, revision, scheme, chunk_id, count)
+            continue
+        assert stripe.count >= count, "a reference is removed once"
+        stripe = msgspec.structs.replace(stripe, count=stripe.count - count)
+        counters.rows.put(stripe_key(space, scheme, chunk_id), encode_row(stripe))
+        for fragment_id in () if stripe.count else stripe.fragments:
+            _release(counters, space, revision, scheme, fragment_id, 1)
+
+
+def _release(counters: Counters, space: int, revision: int, scheme: bytes, chunk_id: bytes, count: int) -> None:
+    key = chunk_key(space, scheme, chunk_id)
+    chunk = read_chunk(counters, key)
+    assert chunk is not None, "a chunk in the trash has a row"
+    assert chunk.count >= count, "a reference is removed once"
+    if chunk.count > count:
+        counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=chunk.count - count)))
+    else:
+        counters.rows.put(key, encode_row(msgspec.structs.replace(chunk, count=0, zero_since=revision)))
+        counters.rows.insert(zero_key(space, revision, scheme, chunk_id), b"")
+
+
+def move_references(
+    counters: Counters, space: int, revision: int, counts: Mapping[tuple[bytes, bytes], int], scheme: Replicated
+) -> bool:
+    """Move references, counted by (scheme, chunk id), to `scheme`. Returns whether any chunk has fewer replicas than
+    `scheme` requires.
+
+    The replicas stay on their disks. The holders of the old row are added to the holders of the new row, or replace
+    them if the new row is marked as garbage. The old row changes as if its references had been deleted.
+    """
+    key_scheme = scheme_bytes(scheme)
+    lacking = False
+    for (old_scheme, chunk_id), count in counts.items():
+        old = read_chunk(counters, chunk_key(space, old_scheme, chunk_id))
+        assert old is not None, "a version's chunks have rows"
+        assert old.count >= count, "a version's chunks are referenced"
+        key = chunk_key(space, key_scheme, chunk_id)
+        before = read_chunk(counters, key)
+        kept = () if before is None or before.garbage else before.holders
+        holders = kept + tuple(disk for disk in old.holders if disk not in kept)
+        after = Chunk(old.size, count + (0 if before is None else before.count), None, holders)
+        write_references(counters, space, (ChunkChange(key, key_scheme, chunk_id, before, after),))
+        lacking |= len(registered_holders(counters, holders)) < scheme.disks
+    remove_references(counters, space, revision, counts)
+    return lacking
+
+
+# ---- rows
+
+
+def read_chunk(counters: Counters, key: bytes) -> Chunk | None:
+    """The CHUNK row with this key."""
+    row = counters.rows.get(key)
+    return None if row is None else decode_chunk(row)
+
+
+def read_stripe(counters: Counters, space: int, scheme: bytes, chunk_id: bytes) -> Stripe | None:
+    """The STRIPE row of a chunk; None also if the scheme is not coded."""
+    if not isinstance(parse_scheme(scheme), Coded):
+        return None
+    row = counters.rows.get(stripe_key(space, scheme, chunk_id))
+    return None if row is None else decode_stripe(row)
+
+
+def stripe_holders(counters: Counters, space: int, scheme: Coded, chunk_id: bytes) -> list[tuple[bytes, ...]]:
+    """The holders of each fragment of a referenced stripe."""
+    stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk_id)
+    assert stripe is not None, "a referenced stripe has a row"
+    return listed_stripe(counters.rows, space, scheme, chunk_id, stripe, counters.zones.by_disk.keys()).holders
+
+
+def registered_holders(counters: Counters, holders: tuple[bytes, ...]) -> tuple[bytes, ...]:
+    """The holders whose disks are in use."""
+    return tuple(disk for disk in holders if counters.registered(disk))
+
+
+def is_durable(counters: Counters, scheme: Scheme, holders: Iterable[bytes]) -> bool:
+    """Whether replicas on these disks survive the loss of a zone, as far as the feature level checks that."""
+    return counters.state.level < ZONES_LEVEL or counters.zones.is_durable(scheme, holders)
