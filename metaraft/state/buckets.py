@@ -14,7 +14,7 @@ from metaraft.protocol.commands.buckets import (
 )
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
-from metaraft.protocol.model import CODING_LEVEL, COPIES_MAX, Bucket, Replicated, Scheme, invalid_coding
+from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, invalid_coding
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import account_quota_key
@@ -60,7 +60,7 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
     failed = invalid_owner(command.owner) or invalid_default(command.lock)
     if failed is not None:
         return failed
-    reason = _invalid_scheme(counters, command.scheme)
+    reason = _invalid_scheme(command.scheme)
     if reason is not None:
         return refused("InvalidScheme", reason)
     if len(command.region.encode()) > REGION_BYTES_MAX:
@@ -93,10 +93,8 @@ def create_bucket(counters: Counters, space: int, command: CreateBucket) -> Resu
     return BucketDone(bucket)
 
 
-def _invalid_scheme(counters: Counters, scheme: Scheme) -> str | None:
+def _invalid_scheme(scheme: Scheme) -> str | None:
     if not isinstance(scheme, Replicated):
-        if counters.state.level < CODING_LEVEL:
-            return "only whole copies can be stored by this version"
         return invalid_coding(scheme)
     if not 0 < scheme.n <= COPIES_MAX:
         return f"a bucket keeps 1 to {COPIES_MAX} copies, not {scheme.n}"
@@ -161,7 +159,7 @@ def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucket
 
 def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result:
     """Change the scheme of new chunks, and start the conversion of the bucket's existing chunks."""
-    reason = _invalid_scheme(counters, command.scheme)
+    reason = _invalid_scheme(command.scheme)
     if reason is not None:
         return refused("InvalidScheme", reason)
     if bucket.scheme == command.scheme:

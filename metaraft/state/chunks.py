@@ -75,8 +75,8 @@ _ZERO_HEAD_BYTES = len(zero_key(0, 0, b"", b""))
 # ---- holders
 
 
-def _invalid_chunks(counters: Counters, scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
-    if not is_storable(scheme, counters.state.level):
+def _invalid_chunks(scheme: Scheme, chunk_ids: Iterable[bytes]) -> Failed | None:
+    if not is_storable(scheme):
         return refused("InvalidScheme", f"there are no chunks of {scheme}")
     for chunk_id in chunk_ids:
         if len(chunk_id) != CHUNK_ID_BYTES:
@@ -89,7 +89,7 @@ def add_holders(counters: Counters, space: int, command: AddHolders) -> Result:
     without a row."""
     if len(command.chunks) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} chunks in one command, not {len(command.chunks)}")
-    invalid = _invalid_chunks(counters, command.scheme, (chunk.chunk_id for chunk in command.chunks))
+    invalid = _invalid_chunks(command.scheme, (chunk.chunk_id for chunk in command.chunks))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)
@@ -114,7 +114,7 @@ def drop_surplus(counters: Counters, space: int, command: DropSurplus) -> Result
     """Remove disks from the holders of chunks that other disks keep."""
     if len(command.replicas) > ROWS_MAX:
         return refused("BadCommand", f"at most {ROWS_MAX} replicas in one command, not {len(command.replicas)}")
-    invalid = _invalid_chunks(counters, command.scheme, (replica.chunk_id for replica in command.replicas))
+    invalid = _invalid_chunks(command.scheme, (replica.chunk_id for replica in command.replicas))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)
@@ -147,7 +147,7 @@ def _is_surplus(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, re
 
 def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:
     """Remove a disk from a chunk row. The last holder is kept; if the chunk is garbage, the row is deleted instead."""
-    invalid = _invalid_chunks(counters, command.scheme, (command.chunk_id,))
+    invalid = _invalid_chunks(command.scheme, (command.chunk_id,))
     if invalid is not None:
         return invalid
     scheme = scheme_bytes(command.scheme)

@@ -11,6 +11,7 @@ from cluster.local.create import FOUNDING_LEVEL
 from metaraft.protocol.base import Command, Done
 from metaraft.protocol.commands import AnyCommand
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket
+from metaraft.protocol.commands.chunks import AddHolders
 from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
 from metaraft.protocol.commands.objects import CopyObject, PutObject, SetAcl
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair, Touch
@@ -36,7 +37,7 @@ from metaraft.protocol.iam.model import (
     User,
 )
 from metaraft.protocol.levels import version_needed
-from metaraft.protocol.model import Checksum, Disk, Inline, Part, Parts, RepairProgress, Replicated
+from metaraft.protocol.model import Checksum, Coded, Disk, Inline, Part, Parts, RepairProgress, Replicated
 from metaraft.protocol.replication.model import Route
 from metaraft.protocol.targets import Target
 from metaraft.rows.schema import LEVEL
@@ -130,6 +131,8 @@ FIELDS_OF_3 = {
     "CompleteUpload": ["list_tag", "sealed_checksums"],
     "Part": ["seal"],
     "Inline": ["seal"],
+    "StoredChunk": ["fragments"],
+    "StoredFragment": ["fragment_id", "size", "acks"],
     "Encryption": ["mode", "key", "context", "bucket_key", "list_tag", "checksums", "list_key"],
     "WrappedKey": ["sealed", "name", "key_id", "version"],
     "BucketEncryption": ["mode", "key", "bucket_key", "blocks_customer_keys"],
@@ -282,6 +285,9 @@ def is_of_level_3(command: Any) -> bool:
     """Whether a command uses something that bb3c8c7 does not know."""
     if isinstance(command, ReportRepair):
         return is_of_level_3(command.progress)
+    stored = command.chunks if isinstance(command, PutObject | PutPart | AddHolders) else ()
+    if isinstance(getattr(command, "scheme", None), Coded) or any(one.fragments for one in stored):
+        return True
     match command:
         case PutObject(body=Inline(seal=seal)) | PutPart(part=Part(seal=seal)) if seal:
             return True

@@ -179,7 +179,7 @@ def test_an_orphan_is_a_chunk_without_a_row_that_names_the_disk() -> None:
 @pytest.mark.parametrize(
     ("query", "code"),
     [
-        (GetHolders(Coded(4, 2), ()), "InvalidScheme"),
+        (GetHolders(Coded(4, 0), ()), "InvalidScheme"),
         (FindOrphans(b"d" * 16, (b"x" * 32,) * 11), "TooManyChunks"),
         (GetHolders(Replicated(256), ()), "InvalidScheme"),
         (GetHolders(COPIES, (b"x" * 32,) * 11), "TooManyChunks"),

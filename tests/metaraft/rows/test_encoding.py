@@ -21,6 +21,7 @@ from metaraft.protocol.model import (
     PartHead,
     Parts,
     RepairProgress,
+    Stripe,
     UnderReplicated,
     Upload,
     Usage,
@@ -42,7 +43,7 @@ STORED = (
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
-    *(LifecycleScan, LifecycleTotals),
+    *(LifecycleScan, LifecycleTotals, Stripe),
 )
 """The types of the values of all rows."""
 
@@ -55,7 +56,7 @@ Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 Insta
 Change=13 Feed=11 FeedNews=3 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=8 Trimmed=1
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
 Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=3 VersionOrigin=3
-Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
+Stripe=3 Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Encryption=7 WrappedKey=4 BucketEncryption=4
 """
 """How many fields each stored struct had when it was first released."""
@@ -88,7 +89,7 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode([*astuple(value)[:3], [*map(released_fields, value.parts)], value.rows])
         case Upload():
             return encode(released_fields(value)[: None if value.acl is not None else -1])
-        case PartHead() | AccountCounts() | RepairProgress():
+        case PartHead() | Chunk() | AccountCounts() | RepairProgress():
             return encode(released_fields(value))
         case Assembly():
             return encode(released_fields(value)[: None if value.bucket_id else -1])

@@ -207,7 +207,7 @@ def test_commands_on_impossible_chunks_are_refused() -> None:
     assert metadata.code(DropHolder(COPIES, b"short", disk_id(1))) == "BadCommand"
     assert metadata.code(AddHolders(COPIES, (StoredChunk(b"short", 1, ()),))) == "BadCommand"
     assert metadata.code(AddHolders(COPIES, (StoredChunk(chunk_id("x"), 1, ()),) * (ROWS_MAX + 1))) == "BadCommand"
-    for scheme in (Coded(4, 2), Replicated(0), Replicated(256)):
+    for scheme in (Coded(4, 0), Replicated(0), Replicated(256)):
         assert metadata.code(DropHolder(scheme, chunk_id("x"), disk_id(1))) == "InvalidScheme"
         assert metadata.code(AddHolders(scheme, ())) == "InvalidScheme"
 

@@ -305,7 +305,7 @@ def test_more_copies_leave_chunks_to_be_counted_and_repaired() -> None:
 
 def test_invalid_schemes_and_stale_stewards_are_refused() -> None:
     metadata = with_bucket()
-    for scheme in (Replicated(0), Replicated(16), Coded(2, 1)):
+    for scheme in (Replicated(0), Replicated(16), Coded(1, 1), Coded(2, 3), Coded(14, 3)):
         assert metadata.code(SetScheme("b", scheme)) == "InvalidScheme"
     assert metadata.code(SetScheme("nowhere", ONE)) == "NoSuchBucket"
     assert metadata.do(AcquireLease("s", 0)) == LeaseGranted(1)

@@ -82,7 +82,7 @@ def test_bucket_names_that_do_not_fit_a_row_key_are_refused(name: str) -> None:
     assert missing(metadata, "k", name) == "NoSuchBucket"
 
 
-@pytest.mark.parametrize("scheme", [Replicated(0), Replicated(16), Replicated(-1), Replicated(300), Coded(4, 2)])
+@pytest.mark.parametrize("scheme", [Replicated(0), Replicated(16), Replicated(-1), Replicated(300), Coded(4, 0)])
 def test_unsupported_schemes_are_refused(scheme: Replicated | Coded) -> None:
     assert Metadata().code(CreateBucket("b", "owner", scheme)) == "InvalidScheme"
 
