@@ -1,6 +1,5 @@
 """The TLS context for a destination."""
 
-import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,6 +7,7 @@ from contextlib import contextmanager
 from api.events.senders import Destination
 from cluster.errors import Refused
 from cluster.outside_tls import outside_context
+from cluster.rpc.shared_memory import create_memory_file
 
 
 def tls_context(destination: Destination) -> ssl.SSLContext:
@@ -30,7 +30,7 @@ def tls_context(destination: Destination) -> ssl.SSLContext:
 @contextmanager
 def _in_memory(text: str) -> Iterator[str]:
     """A path to the text. `ssl` reads a key only from a file, and no disk should get it."""
-    with open(os.memfd_create("pem"), "wb") as file:
+    with open(create_memory_file(), "wb") as file:
         file.write(text.encode())
         file.flush()
         yield f"/proc/self/fd/{file.fileno()}"
