@@ -25,6 +25,9 @@ LIST_LIMIT_MAX = 1000
 UPLOAD_PARTS_MAX = 10_000
 """Highest part number, and so the number of parts (S3: Amazon S3 multipart upload limits)."""
 
+BROKER_WAIT_S = 10.0
+"""How long Kafka, NATS or an AMQP broker may take to accept a connection or a message, before it is tried again."""
+
 UNIX_PATH_BYTES_MAX = 107
 """sun_path on Linux is 108 bytes with its terminating NUL (unix(7))."""
 

@@ -1,4 +1,4 @@
-"""Installs the clients of PyPI and npm, each in its own environment, and finds those of Debian.
+"""Installs the clients of PyPI, npm and Maven, each in its own environment, and finds those of Debian.
 
 An environment is created for each list of requirements, and again when the list has changed. `install.sh` installs the
 system packages; `make test-full` runs it first.
@@ -47,6 +47,19 @@ def node_modules(name: str) -> Path:
         subprocess.run([program("npm"), "install", *quiet], cwd=folder, check=True, stdout=sys.stderr)
         stamp.write_text(listed)
     return folder
+
+
+def jars(name: str) -> Path:
+    """The folder with the Java libraries of Maven's project requirements/NAME.xml."""
+    folder, listed = ROOT / name, (FOLDER / "requirements" / f"{name}.xml").read_text()
+    stamp = folder / "installed"
+    if not stamp.exists() or stamp.read_text() != listed:
+        folder.mkdir(parents=True, exist_ok=True)
+        (folder / "pom.xml").write_text(listed)
+        copy = ["--quiet", "--batch-mode", "dependency:copy-dependencies", "-DoutputDirectory=libs"]
+        subprocess.run([program("mvn"), *copy], cwd=folder, check=True, stdout=sys.stderr)
+        stamp.write_text(listed)
+    return folder / "libs"
 
 
 def terraform_with_provider() -> tuple[Path, Path]:

@@ -1,0 +1,130 @@
+"""Messages to an exchange of an AMQP 0-9-1 broker, such as RabbitMQ.
+
+A message is persistent, and counts as acknowledged if the broker confirms it and has not returned it: a broker also
+confirms a message that no queue took.
+"""
+
+import asyncio
+from contextlib import AbstractAsyncContextManager
+from functools import partial
+from itertools import count, takewhile
+from typing import Any
+
+import pika
+from pika.adapters.asyncio_connection import AsyncioConnection
+from pika.channel import Channel
+from pika.frame import Method
+from pika.spec import Basic, BasicProperties
+
+from api.events.senders import Destination, Message, Sender
+from api.events.senders.broker import BrokerError, BrokerUrl, in_thread, invalid_url, parse_url, set_if_pending
+from api.events.senders.tls import tls_context
+
+_FORM = "amqp://HOST[:PORT][,HOST...][/VHOST]?queue=NAME or ?exchange=NAME[&routing_key=KEY], or amqps://... for TLS"
+_NAME_BYTES_MAX = 255
+_PERSISTENT = 2
+
+
+def check(destination: Destination) -> None:
+    _parse(destination)
+
+
+def connect(destination: Destination) -> AbstractAsyncContextManager[Sender]:
+    return in_thread(lambda: _Connection(destination))
+
+
+def _parse(destination: Destination) -> BrokerUrl:
+    port = 5671 if destination.url.startswith("amqps:") else 5672
+    url = parse_url(destination.url, form=_FORM, port=port, options=["queue", "exchange", "routing_key"])
+    named = {option for option, value in url.options.items() if value}
+    if named not in ({"queue"}, {"exchange"}, {"exchange", "routing_key"}):
+        raise invalid_url("it needs either a queue or an exchange", _FORM)
+    if any(len(name.encode()) > _NAME_BYTES_MAX for name in (url.path, *url.options.values())):
+        raise invalid_url(f"a name has more than {_NAME_BYTES_MAX} bytes", _FORM)
+    return url
+
+
+def _parameters(to: Destination, host: str, port: int, virtual_host: str) -> pika.ConnectionParameters:
+    parameters = pika.ConnectionParameters(host, port, virtual_host, client_properties={"connection_name": "trilith"})
+    parameters.socket_timeout = 3  # so that the next server gets its turn
+    if to.user:
+        parameters.credentials = pika.PlainCredentials(to.user, to.secret)
+    elif to.certificate:
+        parameters.credentials = pika.credentials.ExternalCredentials()
+    if to.url.startswith("amqps:"):
+        parameters.ssl_options = pika.SSLOptions(tls_context(to), host)
+    return parameters
+
+
+class _Connection:
+    def __init__(self, destination: Destination) -> None:
+        self._destination = destination
+        self._url = _parse(destination)
+        self._exchange = self._url.options.get("exchange", "")
+        self._routing_key = self._url.options.get("queue") or self._url.options.get("routing_key", "")
+        self._connection: AsyncioConnection | None = None
+        self._channel: Channel | None = None
+        self._tags = count(1)
+        self._waiting: dict[int, tuple[str, asyncio.Future[Any]]] = {}
+        """The id and result of each unconfirmed message, by its tag. The tag 0 is a step of the opening."""
+
+    @property
+    def is_open(self) -> bool:
+        return self._channel is not None and self._channel.is_open
+
+    async def open(self) -> None:
+        await self._url.open_any(self._open)
+
+    async def _open(self, host: str, port: int) -> None:
+        parameters = _parameters(self._destination, host, port, self._url.path or "/")
+        opened = self._expect(0)
+        self._connection = connection = AsyncioConnection(
+            parameters, partial(set_if_pending, opened), self._closed, self._closed
+        )
+        await opened
+        channel = connection.channel(on_open_callback=partial(set_if_pending, opened := self._expect(0)))
+        channel.add_on_close_callback(self._closed)
+        channel.add_on_return_callback(self._returned)
+        await opened
+        channel.confirm_delivery(self._confirmed, partial(set_if_pending, opened := self._expect(0)))
+        await opened
+        self._channel = channel
+
+    async def publish(self, message: Message) -> None:
+        assert self._channel is not None
+        properties = BasicProperties("application/json", delivery_mode=_PERSISTENT, message_id=message.id)
+        self._channel.basic_publish(self._exchange, self._routing_key, message.body, properties, mandatory=True)
+        await self._expect(next(self._tags), message.id)
+
+    def _expect(self, tag: int, message_id: str = "") -> asyncio.Future[Any]:
+        self._waiting[tag] = message_id, asyncio.get_running_loop().create_future()
+        return self._waiting[tag][1]
+
+    def _confirmed(self, frame: Method[Basic.Ack | Basic.Nack]) -> None:
+        last = frame.method.delivery_tag
+        tags = list(takewhile(lambda tag: tag <= last, self._waiting)) if frame.method.multiple else [last]
+        self._settle(tags, "the broker rejected the message" if isinstance(frame.method, Basic.Nack) else None)
+
+    def _returned(self, _channel: object, _method: object, properties: BasicProperties, _body: bytes) -> None:
+        tags = [tag for tag, (message_id, _) in self._waiting.items() if message_id == properties.message_id]
+        where = f"is bound to the exchange {self._exchange} for the key" if self._exchange else "has the name"
+        self._settle(tags, f"no queue {where} {self._routing_key!r}")
+
+    def _closed(self, _: object, cause: BaseException) -> None:
+        self._settle(list(self._waiting), f"no connection to the AMQP broker: {str(cause) or repr(cause)}")
+
+    def _settle(self, tags: list[int], failure: str | None) -> None:
+        for tag in tags:
+            _, result = self._waiting.pop(tag, ("", None))
+            if result is None or result.done():
+                continue
+            if failure is None:
+                result.set_result(None)
+            else:
+                result.set_exception(BrokerError(failure))
+
+    async def close(self) -> None:
+        if self._connection is not None and not self._connection.is_closed:
+            self._connection.close()
+            while not self._connection.is_closed:
+                await self._expect(0)

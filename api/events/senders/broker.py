@@ -1,0 +1,165 @@
+"""What the senders for brokers share: their URLs, and a thread for their libraries, none of which runs under trio."""
+
+import asyncio
+import contextlib
+import threading
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
+from dataclasses import dataclass
+from typing import Protocol
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+import trio
+
+from api.events.senders import Message, Sender
+from cluster.errors import Refused, Unavailable
+from cluster.limits import BROKER_WAIT_S
+
+
+@dataclass(frozen=True, slots=True)
+class BrokerUrl:
+    """`SCHEME://HOST[:PORT][,HOST[:PORT]...]/PATH?OPTION=VALUE`. An IPv6 host has no brackets here."""
+
+    servers: tuple[tuple[str, int], ...]
+    path: str
+    options: Mapping[str, str]
+
+    async def open_any(self, open_one: Callable[[str, int], Awaitable[None]]) -> None:
+        """Try the servers in turn, until `open_one` raises no `BrokerError`."""
+        *others, last = self.servers
+        for server in others:
+            with contextlib.suppress(BrokerError):
+                return await open_one(*server)
+        return await open_one(*last)
+
+
+def address(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+
+
+def parse_url(url: str, *, form: str, port: int, options: Collection[str] = ()) -> BrokerUrl:
+    """Split a URL, whose servers have `port` unless they name one. `form` shows the operator a right URL."""
+    rest, _, query = url.partition("://")[2].partition("?")
+    hosts, _, path = rest.partition("/")
+    try:
+        servers = [urlsplit(f"//{host}") for host in hosts.split(",")]
+        found = tuple((server.hostname or "", server.port or port) for server in servers)
+    except ValueError as error:
+        raise invalid_url(str(error), form) from None
+    if not all(host for host, _ in found):
+        raise invalid_url("a host is missing", form)
+    given = dict(parse_qsl(query, keep_blank_values=True))
+    if unknown := sorted(given.keys() - set(options)):
+        raise invalid_url(f"there is no option {unknown[0]!r}", form)
+    return BrokerUrl(found, unquote(path), given)
+
+
+def invalid_url(reason: str, form: str) -> Refused:
+    return Refused("InvalidArgument", f"the target's URL is not valid: {reason}. Its form is {form}")
+
+
+class BrokerError(Exception):
+    """A failure in words for the operator."""
+
+
+def set_if_pending[T](result: asyncio.Future[T], value: T) -> None:
+    if not result.done():
+        result.set_result(value)
+
+
+class Connection(Protocol):
+    """One connection to a broker, which lives in asyncio. It is opened once, and is closed also if that failed."""
+
+    @property
+    def is_open(self) -> bool: ...
+
+    async def open(self) -> None: ...
+
+    async def publish(self, message: Message) -> None:
+        """Return once the broker has acknowledged the message."""
+
+    async def close(self) -> None: ...
+
+
+@contextlib.asynccontextmanager
+async def in_thread(new_connection: Callable[[], Connection]) -> AsyncIterator[Sender]:
+    """A sender whose connections live in an asyncio loop of their own."""
+    loop, stopped = asyncio.new_event_loop(), asyncio.Event()
+    publisher = _Publisher(new_connection)
+
+    def run() -> None:
+        with asyncio.Runner(loop_factory=lambda: loop) as runner:
+            runner.run(stopped.wait())
+            runner.run(publisher.disconnect())
+
+    thread = threading.Thread(target=run, name="broker", daemon=True)
+    thread.start()
+    try:
+        yield _Sender(loop, publisher)
+    finally:
+        loop.call_soon_threadsafe(stopped.set)
+        with trio.CancelScope(shield=True):
+            await trio.to_thread.run_sync(thread.join, BROKER_WAIT_S)
+
+
+class _Publisher:
+    """Publishes through one connection at a time. All that wait for a connection share one attempt to open it."""
+
+    def __init__(self, new_connection: Callable[[], Connection]) -> None:
+        self._new_connection = new_connection
+        self._connection: Connection | None = None
+        self._opening: asyncio.Task[Connection] | None = None
+        self._silent = False
+
+    async def publish(self, message: Message) -> str | None:
+        """Returns the reason if the message was not acknowledged."""
+        try:
+            connection = await self._connected()
+            try:
+                await asyncio.wait_for(connection.publish(message), BROKER_WAIT_S)
+            except TimeoutError:
+                self._silent |= connection is self._connection  # a cut link closes no socket
+                raise
+        except TimeoutError:
+            return f"the broker did not respond within {BROKER_WAIT_S:g} s"
+        except Exception as error:  # noqa: BLE001 - no failure of a library may end the steward
+            return str(error) or repr(error)
+        return None
+
+    async def _connected(self) -> Connection:
+        if self._opening is None or self._opening.done():
+            if self._connection is not None and self._connection.is_open and not self._silent:
+                return self._connection
+            self._opening = asyncio.create_task(self._reconnect())
+            self._opening.add_done_callback(lambda task: task.cancelled() or task.exception())  # if nobody waits
+        return await asyncio.shield(self._opening)
+
+    async def _reconnect(self) -> Connection:
+        await self.disconnect()
+        self._connection = connection = self._new_connection()
+        self._silent = True
+        await asyncio.wait_for(connection.open(), BROKER_WAIT_S)
+        self._silent = False
+        return connection
+
+    async def disconnect(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            with contextlib.suppress(Exception):  # it is broken, or of no further use
+                await asyncio.wait_for(connection.close(), 1)
+
+
+@dataclass(frozen=True, slots=True)
+class _Sender:
+    loop: asyncio.AbstractEventLoop
+    publisher: _Publisher
+
+    async def send(self, message: Message) -> None:
+        done, token = trio.Event(), trio.lowlevel.current_trio_token()
+        result = asyncio.run_coroutine_threadsafe(self.publisher.publish(message), self.loop)
+        result.add_done_callback(lambda _: token.run_sync_soon(done.set))
+        try:
+            await done.wait()
+        finally:
+            result.cancel()
+        if reason := result.result():
+            raise Unavailable("TargetUnavailable", reason)

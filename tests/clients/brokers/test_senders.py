@@ -1,0 +1,70 @@
+"""Each sender against its real server: only what is stored counts as sent, and a failure names its cause."""
+
+import re
+from dataclasses import replace
+
+import pytest
+import trio
+
+from api.events.senders import KINDS, Destination, Message, load
+from cluster.errors import Unavailable
+from cluster.ports import free_ports
+from tests.clients.brokers.servers import Kafka, Nats, RabbitMq, certificate
+
+pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore:.*BlockingConnection:DeprecationWarning")]
+
+
+def send(destination, *bodies):
+    async def run():
+        kind = load(KINDS[destination.url.partition(":")[0]])
+        kind.check(destination)
+        async with kind.connect(destination) as sender:
+            for body in bodies:
+                await sender.send(Message(body.hex(), "bucket/kéy", body))
+
+    trio.run(run)
+
+
+def test_messages_of_one_key_arrive_in_order(broker):
+    bodies = [b'{"order": %d}' % number for number in range(50)]
+    send(broker.destination, *bodies)
+    assert [body for body in broker.received() if b"order" in body] == bodies
+
+
+def test_a_server_that_is_down_is_passed_over(broker):
+    (unused,) = free_ports(1)
+    send(replace(broker.destination, url=broker.url.replace("://", f"://127.0.0.1:{unused},")), b'"second server"')
+    assert b'"second server"' in broker.received()
+
+
+def test_a_wrong_password_is_named(broker):
+    with pytest.raises(Unavailable, match=r"(?i)authoriz|authentic") as raised:
+        send(replace(broker.destination, secret="not this one"), b'"unsigned"')
+    assert "not this one" not in raised.value.message
+
+
+def test_a_server_of_another_authority_gets_nothing(broker, tmp_path):
+    for ca in (certificate(tmp_path, "other"), ""):
+        with pytest.raises(Unavailable, match=r"(?i)certificate verify failed"):
+            send(replace(broker.destination, ca=ca), b'"untrusted"')
+    assert b'"untrusted"' not in broker.received()
+
+
+def test_a_message_that_nothing_stores_is_not_sent(broker):
+    reason = {Nats: "no stream .* other", Kafka: "topic other", RabbitMq: "no queue has the name 'other'"}
+    with pytest.raises(Unavailable, match=reason[type(broker)]):
+        send(replace(broker.destination, url=re.sub("events", "other", broker.url)), b'"nowhere"')
+
+
+def test_each_kind_has_its_own_way_to_place_a_message(broker):
+    if isinstance(broker, Nats):  # a repeated id is stored once
+        send(broker.destination, b'"own"', b'"own"')
+    elif isinstance(broker, RabbitMq):
+        url = broker.url.replace("queue=events", "exchange=amq.topic&routing_key=store.a")
+        send(replace(broker.destination, url=url), b'"own"')
+        with pytest.raises(Unavailable, match=r"no exchange 'amq\.none'"):
+            send(replace(broker.destination, url=url.replace("amq.topic", "amq.none")), b'"own"')
+    else:  # without TLS and password
+        url = f"kafka://127.0.0.1:{broker.plain_port}/events"
+        send(Destination(url), b'"own"')
+    assert broker.received().count(b'"own"') == 1
