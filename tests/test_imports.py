@@ -43,7 +43,7 @@ api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
-api.operations.lifecycle < api.operations
+api.operations.lifecycle, api.operations.replication < api.operations
 api.access, api.encryption, api.events.senders < api.kms < api.operations
 api.operations < api.operations.permissions, api.operations.settings < api.native, api.s3.protocol
 api.native, api.server < api.operator < api.operator.status < api.operator.metrics < api

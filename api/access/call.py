@@ -15,6 +15,7 @@ from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.model import Bucket
+from metaraft.protocol.replication.model import VersionOrigin
 
 STEPS_S_MAX = 45.0
 """How long the steps of one request may take together (chosen: S3 clients wait a minute for a response)."""
@@ -63,8 +64,8 @@ class Call:
     """The client's address, if an admitted bucket has its change feed on."""
     post: bool = False
     """Whether the request is an upload by a browser form."""
-    replica: bool = False
-    """Whether the request comes from the replication of another cluster."""
+    replica: VersionOrigin | None = None
+    """The origin of the version that it writes, if the request comes from the replication of another cluster."""
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)
@@ -104,7 +105,7 @@ class Call:
         if self.recorded_client is None:
             return None
         name = self.principal.display_name or self.principal.kind
-        return Origin(name, self.recorded_client, self.trace_id, self.post, self.replica)
+        return Origin(name, self.recorded_client, self.trace_id, self.post, self.replica is not None)
 
     def owner_in(self, bucket: str) -> str:
         """Canonical id of the account that owns an object written by this call."""

@@ -29,6 +29,7 @@ from api.native.listings import ListingHandlers
 from api.native.locks import LockHandlers
 from api.native.objects import ObjectHandlers
 from api.native.quotas import QuotaHandlers
+from api.native.replication import ReplicationHandlers
 from api.native.request import NativeRequest
 from api.native.routes import PREFIXES, Target, match_path
 from api.native.uploads import UploadHandlers
@@ -186,6 +187,7 @@ def compose_native(
     uploads = UploadHandlers(operations, cursors, limits)
     quotas = QuotaHandlers(operations, limits)
     lifecycle = LifecycleHandlers(operations.lifecycles, access.authorizer, cursors)
+    replication = ReplicationHandlers(operations.replications)
     locks = LockHandlers(operations, access.authorizer, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
@@ -223,6 +225,12 @@ def compose_native(
                 "DELETE": ("s3:PutLifecycleConfiguration", lifecycle.delete, ()),
             },
             "plan": {"POST": ("s3:PutLifecycleConfiguration", lifecycle.plan, ("days", "cursor"))},
+            "replication": {
+                "GET": ("s3:GetReplicationConfiguration", replication.get, ()),
+                "PUT": ("s3:PutReplicationConfiguration", replication.put, ()),
+                "DELETE": ("s3:PutReplicationConfiguration", replication.delete, ()),
+            },
+            "failures": {"GET": ("s3:ListBucketVersions", replication.failures, ())},
             "lock": {
                 "GET": ("s3:GetBucketObjectLockConfiguration", locks.get, ()),
                 "PUT": ("s3:PutBucketObjectLockConfiguration", locks.put, ()),

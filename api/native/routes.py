@@ -16,6 +16,8 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/quota                         its quota
     /buckets/{bucket}/lifecycle                     its lifecycle rules
     /buckets/{bucket}/lifecycle/plan                what given rules would delete
+    /buckets/{bucket}/replication                   its replication rules, and the lag of each target
+    /buckets/{bucket}/replication/failures          versions that could not be replicated
     /buckets/{bucket}/lock                          its object lock
     /buckets/{bucket}/retention?key=                the retention of an object
     /buckets/{bucket}/hold?key=                     the legal hold of an object
@@ -40,6 +42,8 @@ type Target = Literal[
     "object",
     "part",
     "plan",
+    "replication",
+    "failures",
     "policy",
     "quota",
     "retention",
@@ -64,6 +68,8 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"quota": "quota",
     b"lifecycle": "lifecycle",
     b"lifecycle/plan": "plan",
+    b"replication": "replication",
+    b"replication/failures": "failures",
     b"lock": "lock",
     b"retention": "retention",
     b"hold": "hold",

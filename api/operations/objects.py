@@ -266,7 +266,7 @@ class Objects(Reads):
         bypass = bypass and await self._buckets.has_lock(bucket, call)
         content = (condition, version, bypass) if bypass else (condition, version)
         done = await self._commits.commit(
-            DeleteObject(bucket, key, condition, version, call.principal.name, bypass),
+            DeleteObject(bucket, key, condition, version, call.principal.name, bypass, call.replica),
             call,
             call.commit_key("DeleteObject", bucket, key, content),
         )
@@ -374,4 +374,5 @@ def _put_command(row: Bucket, key: str, new: NewObject, stored: Stored, conditio
         tags=description.tags,
         acl=new.acl,
         lock=new.lock,
+        origin=call.replica,
     )

@@ -11,6 +11,7 @@ from api.operations.lifecycles import Lifecycles
 from api.operations.listings import Listing
 from api.operations.objects import Objects
 from api.operations.quotas import Quotas
+from api.operations.replications import Replications
 from api.operations.upload_parts import UploadParts
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
@@ -31,6 +32,7 @@ class Operations:
     listing: Listing
     quotas: Quotas
     lifecycles: Lifecycles
+    replications: Replications
 
     @classmethod
     def over(
@@ -57,4 +59,4 @@ class Operations:
         parts = UploadParts(meta, reads, objects, writer, commits, limits)
         uploads, listing = Uploads(reads, commits, limits), Listing(meta, clock)
         quotas, lifecycles = Quotas(meta, buckets), Lifecycles(meta, buckets, day_s)
-        return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles)
+        return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles, Replications(meta, buckets))

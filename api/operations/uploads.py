@@ -69,6 +69,7 @@ class Uploads:
             owner=call.owner_in(bucket),
             acl=new.acl,
             lock=new.lock,
+            origin=call.replica,
             initiator=call.principal.caller.as_initiator if call.principal.kind == "user" else "",
         )
         commit_key = call.commit_key("CreateUpload", bucket, key, (description, checksum, *new.key_suffix()))

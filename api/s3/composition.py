@@ -14,6 +14,7 @@ from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
 from api.s3.buckets.lifecycle import LifecycleHandlers
 from api.s3.buckets.listings import ListingHandlers
+from api.s3.buckets.replication import ReplicationHandlers
 from api.s3.cross_origin import CorsHandlers
 from api.s3.dialect import Components, S3Dialect
 from api.s3.formats.regions import Regions
@@ -99,6 +100,7 @@ def s3_components(
             **ListingHandlers(buckets, operations.listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
+            **ReplicationHandlers(operations.replications).table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),
         },
         domains=section.domains,

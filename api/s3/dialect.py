@@ -28,9 +28,11 @@ from api.s3.formats.headers import without_empty
 from api.s3.formats.multipart_form import is_form
 from api.s3.formats.owners import EXPECTED_OWNER, require_owner
 from api.s3.formats.regions import Regions
+from api.s3.formats.replication import REPLICA
 from api.s3.minio_admin import is_admin_call, no_admin_api
 from api.s3.objects.post import FormPosts
 from api.s3.permissions.condition_keys import request_facts
+from api.s3.permissions.replicas import admit_replica
 from api.s3.protocol.address import Address, resolve
 from api.s3.protocol.errors import error_response
 from api.s3.protocol.operation import Operation, Target
@@ -139,8 +141,11 @@ class S3Dialect:
             await require_owner(self._components.buckets, bucket, request.headers[EXPECTED_OWNER], call)
         refuse_unsupported(operation, request)
         handler = self._components.handlers[operation.name]
+        admitted = S3Request(request, operation, bucket, key, query, call, sender.payload, context)
+        if REPLICA in request.headers:
+            await admit_replica(self._components.authorizer, admitted)
         try:
-            response = await handler(S3Request(request, operation, bucket, key, query, call, sender.payload, context))
+            response = await handler(admitted)
         except Refused as error:
             if operation.method in ("GET", "HEAD"):
                 await self._components.authorizer.hide_missing(error, bucket, key, call, context)

@@ -15,6 +15,7 @@ from api.s3.formats.continuation_tokens import decode_token, encode_token
 from api.s3.formats.listing_parameters import parse_integer, parse_text
 from api.s3.formats.owners import owner_element
 from api.s3.formats.regions import US_EAST_1, Regions
+from api.s3.formats.replication import ACCEPTS_REPLICAS
 from api.s3.formats.tagging import BUCKET_TAGS_MAX, parse_tags
 from api.s3.permissions.new_buckets import NewBuckets
 from api.s3.protocol import xml
@@ -119,7 +120,8 @@ class BucketHandlers:
 
     async def head(self, request: S3Request) -> Response:
         """Whether the bucket exists, and its region."""
-        return empty_response(self.regions.header(await self._find(request)), ("x-amz-access-point-alias", "false"))
+        region = self.regions.header(await self._find(request))
+        return empty_response(region, ("x-amz-access-point-alias", "false"), (ACCEPTS_REPLICAS, "true"))
 
     async def delete(self, request: S3Request) -> Response:
         """Delete a bucket without objects. Aborts its multipart uploads."""

@@ -25,6 +25,7 @@ from api.operations.values import shown_version
 from api.s3.formats.headers import object_headers, override_headers, version_headers
 from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.locks import lock_headers
+from api.s3.formats.replication import replication_headers
 from api.s3.protocol.checksums import headers_of, primary_checksum
 from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.lookup import find_version, requested_version
@@ -79,6 +80,8 @@ class DownloadHandlers:
         if (lock := found.version.lock) is not None:
             name = ObjectName(request.bucket, request.key, requested_version(request.query))
             headers += lock_headers(await visible_lock(self.authorizer, name, lock, request.call, request.context))
+        if found.version.replicas is not None:
+            headers += replication_headers(found.bucket, found.version)
         if found.bucket.lifecycle:
             headers += expiration_headers(await self.lifecycles.of_found(request.key, found, request.call))
         size = found.version.size

@@ -85,6 +85,7 @@ STATUS: dict[str, int] = {
     "OutcomeUnknown": 503,
     "OwnershipControlsNotFoundError": 404,
     "PreconditionFailed": 412,
+    "ReplicaSuperseded": 409,
     "ReplicationConfigurationNotFoundError": 404,
     "RequestHeaderSectionTooLarge": 400,
     "RequestTimeTooSkewed": 403,

@@ -61,6 +61,7 @@ _SOURCE = (
 """Headers about the source of a copy."""
 
 _BYPASS = "x-amz-bypass-governance-retention"
+_REPLICA = "x-trilith-replica"
 
 _ACL_ERRORS = (
     "AccessControlListNotSupported",
@@ -158,6 +159,15 @@ OPERATIONS: tuple[Operation, ...] = (
         errors=("InvalidArgument", "InvalidRequest", "NotImplemented", *_DOCUMENT_ERRORS),
     ),
     _bucket("DeleteBucketLifecycle", "DELETE", "lifecycle"),
+    _bucket("GetBucketReplication", "GET", "replication", errors=("ReplicationConfigurationNotFoundError",)),
+    _bucket(
+        "PutBucketReplication",
+        "PUT",
+        "replication",
+        understood=_DIGESTS,
+        errors=("InvalidArgument", "InvalidRequest", "NotImplemented", *_DOCUMENT_ERRORS),
+    ),
+    _bucket("DeleteBucketReplication", "DELETE", "replication"),
     _bucket("GetBucketRequestPayment", "GET", "requestPayment"),
     _bucket("PutBucketRequestPayment", "PUT", "requestPayment", understood=_DIGESTS, errors=_DOCUMENT_ERRORS),
     # ---- access to buckets
@@ -212,7 +222,7 @@ OPERATIONS: tuple[Operation, ...] = (
     _object(
         "PutObject",
         "PUT",
-        understood=(*_METADATA, *_DIGESTS, *_CONDITIONS),
+        understood=(_REPLICA, *_METADATA, *_DIGESTS, *_CONDITIONS),
         errors=(
             "BadDigest",
             "EntityTooLarge",
@@ -253,7 +263,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "DeleteObject",
         "DELETE",
         parameters=("versionId",),
-        understood=(*_CONDITIONS, "x-amz-if-match-last-modified-time", "x-amz-if-match-size", _BYPASS),
+        understood=(_REPLICA, *_CONDITIONS, "x-amz-if-match-last-modified-time", "x-amz-if-match-size", _BYPASS),
         errors=("AccessDenied", "InvalidArgument", "NoSuchKey", "PreconditionFailed"),
     ),
     _bucket(
@@ -338,7 +348,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "CreateMultipartUpload",
         "POST",
         "uploads",
-        understood=(*_METADATA, "x-amz-checksum-algorithm", "x-amz-checksum-type"),
+        understood=(_REPLICA, *_METADATA, "x-amz-checksum-algorithm", "x-amz-checksum-type"),
         errors=_METADATA_ERRORS,
     ),
     _object(
@@ -379,6 +389,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "POST",
         "uploadId",
         understood=(
+            _REPLICA,
             *_CONDITIONS,
             *(name for name in _DIGESTS if name != "x-amz-sdk-checksum-algorithm"),
             "x-amz-checksum-type",

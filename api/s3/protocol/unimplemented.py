@@ -47,7 +47,6 @@ UNIMPLEMENTED: tuple[Operation, ...] = (
     *_unconfigured("BucketEncryption", "encryption", error="ServerSideEncryptionConfigurationNotFoundError"),
     *_unconfigured("BucketLogging", "logging", document="BucketLoggingStatus", delete=""),
     *_unconfigured("BucketWebsite", "website", error="NoSuchWebsiteConfiguration"),
-    *_unconfigured("BucketReplication", "replication", error="ReplicationConfigurationNotFoundError"),
     *_unconfigured("BucketAccelerateConfiguration", "accelerate", document="AccelerateConfiguration", delete=""),
     *_unconfigured(
         "BucketAnalyticsConfiguration",

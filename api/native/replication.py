@@ -1,0 +1,80 @@
+"""Handlers for the replication of a bucket, and their documents. The rules have the JSON of the AWS CLI."""
+
+from dataclasses import dataclass
+
+import msgspec
+
+from api.http.messages import Response
+from api.http.version_ids import version_id
+from api.native.bodies import json_response, read_whole
+from api.native.request import NativeRequest
+from api.operations.replication.configuration import DOCUMENT_BYTES_MAX, Configuration, parse
+from api.operations.replication.states import LinkState
+from api.operations.replications import Replications
+from cluster.errors import UNDECODABLE, Refused
+
+
+class BucketReplication(msgspec.Struct):
+    """The rules of a bucket, and how far each target is. `tag` changes with the rules, and is what `If-Match` names."""
+
+    config: Configuration
+    tag: str
+    links: list[LinkState]
+
+
+class Failure(msgspec.Struct):
+    """A version whose last attempt ended in an error."""
+
+    target: str
+    key: str
+    version_id: str
+    error: str
+
+
+class Failures(msgspec.Struct):
+    """Some failures for each target."""
+
+    failures: list[Failure]
+
+
+@dataclass(frozen=True, slots=True)
+class ReplicationHandlers:
+    """Requests on the replication of a bucket."""
+
+    replications: Replications
+
+    async def get(self, request: NativeRequest) -> Response:
+        """The rules and the lag."""
+        found = await self.replications.get(request.bucket, request.call)
+        if found is None:
+            raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no replication rules")
+        return json_response(200, BucketReplication(*found))
+
+    async def failures(self, request: NativeRequest) -> Response:
+        """Some of the versions that could not be sent."""
+        found = await self.replications.failures(request.bucket, request.call)
+        shown = [Failure(target, one.key, version_id(one.revision, one.null), one.error) for target, one in found]
+        return json_response(200, Failures(shown))
+
+    async def put(self, request: NativeRequest) -> Response:
+        """Replace the rules: 204."""
+        body = await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
+        try:
+            document = msgspec.json.decode(body, type=dict[str, object])
+        except UNDECODABLE as error:
+            raise Refused("InvalidArgument", f"the rules must be a JSON object: {error}") from None
+        return await self._replace(request, parse(document))
+
+    async def delete(self, request: NativeRequest) -> Response:
+        """Remove the rules: 204, also if there are none."""
+        return await self._replace(request, None)
+
+    async def _replace(self, request: NativeRequest, new: Configuration | None) -> Response:
+        condition = request.headers.get("if-match")
+        try:
+            await self.replications.put(request.bucket, new, request.call, condition and condition.strip('"'))
+        except Refused as error:
+            if error.code != "RulesChanged":
+                raise
+            raise Refused("PreconditionFailed", error.message) from None
+        return Response(204)

@@ -1,0 +1,248 @@
+"""The replication configuration of a bucket, S3's checks of it, and the routes that it means. Pure.
+
+The structs have the shape and the names of S3's API, and keep the form in which a rule was written, because tools such
+as Terraform compare what they read with what they set. They are stored as they are, and are the JSON of the REST API.
+Source: S3, 'Replication configuration file elements', and the API reference of PutBucketReplication.
+"""
+
+from collections import Counter
+from itertools import pairwise
+from typing import Literal
+
+import msgspec
+from blake3 import blake3
+from msgspec.structs import astuple, replace
+
+from cluster.errors import UNDECODABLE, Corrupt, Refused
+from cluster.limits import KEY_BYTES_MAX, MIB
+from metaraft.protocol.replication.model import Route, Rules
+
+RULES_MAX = 1000
+ID_CHARACTERS_MAX = 255
+
+DOCUMENT_BYTES_MAX = 2 * MIB
+"""Of the XML or JSON of a configuration, as in S3."""
+
+ARN_PREFIX = "arn:aws:s3:::"
+
+_NAME_CHARACTERS_MAX = 2048
+"""Of a storage class or a key, which become headers."""
+
+type Status = Literal["Enabled", "Disabled"]
+
+
+class _Element(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True, rename="pascal"):
+    """A field that is None was not given."""
+
+
+class Switch(_Element, frozen=True):
+    status: Status
+
+
+class Tag(_Element, frozen=True):
+    key: str
+    value: str = ""
+
+
+class And(_Element, frozen=True):
+    """Conditions that must all hold."""
+
+    prefix: str | None = None
+    tags: tuple[Tag, ...] = ()
+
+
+class Filter(_Element, frozen=True):
+    """At most one condition."""
+
+    prefix: str | None = None
+    tag: Tag | None = None
+    and_: And | None = msgspec.field(default=None, name="And")
+
+
+class Criteria(_Element, frozen=True):
+    sse_kms_encrypted_objects: Switch | None = None
+    replica_modifications: Switch | None = None
+
+
+class Minutes(_Element, frozen=True):
+    minutes: int | None = None
+
+
+class Metrics(_Element, frozen=True):
+    status: Status
+    event_threshold: Minutes | None = None
+
+
+class ReplicationTime(_Element, frozen=True):
+    status: Status
+    time: Minutes | None = None
+
+
+class Translation(_Element, frozen=True):
+    owner: Literal["Destination"]
+
+
+class Encryption(_Element, frozen=True):
+    key: str = msgspec.field(default="", name="ReplicaKmsKeyID")
+
+
+class Destination(_Element, frozen=True):
+    """`bucket` is the ARN of a target. `account`, `access_control_translation` and `metrics` are only kept to be read
+    back: a replica always belongs to the target's account, and a link always has metrics."""
+
+    bucket: str
+    account: str | None = None
+    storage_class: str | None = None
+    access_control_translation: Translation | None = None
+    encryption_configuration: Encryption | None = None
+    replication_time: ReplicationTime | None = None
+    metrics: Metrics | None = None
+
+
+class Rule(_Element, frozen=True, kw_only=True):
+    """A rule has a `filter` in S3's second schema, and a `prefix` in the first. `delete_replication` is MinIO's."""
+
+    id: str = msgspec.field(default="", name="ID")
+    priority: int | None = None
+    prefix: str | None = None
+    filter: Filter | None = None
+    status: Status
+    source_selection_criteria: Criteria | None = None
+    existing_object_replication: Switch | None = None
+    destination: Destination
+    delete_marker_replication: Switch | None = None
+    delete_replication: Switch | None = None
+
+    @property
+    def target(self) -> str:
+        return self.destination.bucket.removeprefix(ARN_PREFIX)
+
+    @property
+    def scope(self) -> And:
+        """The conditions of the rule, in whichever form they were written."""
+        one = self.filter or Filter(self.prefix)
+        return one.and_ or And(one.prefix, () if one.tag is None else (one.tag,))
+
+    @property
+    def route(self) -> Route:
+        destination, criteria = self.destination, self.source_selection_criteria or Criteria()
+        return Route(
+            self.target,
+            self.scope.prefix or "",
+            {tag.key: tag.value for tag in self.scope.tags},
+            markers=self.filter is None or _is_on(self.delete_marker_replication),
+            existing=_is_on(self.existing_object_replication),
+            kms=criteria.sse_kms_encrypted_objects != Switch("Disabled"),
+            storage_class=destination.storage_class or "",
+            kms_key=(destination.encryption_configuration or Encryption()).key,
+        )
+
+
+class Configuration(_Element, frozen=True, kw_only=True):
+    """The rules of a bucket. `role` is only kept to be read back, because each target has its own credentials."""
+
+    role: str | None = None
+    rules: tuple[Rule, ...]
+
+
+def parse(document: dict[str, object]) -> Configuration:
+    """The configuration in the values of a JSON or XML document; numbers may be text. Each rule gets an id.
+
+    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest, NotImplemented).
+    """
+    try:
+        given = msgspec.convert(document, Configuration, strict=False)
+        msgspec.msgpack.encode(given)
+    except (msgspec.ValidationError, UnicodeError, OverflowError) as error:
+        raise Refused("MalformedXML", f"This is no valid replication configuration: {str(error)[:300]}") from None
+    if not 0 < len(given.rules) <= RULES_MAX:
+        raise Refused("MalformedXML", f"A replication configuration has 1 to {RULES_MAX} rules, not {len(given.rules)}")
+    rules = []
+    for number, rule in enumerate(given.rules, 1):
+        if (fault := _fault_of_filter(rule) or _fault_of_options(rule)) is not None:
+            name = f"Rule {number} ({rule.id[:80]!r})" if rule.id else f"Rule {number}"
+            raise Refused(fault[0], f"{name}: {fault[1]}")
+        rules.append(replace(rule, id=rule.id or blake3(msgspec.msgpack.encode((number, rule))).hexdigest(8)))
+    _check_together(rules)
+    return replace(given, role=given.role or "", rules=tuple(rules))
+
+
+def encode(configuration: Configuration) -> Rules:
+    """The configuration as it is stored."""
+    rules = sorted(configuration.rules, key=lambda rule: -(rule.priority or 0))
+    targets = tuple(sorted({rule.target for rule in rules}))
+    routes = tuple(rule.route for rule in rules if rule.status == "Enabled")
+    return Rules(msgspec.msgpack.encode(configuration), targets, routes)
+
+
+def decode(rules: Rules) -> Configuration:
+    """The inverse of `encode`. Raises Corrupt (UnreadableSetting)."""
+    try:
+        return msgspec.msgpack.decode(rules.document, type=Configuration)
+    except UNDECODABLE as error:
+        raise Corrupt("UnreadableSetting", "the replication rules of the bucket are unreadable") from error
+
+
+def _is_on(switch: Switch | ReplicationTime | None) -> bool:
+    return switch is not None and switch.status == "Enabled"
+
+
+def _fault_of_filter(rule: Rule) -> tuple[str, str] | None:
+    """The code and the message of an error, if there is one."""
+    scope = rule.scope
+    if (rule.prefix is None) == (rule.filter is None):
+        return "MalformedXML", "It needs either a Filter, which may be empty, or a Prefix"
+    if rule.filter is None and (rule.priority or rule.delete_marker_replication):
+        return "InvalidRequest", "Priority and DeleteMarkerReplication need a Filter instead of a Prefix"
+    if rule.filter is not None and sum(one is not None for one in astuple(rule.filter)) > 1:
+        return "MalformedXML", "A Filter has one condition; put several into And"
+    if rule.filter is not None and rule.delete_marker_replication is None:
+        return "InvalidRequest", "DeleteMarkerReplication must be specified in a rule with a Filter"
+    if len((scope.prefix or "").encode()) > KEY_BYTES_MAX:
+        return "InvalidRequest", f"The maximum size of a prefix is {KEY_BYTES_MAX}"
+    if len({tag.key for tag in scope.tags}) < len(scope.tags):
+        return "InvalidRequest", "Duplicate Tag Keys are not allowed"
+    if any(not 0 < len(tag.key) <= 128 or len(tag.value) > 256 for tag in scope.tags):
+        return "InvalidRequest", "A Tag's Key has 1 to 128 characters, and its Value at most 256"
+    if scope.tags and _is_on(rule.delete_marker_replication):
+        return "InvalidRequest", "Delete marker replication is not supported if any Tag filter is specified"
+    return None
+
+
+def _fault_of_options(rule: Rule) -> tuple[str, str] | None:
+    """As `_fault_of_filter`."""
+    if len(rule.id) > ID_CHARACTERS_MAX:
+        return "InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}"
+    if not 0 <= (rule.priority or 0) < 2**31:
+        return "InvalidRequest", f"Priority must be between 0 and {2**31 - 1}"
+    if not rule.destination.bucket.startswith(ARN_PREFIX) or not rule.target:
+        return "InvalidArgument", f"Invalid bucket ARN: a destination is {ARN_PREFIX}NAME, with the name of a target"
+    names = rule.route.storage_class + rule.route.kms_key
+    if not (names.isascii() and names.isprintable() and len(names) <= _NAME_CHARACTERS_MAX):
+        return "InvalidArgument", "StorageClass and ReplicaKmsKeyID must be short names in ASCII"
+    lacking = {
+        "ReplicationTime, a guaranteed time,": rule.destination.replication_time,
+        "ReplicaModifications": (rule.source_selection_criteria or Criteria()).replica_modifications,
+        "DeleteReplication, which repeats permanent deletions at the target,": rule.delete_replication,
+    }
+    return next(
+        (("NotImplemented", f"{name} is not implemented") for name, one in lacking.items() if _is_on(one)), None
+    )
+
+
+def _check_together(rules: list[Rule]) -> None:
+    [(name, count)] = Counter(rule.id for rule in rules).most_common(1)
+    if count > 1:
+        raise Refused("InvalidArgument", f"Rule Id must be unique: {name!r}")
+    if len({rule.filter is None for rule in rules}) > 1:
+        raise Refused("MalformedXML", "Either all rules have a Filter, or all have a Prefix")
+    if rules[0].filter is not None:
+        [(priority, count)] = Counter(rule.priority or 0 for rule in rules).most_common(1)
+        if count > 1:
+            raise Refused("InvalidRequest", f"Found duplicate priority {priority}")
+    elif len({rule.target for rule in rules}) > 1:
+        raise Refused("InvalidRequest", "Rules with a Prefix must have the same destination; give them a Filter")
+    else:
+        for one, other in pairwise(sorted(rule.prefix or "" for rule in rules)):
+            if other.startswith(one):
+                raise Refused("InvalidRequest", f"Found overlapping prefixes {one[:80]!r} and {other[:80]!r}")

@@ -1,0 +1,94 @@
+"""Operations on the replication of a bucket: read its rules and its lag, and set its rules.
+
+A rule can name only a target that an operator has defined. An account may name the targets that are open to it, and
+those that the bucket already uses. Only an operator may name others.
+"""
+
+from typing import NamedTuple
+
+from blake3 import blake3
+
+from api.access.call import Call
+from api.operations.buckets import Buckets
+from api.operations.commits import commit, read
+from api.operations.replication.configuration import Configuration, decode, encode
+from api.operations.replication.states import LinkState, link_states
+from cluster.errors import Refused
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.replication.commands import SetReplication
+from metaraft.protocol.replication.model import Rules, Waiting
+from metaraft.protocol.replication.queries import GetReplication, LinksFound, ListBacklog
+from metaraft.protocol.targets import ALL_ACCOUNTS, ListTargets
+
+FAILURES_MAX = 10
+"""Failed keys that are shown for each target. They are taken from the first page of its backlog."""
+
+
+class Replication(NamedTuple):
+    """The configuration of a bucket, a `tag` that changes with it, and the state of its links."""
+
+    configuration: Configuration
+    tag: str
+    links: list[LinkState]
+
+
+class Replications:
+    """Operations on replication rules."""
+
+    def __init__(self, meta: Metadata, buckets: Buckets) -> None:
+        self._meta = meta
+        self._buckets = buckets
+
+    async def get(self, bucket: str, call: Call) -> Replication | None:
+        """The replication of a bucket, if it has one. Raises Refused (NoSuchBucket)."""
+        found = await self._find(bucket, call)
+        return None if found.rules is None else Replication(decode(found.rules), _tag(found.rules), link_states(found))
+
+    async def failures(self, bucket: str, call: Call) -> list[tuple[str, Waiting]]:
+        """Some of the versions whose last attempt ended in an error, each with its target."""
+        failures = []
+        for link, _ in (await self._find(bucket, call)).links:
+            page = await read(self._meta, ListBacklog(link.link_id), call)
+            failures += [(link.target, one) for one in page.waiting if one.error][:FAILURES_MAX]
+        return failures
+
+    async def put(self, bucket: str, new: Configuration | None, call: Call, replaces: str | None = None) -> None:
+        """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that tag,
+        which is empty if there are none.
+
+        Raises Refused (NoSuchBucket, InvalidRequest, NoSuchTarget, LevelTooLow, RulesChanged).
+        """
+        present, rules = (await self._find(bucket, call)).rules, None if new is None else encode(new)
+        if replaces not in (None, _tag(present)) and rules != present:
+            raise Refused("RulesChanged", "the replication rules of the bucket have been changed meanwhile")
+        if rules == present:  # also succeeds at a level that has no rules
+            return
+        if rules is not None:
+            await self._check_targets(bucket, set(rules.targets).difference(present.targets if present else ()), call)
+        document = None if replaces is None else b"" if present is None else present.document
+        key = call.commit_key("SetReplication", bucket, "", (rules, replaces))
+        await commit(self._meta, SetReplication(bucket, rules, document), call, key)
+
+    async def _find(self, bucket: str, call: Call) -> LinksFound:
+        if not (await self._buckets.find(bucket, call)).bucket.replication:  # older members lack the next query
+            return LinksFound(())
+        return await read(self._meta, GetReplication(bucket), call)
+
+    async def _check_targets(self, bucket: str, names: set[str], call: Call) -> None:
+        """The refusal does not tell an account whether the target exists."""
+        accounts = {(await self._buckets.find(bucket, call)).bucket.owner, ALL_ACCOUNTS}
+        try:
+            targets = (await read(self._meta, ListTargets(), call)).targets
+        except Refused as error:
+            if error.code != "BadQuery":
+                raise
+            raise Refused("LevelTooLow", "replication needs feature level 3; see `trilith level`") from None
+        is_operator = call.principal.kind == "root"
+        usable = {one.name for one in targets if one.kind == "s3" and (is_operator or accounts & set(one.accounts))}
+        for name in sorted(names - usable):
+            message = f"Destination bucket must exist: there is no S3 target {name[:80]!r} that this bucket may use"
+            raise Refused("NoSuchTarget", f"{message}; an operator defines one with `trilith target add`")
+
+
+def _tag(rules: Rules | None) -> str:
+    return "" if rules is None else blake3(rules.document).hexdigest(16)
