@@ -5,12 +5,13 @@ compares zones and replicas with the hardware.
 
 * A disk's host is the host in the address of its daemon. Unix sockets and loopback addresses are one host.
 * Its drive and file system are those that its daemon last reported (`cluster.volumes`).
-* A chunk is **crowded** if its replicas share a host or a drive although the cluster has a further one.
+* A chunk is **crowded** if its replicas share a host or a drive although the cluster has a further one. A whole
+  stripe is crowded if the loss of one host or drive destroys it, although the disks could carry it better.
 """
 
 import re
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Literal, Self
 
@@ -21,8 +22,9 @@ from cluster.config import address
 from cluster.local.hints import set_zone
 from cluster.ports import host_of
 from cluster.volumes import Capacity
-from metaraft.protocol.model import Disk, Scheme, SpaceInfo
+from metaraft.protocol.model import Coded, Disk, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.redundancy import redundancy
 from metaraft.protocol.zones import Zones
 
 type Shared = Literal["host", "drive"]
@@ -86,18 +88,22 @@ class Layout:
         """Whether any chunk can be crowded."""
         return bool(self._domains)
 
-    def crowding(self, scheme: Scheme, holders: Collection[bytes]) -> tuple[Shared, tuple[str, ...]] | None:
-        """What the replicas of a crowded chunk share, and the names of the disks that share it. Otherwise None."""
+    def crowding(self, scheme: Scheme, *holders: Collection[bytes]) -> tuple[Shared, tuple[str, ...]] | None:
+        """What the files of a crowded chunk share, and the names of the disks that share it. Otherwise None.
+
+        `holders` are the disks of its replicas, or those of each fragment.
+        """
         for shared, domains in self._domains.items():
-            if domains.is_crowded(scheme, holders):
-                groups = grouped([one for one in self._names if one in holders], domains.by_disk.__getitem__)
+            if _is_crowded(scheme, holders, domains):
+                disks = [one for one in self._names if any(one in some for some in holders)]
+                groups = grouped(disks, domains.by_disk.__getitem__)
                 return shared, tuple(self._names[disk_id] for disk_id in max(groups.values(), key=len))
         return None
 
     def count_crowded(self, chunks: Iterable[ListedChunk]) -> int:
         """How many of the chunks are crowded. Many chunks have the same disks, so each set of disks is judged once."""
-        sets = Counter((chunk.scheme, frozenset(chunk.holders)) for chunk in chunks)
-        return sum(count for (scheme, holders), count in sets.items() if self.crowding(scheme, holders))
+        sets = Counter((chunk.scheme, (*map(frozenset, chunk.file_holders),)) for chunk in chunks if self.may_crowd)
+        return sum(count for (scheme, holders), count in sets.items() if self.crowding(scheme, *holders))
 
     def wrong_zones(self, copies: int) -> Iterator[WrongZone]:
         """The disks whose zones allow several of a chunk's `copies` replicas to share a host or a drive."""
@@ -111,6 +117,13 @@ class Layout:
                     if site.zone != first.zone and site.name not in named:
                         yield WrongZone(site.name, first.name, shared, first.zone)
                 named |= {site.name for site in sites}
+
+
+def _is_crowded(scheme: Scheme, holders: Sequence[Collection[bytes]], domains: Zones) -> bool:
+    if not isinstance(scheme, Coded):
+        return domains.is_crowded(scheme, holders[0])
+    is_whole = redundancy(scheme, holders).state == "whole"
+    return is_whole and not domains.is_stripe_durable(scheme, holders) and domains.carries(scheme, domains.by_disk)
 
 
 def capacity(statuses: Iterable[NodeStatus]) -> Capacity:

@@ -47,6 +47,12 @@ class Zones:
         counted = self.by_disk.keys() & holders
         return len(counted) >= scheme.write_quorum and (scheme.disks == 1 or self.survives(counted))
 
+    def keeps(self, scheme: Scheme, holders: Sequence[Iterable[bytes]]) -> bool:
+        """Whether a stored chunk is durable. `holders` has the disks of its replicas, or those of each fragment."""
+        if isinstance(scheme, Coded):
+            return self.is_stripe_durable(scheme, holders)
+        return self.is_durable(scheme, holders[0])
+
     def survives(self, holders: Iterable[bytes]) -> bool:
         """Whether a replica remains, whichever zone is lost."""
         per_zone = self._per_zone(holders)

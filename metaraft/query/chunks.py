@@ -5,16 +5,18 @@ cursor names a row, and says how many parts of that row were already listed.
 """
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 
 import msgspec
 
-from metaraft.protocol.model import Assembled, ChunkRef, Parts, Scheme, Version
+from metaraft.protocol.model import Assembled, Chunk, ChunkRef, Coded, Parts, Scheme, Stripe, Version
 from metaraft.protocol.queries.chunks import (
     ChunksFound,
+    FindChunks,
     ListChunks,
     ListedChunk,
     ListReferences,
+    NamedChunksFound,
     Reference,
     ReferencesFound,
 )
@@ -26,6 +28,8 @@ from metaraft.rows.lookups import (
     decode_chunk,
     decode_part_chunks,
     decode_part_head,
+    decode_stripe,
+    listed_stripe,
     registered_disks,
 )
 from metaraft.rows.schema import (
@@ -44,6 +48,7 @@ from metaraft.rows.schema import (
     part_number,
     parts_key,
     space_key,
+    stripe_key,
     successor,
 )
 
@@ -67,25 +72,78 @@ type _Part = tuple[Scheme, tuple[ChunkRef, ...]]
 
 
 def list_chunks(rows: Reader, space: int, query: ListChunks, rows_max: int) -> ChunksFound | Failed:
-    """A page of the chunks that are referenced, with registered disks as holders."""
+    """A page of the chunks that are referenced, with registered disks as holders. A stripe is listed at the row of its
+    first fragment, and each of its fragments counts against the limit."""
     if len(query.cursor) not in (0, SCHEME_BYTES + CHUNK_ID_BYTES):
         return refused("BadQuery", "the cursor is not one that was given")
-    limit = min(max(query.limit, 1), CHUNKS_MAX)
+    left = min(max(query.limit, 1), CHUNKS_MAX)
     registered, schemes = registered_disks(rows), chunk_schemes(rows, space)
     chunks: list[ListedChunk] = []
     last, garbage_bytes = b"", 0
     for rows_read, (key, value) in enumerate(scan_after(rows, space_key(space, Kind.CHUNK), query.cursor)):
-        if rows_read == rows_max or len(chunks) == limit:
+        if rows_read == rows_max or left <= 0:
             return ChunksFound(tuple(chunks), last, garbage_bytes)
         last = key[_SPACE_BYTES:]
-        chunk = decode_chunk(value)
-        if chunk.count:
-            scheme = parse_scheme(last[:SCHEME_BYTES])
-            holders = tuple(disk_id for disk_id in chunk.holders if disk_id in registered)
-            chunks.append(ListedChunk(scheme, last[SCHEME_BYTES:], chunk.size, holders))
+        scheme, chunk_id, chunk = last[:SCHEME_BYTES], last[SCHEME_BYTES:], decode_chunk(value)
+        if chunk.stripe:
+            stripe = _stripe(rows, space, scheme, chunk.stripe)
+            if stripe is None or stripe.fragments[0] != chunk_id:
+                continue
+            if stripe.count:
+                chunks.append(_listed_stripe(rows, space, scheme, chunk.stripe, stripe, registered))
+                left -= len(stripe.fragments)
+            else:
+                garbage_bytes += stripe.size
+        elif chunk.count:
+            chunks.append(_listed(scheme, chunk_id, chunk, registered))
+            left -= 1
         elif not _is_counted_elsewhere(rows, space, schemes, last):
             garbage_bytes += chunk.size
     return ChunksFound(tuple(chunks), None, garbage_bytes)
+
+
+def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> NamedChunksFound:
+    """The referenced chunks for as many of the ids as fit into a response."""
+    registered, schemes = registered_disks(rows), chunk_schemes(rows, space)
+    found: dict[tuple[bytes, bytes], ListedChunk] = {}
+    answered = files = 0
+    for name in query.ids[:CHUNKS_MAX]:
+        answered += 1
+        for scheme in schemes if len(name) == CHUNK_ID_BYTES else ():
+            row = rows.get(chunk_key(space, scheme, name))
+            chunk = None if row is None else decode_chunk(row)
+            if chunk is not None and not chunk.stripe:
+                if chunk.count:
+                    found[scheme, name] = _listed(scheme, name, chunk, registered)
+                continue
+            chunk_id = name if chunk is None else chunk.stripe
+            if (stripe := _stripe(rows, space, scheme, chunk_id)) is not None and stripe.count:
+                found[scheme, chunk_id] = _listed_stripe(rows, space, scheme, chunk_id, stripe, registered)
+                files += len(stripe.fragments)
+        if files >= CHUNKS_MAX:
+            break
+    return NamedChunksFound(tuple(found.values()), answered)
+
+
+def _listed(scheme: bytes, chunk_id: bytes, chunk: Chunk, registered: Set[bytes]) -> ListedChunk:
+    holders = tuple(disk_id for disk_id in chunk.holders if disk_id in registered)
+    return ListedChunk(parse_scheme(scheme), chunk_id, chunk.size, holders)
+
+
+def _stripe(rows: Reader, space: int, scheme: bytes, chunk_id: bytes) -> Stripe | None:
+    row = rows.get(stripe_key(space, scheme, chunk_id))
+    return None if row is None else decode_stripe(row)
+
+
+def _listed_stripe(
+    rows: Reader, space: int, in_key: bytes, chunk_id: bytes, stripe: Stripe, registered: Set[bytes]
+) -> ListedChunk:
+    scheme = parse_scheme(in_key)
+    assert isinstance(scheme, Coded), "only coded schemes have stripes"
+    listed = listed_stripe(rows, space, scheme, chunk_id, stripe, registered).fragments
+    fragments = tuple(ListedChunk(scheme, one.fragment_id, one.size, one.holders) for one in listed)
+    holders = tuple(dict.fromkeys(disk_id for one in listed for disk_id in one.holders))
+    return ListedChunk(scheme, chunk_id, stripe.size, holders, fragments)
 
 
 def _is_counted_elsewhere(rows: Reader, space: int, schemes: list[bytes], position: bytes) -> bool:

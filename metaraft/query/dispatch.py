@@ -201,6 +201,7 @@ def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, r
         return refused("TooManyChunks", f"{len(query.chunk_ids)} chunks were asked for; at most {rows_max}")
     schemes = chunk_schemes(rows, space)
     orphans: list[bytes] = []
+    known: list[bytes] = []
     needed: dict[bytes, tuple[int, tuple[bytes, ...]]] = {}
     for chunk_id in query.chunk_ids:
         if len(chunk_id) != CHUNK_ID_BYTES:
@@ -210,11 +211,14 @@ def _find_orphans(rows: Reader, space: int, query: queries.chunks.FindOrphans, r
         if any(query.disk_id in chunk.holders for chunk in chunks.values()):
             continue
         orphans.append(chunk_id)
+        if chunks:
+            known.append(chunk_id)
         referenced = {scheme: chunk for scheme, chunk in chunks.items() if chunk.count}
         if referenced:
             holders = {disk_id for chunk in referenced.values() for disk_id in chunk.holders}
-            needed[chunk_id] = max(parse_scheme(scheme).disks for scheme in referenced), tuple(sorted(holders))
-    return queries.chunks.OrphansFound(tuple(orphans), _decode_space(row).horizon, needed)
+            copies = max(1 if chunk.stripe else parse_scheme(scheme).disks for scheme, chunk in referenced.items())
+            needed[chunk_id] = copies, tuple(sorted(holders))
+    return queries.chunks.OrphansFound(tuple(orphans), _decode_space(row).horizon, needed, tuple(known))
 
 
 def _in_bucket(
@@ -239,6 +243,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.chunks.GetHolders: objects.get_holders,
     queries.stripes.GetStripes: get_stripes,
     queries.chunks.FindOrphans: _find_orphans,
+    queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,
     queries.chunks.ListReferences: chunks.list_references,
     queries.objects.ListObjects: _in_bucket(list_objects),

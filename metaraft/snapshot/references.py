@@ -2,7 +2,7 @@
 
 A snapshot has the rows of one log index, so a difference is always a fault and never a change in progress. Three kinds
 of rows reference chunks: versions, parts (of uploads and of completed objects), and trash rows. A trash row keeps its
-references until the steward removes them.
+references until the steward removes them. A stripe that has references references each of its fragments once.
 
 Memory does not grow with the number of chunks. The first bytes of a chunk's id select a group, and the next bytes,
 which are a hash, are the chunk's weight. In each group, the sum of count times weight over the chunk rows must equal
@@ -17,7 +17,7 @@ from itertools import batched
 import msgspec
 
 from metaraft.protocol.model import DEFAULT_SPACE, DeleteMarker, Part, Parts, Scheme, Usage, Version
-from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_part_chunks, decode_part_head
+from metaraft.rows.lookups import decode_bucket, decode_chunk, decode_part_chunks, decode_part_head, decode_stripe
 from metaraft.rows.quotas import wrong_quotas
 from metaraft.rows.schema import (
     SCHEME_BYTES,
@@ -136,9 +136,11 @@ def _scan(rows: Reader, space: int, kind: Kind) -> Iterator[tuple[bytes, bytes]]
 
 
 def _counts(rows: Reader, space: int) -> Iterator[tuple[bytes, int]]:
-    """Scheme and id of each chunk, as in its row's key, and its reference count."""
+    """Scheme and id of each chunk, as in its row's key, and its reference count. So also for stripes and fragments."""
     for key, value in _scan(rows, space, Kind.CHUNK):
         yield key[_SPACE_BYTES:], decode_chunk(value).count
+    for key, value in _scan(rows, space, Kind.STRIPE):
+        yield key[_SPACE_BYTES:], decode_stripe(value).count
 
 
 def _references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> Iterator[bytes]:
@@ -149,6 +151,10 @@ def _references(rows: Reader, space: int, usage: "_UsageSums | None" = None) -> 
             usage.add(key, version)
         if isinstance(version.body, Parts):
             yield from _chunks(version.body.parts)
+    for key, value in _scan(rows, space, Kind.STRIPE):
+        stripe = decode_stripe(value)
+        for fragment_id in stripe.fragments if stripe.count else ():
+            yield key[_SPACE_BYTES:][:SCHEME_BYTES] + fragment_id
     for _, value in _scan(rows, space, Kind.TRASH):
         yield from _chunks(_decode_trash(value).parts)
     for key, value in _scan(rows, space, Kind.PART_CHUNKS):

@@ -19,7 +19,8 @@ These rules decide which replicas may be deleted. The chunk daemons enforce the 
 * Every `mark_garbage` reports a garbage chunk until its last holder is dropped, which deletes the row. So if the
   steward fails to delete a chunk, the next `mark_garbage` reports the chunk again.
 * `DropSurplus` removes a holder only while the disks that keep the chunk are holders themselves. The removed replica
-  becomes an orphan, which the disk deletes under the horizon like any other orphan (`api.steward.orphans`).
+  becomes an orphan, which the disk deletes under the horizon like any other orphan (`api.steward.orphans`). A
+  fragment loses a holder only if its stripe stays durable, and as many fragments keep a disk of their own.
 * `DropHolder` carries the horizon under which the disk deleted the chunk. The command has an effect only if the chunk
   has not been referenced since that horizon. A later reference came with newer acknowledgements, so the disks have kept
   their replicas or received them again. If the count has fallen to 0 again since then, `zero_since` is at or above that
@@ -46,6 +47,7 @@ from metaraft.protocol.commands.chunks import (
     SurplusReplica,
 )
 from metaraft.protocol.model import Chunk, Coded, Scheme, is_storable
+from metaraft.protocol.redundancy import redundancy
 from metaraft.protocol.results import Failed, GarbageChunk, GarbageMarked, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import chunk_schemes
@@ -141,8 +143,9 @@ def _is_surplus(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, re
     if stripe is None:
         return False
     holders = stripe_holders(counters, space, scheme, chunk.stripe)
+    lacking = redundancy(scheme, holders).lacking
     holders[stripe.fragments.index(replica.chunk_id)] = replica.kept
-    return counters.zones.is_stripe_durable(scheme, holders)
+    return counters.zones.is_stripe_durable(scheme, holders) and redundancy(scheme, holders).lacking == lacking
 
 
 def drop_holder(counters: Counters, space: int, command: DropHolder) -> Result:

@@ -170,9 +170,9 @@ def _bytes_read(read: Read | None) -> str:
     if read is None:
         return "no stored bytes were read; --read verifies them"
     scope = f" of {shown(read.scope)}" if read.scope else ""
-    return (
-        f"read {plural(read.replicas, 'replica')}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt"
-    )
+    files = f"{read.replicas} replicas and fragments" if read.stripes else plural(read.replicas, "replica")
+    stripes = f"; decoded {plural(read.stripes, 'stripe')}: {read.disagreeing or 'none'} wrong" if read.stripes else ""
+    return f"read {files}{scope} ({human_bytes(read.bytes)}): {read.corrupt or 'none'} corrupt{stripes}"
 
 
 def _summary(report: Report) -> str:
@@ -184,6 +184,7 @@ def _summary(report: Report) -> str:
         "lost": report.lost,
         "with too few replicas": report.faulty - report.lost + report.beyond,
         "with several replicas on one host or drive": report.crowded,
+        "with fragments that disagree": len(report.disagreeing),
         "with wrong reference counts": report.counters.wrong_chunks,
     }
     others = (
@@ -205,6 +206,7 @@ def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
     """Yield a line for each of the first `_SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
     repaired = "" if report.silent or report.beyond else ", and is repaired"  # unless it is among the faults
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
+    wrong |= dict.fromkeys(report.disagreeing, "has fragments that disagree; upload the object again")
     wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
     for one in report.counters.chunks:
         wrong.setdefault(one.chunk_id, _count(one.found, one.stored))
@@ -232,7 +234,11 @@ def _fault(fault: Fault) -> str:
         )
         if names
     ]
-    number = "lost" if fault.lost else f"has {fault.good} of {fault.required} replicas"
+    number = f"has {fault.good} of {fault.required} {'fragments' if fault.coded else 'replicas'}"
+    if fault.lost:
+        number = f"lost ({number}, and needs {fault.needed})" if fault.coded else "lost"
+    elif fault.doubled:
+        number += f", {fault.doubled} without a disk of their own"
     if fault.readable:
         number += ", but can be read"
     return f"{number}{': ' if places else ''}{', '.join(places)}"

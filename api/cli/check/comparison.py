@@ -20,7 +20,7 @@ from api.cli.session import silent
 from api.data.layout import WrongZone
 from api.data.nodes import Nodes
 from api.http.version_ids import version_id
-from api.steward.repair.repair import Place
+from api.steward.repair.rows import Place
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
@@ -78,6 +78,7 @@ class Report(msgspec.Struct):
     * `read` says which stored bytes were verified, and is None if none were. `damaged` lists the first chunks that had
       corrupt replicas then. Such a chunk is not among `faults` if it has been repaired since. `objects_repaired` counts
       those of `objects_affected` that have no other difference.
+    * `disagreeing` lists the first coded chunks with a fragment that is intact, but does not fit the others.
     """
 
     chunks: int = 0
@@ -101,6 +102,7 @@ class Report(msgspec.Struct):
     deleted: list[Affected] = []
     read: Read | None = None
     damaged: list[Damage] = []
+    disagreeing: list[str] = []
 
     @property
     def complete(self) -> bool:
@@ -112,7 +114,7 @@ class Report(msgspec.Struct):
         """No difference was found."""
         counters = self.counters
         wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
-        return not (self.faulty or self.beyond or self.crowded or self.orphans or wrong)
+        return not (self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing or wrong)
 
 
 class Comparison:
@@ -137,7 +139,9 @@ class Comparison:
         self._referenced: set[Place] = set()
         self._differing: set[Place] = set()
         self._corrupt = {} if reading is None else reading.corrupt
+        self._disagreeing = set() if reading is None else reading.disagreeing
         self.report = Report(read=None if reading is None else reading.read)
+        self.report.disagreeing = sorted(chunk_id.hex() for _, chunk_id in self._disagreeing)[:NAMED_MAX]
 
     async def run(self, *, repair: bool) -> Report:
         """Compare everything, after a repair if `repair` is set. Raises the errors of the metadata client."""
@@ -216,7 +220,7 @@ class Comparison:
     async def _trace(self) -> None:
         """Find the objects that the differences affect. A chunk that only deleted versions reference is not a fault."""
         counts = {(one.scheme, bytes.fromhex(one.chunk_id)) for one in self.report.counters.chunks}
-        self._differing = self._faults.keys() | counts
+        self._differing = self._faults.keys() | counts | self._disagreeing
         await trace(self._meta, self._differing | self._corrupt.keys(), self._timings, self._note)
         faults = [fault for place, fault in self._faults.items() if place in self._referenced]
         self.report.faulty, self.report.faults = sum(fault.is_short for fault in faults), faults[:NAMED_MAX]

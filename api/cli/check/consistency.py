@@ -3,8 +3,9 @@
 Rules:
 * A replica counts if the chunk's row lists the disk and the disk's daemon has the replica. The check does not read the
   bytes, because every read by a client verifies them.
-* A chunk without any replica is **missing**. A chunk with fewer replicas than the write quorum is **thin**. The check
-  finds the versions and uploads that reference such chunks. A chunk that only deleted versions reference is not a loss.
+* A chunk without any replica, or with fewer than k fragments, is **missing**. A chunk with fewer replicas than the
+  write quorum, or with only k fragments, is **thin**. The check finds the versions and uploads that reference such
+  chunks. A chunk that only deleted versions reference is not a loss.
 * A disk may have replicas that the metadata does not list, for example after an older backup was restored. A repair
   adds these replicas to the metadata and makes missing replicas (`api.steward.repair.repair`,
   `api.steward.repair.rebuild`).
@@ -23,9 +24,11 @@ import trio
 
 from api.cli.check.trace import trace
 from api.http.version_ids import version_id
-from api.steward.repair.rebuild import find_quarantined, rebuild
-from api.steward.repair.repair import Place, Repair
+from api.steward.repair.located import Located
+from api.steward.repair.rebuild import find_quarantined
+from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
+from api.steward.repair.rows import Place
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused
@@ -34,6 +37,7 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.steward import CountUnderReplicated
 from metaraft.protocol.model import SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk, Reference
+from metaraft.protocol.redundancy import Redundancy
 
 NAMED_MAX = 100_000
 """The most objects that the report lists (chosen: about 30 MB). The counts include the rest."""
@@ -151,68 +155,43 @@ class ConsistencyCheck:
     # ---- chunks
 
     async def _check(self, chunks: Sequence[ListedChunk]) -> None:
-        ids = list(dict.fromkeys(chunk.chunk_id for chunk in chunks))
+        ids = list(dict.fromkeys(file.chunk_id for chunk in chunks for file in chunk.files))
         found = await find_replicas(dict.fromkeys(self._disks, ids), self._deadline())
         self.report.silent += [disk.name for disk in self._disks if disk.disk_id not in found]
         self._disks = [disk for disk in self._disks if disk.disk_id in found]
-        there = {chunk_id: {disk_id for disk_id, has in found.items() if chunk_id in has} for chunk_id in ids}
-        known = {chunk.place: there[chunk.chunk_id] & {*chunk.holders} for chunk in chunks}
-        # If a chunk has enough replicas, its unlisted replicas are surplus, such as those on a drained disk.
-        unknown = {
-            chunk.place: (chunk, there[chunk.chunk_id] - known[chunk.place])
-            for chunk in chunks
-            if len(known[chunk.place]) < chunk.scheme.disks
-        }
-        self.report.untold += sum(len(disks) for _, disks in unknown.values())
+        located = [Located.of(chunk, found) for chunk in chunks]
+        # If enough disks have a file, its unlisted replicas are surplus, such as those on a drained disk.
+        unknown = [(file, file.unknown(found)) for one in located for file in one.files if file.is_short]
+        self.report.untold += sum(len(disks) for _, disks in unknown)
         if self._repair is not None:
-            await self._repair_chunks(self._repair, known, unknown)
-        for chunk in chunks:
-            self._count(chunk, len(known[chunk.place]))
+            told = await self._repair.report(unknown, self._disks)
+            self.report.told += told
+            self.report.untold -= told
+            await self._restore(self._repair, located)
+        for one in located:
+            self._count(one.chunk, one.confirmed())
 
-    async def _repair_chunks(
-        self, repair: Repair, known: dict[Place, set[bytes]], unknown: dict[Place, tuple[ListedChunk, set[bytes]]]
-    ) -> None:
-        """Add unlisted replicas to the metadata, make missing replicas, and add both kinds to `known`.
+    async def _restore(self, repair: Repair, located: Sequence[Located]) -> None:
+        """Make missing files. A lost chunk is first rebuilt from the valid blocks of its corrupt files, if possible."""
+        if lost := [one for one in located if one.confirmed().state == "lost"]:
+            quarantined = await find_quarantined(self._disks, self._timings, lambda _disk_id: None)
+            for one in lost:
+                if quarantined.may_have(one.chunk):
+                    self.report.made += await repair.salvage(one, self._disks)
+        # A disk that is down is expected to return.
+        self.report.made += await repair.restore([one for one in located if one.expected().lacking], self._disks)
 
-        If a chunk has only corrupt replicas, its first new replica is rebuilt from their valid blocks.
-        """
-        for place, disks in (await repair.report(unknown, self._disks)).items():
-            known[place] |= disks
-            self.report.told += len(disks)
-            self.report.untold -= len(disks)
-        await self._rebuild({place: chunk for place, (chunk, _) in unknown.items() if not known[place]}, known)
-        responding = {disk.disk_id for disk in self._disks}
-        lacking = {}
-        for place, (chunk, _) in unknown.items():
-            there = known[place] | ({*chunk.holders} - responding)  # a disk that is down is expected to return
-            if known[place] and len(there) < chunk.scheme.disks:
-                lacking[place] = chunk, there
-        for place, disks in (await repair.copy(lacking, self._disks)).items():
-            known[place] |= disks
-            self.report.made += len(disks)
-
-    async def _rebuild(self, lost: dict[Place, ListedChunk], known: dict[Place, set[bytes]]) -> None:
-        """Rebuild a replica of each chunk that has only corrupt replicas, if each block is valid in one of them."""
-        if not lost:
-            return
-        quarantined = await find_quarantined(self._disks, self._timings, lambda _disk_id: None)
-        for place, chunk in lost.items():
-            if quarantined.may_have(chunk.chunk_id):
-                disk_id = await rebuild(self._meta, chunk, self._disks, self._timings)
-                if disk_id is not None:
-                    known[place].add(disk_id)
-                    self.report.made += 1
-
-    def _count(self, chunk: ListedChunk, replicas: int) -> None:
+    def _count(self, chunk: ListedChunk, found: Redundancy) -> None:
         report = self.report
         report.chunks += 1
-        if replicas >= chunk.scheme.write_quorum:
-            report.under_replicated += replicas < chunk.scheme.disks
+        if found.good >= (found.needed + 1 if chunk.fragments else chunk.scheme.write_quorum):
+            report.under_replicated += found.state != "whole"
             return
-        report.missing += not replicas
-        report.thin += bool(replicas)
+        is_lost = found.state == "lost"
+        report.missing += is_lost
+        report.thin += not is_lost
         if len(self._missing) + len(self._thin) < LACKING_MAX:
-            (self._thin if replicas else self._missing).add(chunk.place)
+            (self._missing if is_lost else self._thin).add(chunk.place)
         else:
             report.untraced += 1
 

@@ -52,14 +52,15 @@ async def find_old_orphans(meta: Metadata, node: ChunkClient, timings: Timings) 
             if not ids:
                 break
             after = ids[-1]
-            orphans = (await meta.read(FindOrphans(node.disk_id, ids), deadline=deadline)).chunk_ids
+            listed = await meta.read(FindOrphans(node.disk_id, ids), deadline=deadline)
+            orphans = tuple(sorted({*listed.chunk_ids}.difference(listed.known)))
             files = await node.files(orphans, deadline=deadline) if orphans else ()
         sizes = {
             chunk_id: file.bytes
             for chunk_id, file in zip(orphans, files, strict=True)
             if file is not None and file.age_s > old_s
         }
-        for copies in range(1, COPIES_MAX + 1) if sizes else ():
+        for copies in range(1, COPIES_MAX + 1) if sizes else ():  # members of earlier releases leave `known` empty
             deadline = trio.current_time() + timings.metadata_deadline_s
             for chunk_id in (await meta.read(GetHolders(Replicated(copies), tuple(sizes)), deadline=deadline)).chunks:
                 del sizes[chunk_id]

@@ -5,12 +5,15 @@ Rules:
   daemons work at the same time.
 * A daemon puts a corrupt replica into quarantine, and the steward may replace it within seconds. So the findings are
   kept here: the comparison that follows may not see them.
+* A daemon can only compare a fragment with its own id. So this process also reads each coded chunk, encodes it, and
+  compares the ids with those of the stripe: only then do any k fragments yield the chunk.
 * A replica that could not be verified is counted, with the reason. Missing replicas are left to the comparison.
 """
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from itertools import batched
+from typing import NamedTuple
 
 import msgspec
 import trio
@@ -19,8 +22,10 @@ from api.cli.output import human_bytes, say
 from api.client.names import Name
 from api.client.progress import Meter
 from api.data.nodes import Nodes
-from api.steward.repair.repair import Place
-from api.steward.repair.replicas import read_rows
+from api.steward.repair.decoding import fragments_of, read_stripe
+from api.steward.repair.located import Located
+from api.steward.repair.repair import REST_PER_COPY
+from api.steward.repair.rows import Place, read_rows
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -43,6 +48,14 @@ _AHEAD_PAGES = 20
 _QUERIED_MAX = 1000
 
 
+class _File(NamedTuple):
+    """A replica or a fragment, and the place of its chunk."""
+
+    chunk_id: bytes
+    size: int
+    place: Place
+
+
 class Unread(msgspec.Struct):
     """The replicas of one daemon that were not verified."""
 
@@ -53,13 +66,16 @@ class Unread(msgspec.Struct):
 
 class Read(msgspec.Struct):
     """What the daemons have read: `replicas` with `bytes`, of which `corrupt` replicas were corrupt. `scope` is the
-    bucket and the prefix, or empty for all objects."""
+    bucket and the prefix, or empty for all objects. Of the `stripes` that were encoded again, `disagreeing` have a
+    fragment that does not fit the others."""
 
     scope: str = ""
     replicas: int = 0
     bytes: int = 0
     corrupt: int = 0
     unread: list[Unread] = []
+    stripes: int = 0
+    disagreeing: int = 0
 
 
 class Reading:
@@ -74,6 +90,7 @@ class Reading:
         self._unread: dict[bytes, Unread] = {}
         self.read = Read(scope="" if scope is None else str(scope))
         self.corrupt: dict[Place, list[str]] = {}
+        self.disagreeing: set[Place] = set()
 
     async def run(self) -> None:
         """Verify all replicas. Raises Refused (NoSuchBucket), and the errors of the metadata client."""
@@ -81,7 +98,8 @@ class Reading:
         total = 0
         async with aclosing(self._pages()) as pages:
             async for page in pages:
-                total += sum(chunk.size * len(chunk.holders) for chunk in page)
+                total += sum(file.size * len(file.holders) for chunk in page for file in chunk.files)
+                total += sum(chunk.size for chunk in page if chunk.fragments)
         self._progress.start("verifying", total)
         failure: TrilithError | None = None
         async with trio.open_nursery() as nursery:
@@ -105,24 +123,38 @@ class Reading:
 
     async def _distribute(self, workers: trio.Nursery) -> None:
         """Pass each chunk to the task of each disk in its row."""
-        queues: dict[bytes, trio.MemorySendChannel[list[ListedChunk]]] = {}
+        queues: dict[bytes, trio.MemorySendChannel[list[_File]]] = {}
         async with aclosing(self._pages()) as pages:
             async for page in pages:
                 for disk_id in {disk_id for chunk in page for disk_id in chunk.holders}:
                     if disk_id not in queues:
                         disks = (await self._meta.read(GetSpace(), deadline=self._deadline())).space.disks
                         name = next((disk.node for disk in disks if disk.disk_id == disk_id), disk_id.hex())
-                        queues[disk_id], batches = trio.open_memory_channel[list[ListedChunk]](_AHEAD_PAGES)
+                        queues[disk_id], batches = trio.open_memory_channel[list[_File]](_AHEAD_PAGES)
                         workers.start_soon(self._verify_disk, disk_id, name, batches)
-                    await queues[disk_id].send([chunk for chunk in page if disk_id in chunk.holders])
+                    files = [(one, file) for one in page for file in one.files if disk_id in file.holders]
+                    await queues[disk_id].send([_File(file.chunk_id, file.size, one.place) for one, file in files])
+                for stripe in (chunk for chunk in page if chunk.fragments):
+                    await self._compare_fragments(stripe)
         for queue in queues.values():
             queue.close()
 
+    async def _compare_fragments(self, stripe: ListedChunk) -> None:
+        """Encode a stripe's chunk again, and compare the ids. One that cannot be read is left to the comparison."""
+        disks = {node.disk_id: node for node in self._nodes.responding()}
+        async with throttled(REST_PER_COPY):
+            content = await read_stripe(Located.of(stripe, {}), disks, self._timings, set())
+            if content is not None:
+                self.read.stripes += 1
+                if len(fragments_of(stripe, content)) < len(stripe.fragments):
+                    self.read.disagreeing += 1
+                    if len(self.disagreeing) < REMEMBERED_MAX:
+                        self.disagreeing.add(stripe.place)
+        self._progress.add(stripe.size)
+
     # ---- one disk
 
-    async def _verify_disk(
-        self, disk_id: bytes, name: str, batches: trio.MemoryReceiveChannel[list[ListedChunk]]
-    ) -> None:
+    async def _verify_disk(self, disk_id: bytes, name: str, batches: trio.MemoryReceiveChannel[list[_File]]) -> None:
         node = next((node for node in self._nodes.responding() if node.disk_id == disk_id), None)
         if node is None:
             self._unread[disk_id] = Unread(name, "it did not respond")
@@ -141,7 +173,7 @@ class Reading:
                 self._unread[disk_id].replicas += len(left)
                 self._progress.add(sum(chunk.size for chunk in left))
 
-    async def _verify(self, node: ChunkClient, chunks: Sequence[ListedChunk]) -> Sequence[Verdict]:
+    async def _verify(self, node: ChunkClient, chunks: Sequence[_File]) -> Sequence[Verdict]:
         """The verdicts of the first chunks. The call is repeated for long enough that the daemon can restart."""
         deadline = trio.current_time() + self._timings.request_deadline_s
         while True:
@@ -152,7 +184,7 @@ class Reading:
                     raise
             await trio.sleep(self._timings.reconnect_s)
 
-    def _note(self, chunk: ListedChunk, name: str, verdict: Verdict) -> None:
+    def _note(self, chunk: _File, name: str, verdict: Verdict) -> None:
         self._progress.add(chunk.size)
         if verdict != "missing":
             self.read.replicas += 1

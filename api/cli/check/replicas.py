@@ -2,6 +2,7 @@
 
 Rules:
 * Each disk in a chunk's row must have a good replica, and the chunk must have as many replicas as its bucket requires.
+  For a coded chunk, each fragment must have a disk of its own (`metaraft.protocol.redundancy`).
 * The replicas of a chunk must not share a host or a drive while the cluster has a further one (`api.data.layout`).
 * The check does not read the bytes. A replica counts as corrupt if its daemon has put it in quarantine.
 * A chunk without a good replica is lost only if it cannot be read. Its corrupt replicas may together still have a valid
@@ -12,7 +13,7 @@ Rules:
 * The report names each daemon that does not respond. The check assumes that such a daemon has its replicas.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import batched
 
 import msgspec
@@ -21,16 +22,20 @@ import trio
 from api.cli.session import silent
 from api.data.layout import Layout, Shared
 from api.data.nodes import Nodes
+from api.steward.repair.decoding import read_stripe
+from api.steward.repair.located import Located
 from api.steward.repair.rebuild import find_quarantined, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
-from api.steward.repair.repair import Place, Repair
-from api.steward.repair.replicas import find_replicas, read_rows
+from api.steward.repair.repair import Repair
+from api.steward.repair.replicas import find_replicas
+from api.steward.repair.rows import Place, batches, read_rows
 from api.steward.repair.throttle import throttled
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
 from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk
+from metaraft.protocol.redundancy import redundancy
 
 RECHECKS = 2
 """How many times a difference is checked again, each time after a pause of `SETTLE_S` (chosen)."""
@@ -48,8 +53,11 @@ class Fault(msgspec.Struct, frozen=True):
     * `missing` and `corrupt` name the daemons that have no good replica although the chunk's row lists their disks.
       Only the first 1,000 corrupt replicas of each daemon are known, and further ones count as missing.
     * `unregistered` names the daemons with a replica that the row does not list.
-    * `readable` means that no replica is good, but each block is valid in one of the corrupt replicas.
+    * `readable` means that too few replicas are good, but the corrupt ones have enough valid blocks.
     * `crowded` names the daemons whose replicas are on one host or drive, and `shared` says which of the two.
+    * `lost` means that a part of the chunk cannot be read from any disk.
+    * If the chunk is `coded`, these numbers count different fragments, of which it has `needed` at least to be read.
+      `doubled` of them have no disk of their own.
     """
 
     chunk_id: str
@@ -61,16 +69,15 @@ class Fault(msgspec.Struct, frozen=True):
     readable: bool = False
     crowded: tuple[str, ...] = ()
     shared: Shared | None = None
+    lost: bool = False
+    coded: bool = False
+    needed: int = 1
+    doubled: int = 0
 
     @property
     def is_short(self) -> bool:
-        """Whether the chunk lacks a replica, and is not merely crowded."""
-        return bool(self.missing or self.corrupt) or self.good < self.required
-
-    @property
-    def lost(self) -> bool:
-        """Whether a part of the chunk cannot be read from any disk."""
-        return not self.good and not self.unregistered and not self.readable
+        """Whether the chunk lacks a replica or a fragment, and is not merely crowded."""
+        return bool(self.missing or self.corrupt or self.doubled) or self.good < self.required
 
 
 class ReplicaCheck:
@@ -139,19 +146,25 @@ class ReplicaCheck:
         """
         quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
         faults: dict[Place, Fault] = {}
-        for scheme, chunk_ids in _batches(places):
+        for scheme, chunk_ids in batches(places):
             async with throttled():
                 chunks = await self._rows(scheme, chunk_ids)
                 found = await self._compare(chunks, quarantined.replicas)
                 for chunk in chunks:
                     fault = found.get(chunk.place)
-                    if fault is not None and fault.lost and (thorough or quarantined.may_have(chunk.chunk_id)):
+                    if fault is not None and fault.lost and (thorough or quarantined.may_have(chunk)):
                         readable = await self._is_readable(chunk)
-                        found[chunk.place] = msgspec.structs.replace(fault, readable=readable)
+                        found[chunk.place] = msgspec.structs.replace(fault, readable=readable, lost=not readable)
             faults |= found
         return faults
 
     async def _is_readable(self, chunk: ListedChunk) -> bool:
+        if chunk.fragments:
+            silent: set[bytes] = set()
+            content = await read_stripe(Located.of(chunk, {}), self._disks, self._timings, silent, everywhere=True)
+            for disk_id in silent:
+                self._note_silent(disk_id)
+            return content is not None
         disks = tuple(self._disks.values())
         return await read_chunk(chunk, disks, self._timings, self._note_silent) is not None
 
@@ -165,19 +178,18 @@ class ReplicaCheck:
         """
         repair = Repair(self._meta, self._timings)
         quarantined = await find_quarantined(tuple(self._disks.values()), self._timings, self._note_silent)
-        for scheme, chunk_ids in _batches(places):
+        for scheme, chunk_ids in batches(places):
             async with throttled():
                 chunks = await self._rows(scheme, chunk_ids)
                 there = await self._find(chunks)
                 excess: list[SurplusReplica] = []
-                for chunk in chunks:
-                    good = tuple(disk for disk in chunk.holders if chunk.chunk_id in there.get(disk, ()))
-                    if len(good) < scheme.disks:
-                        continue
-                    sources = [self._disks[disk] for disk in good]
-                    if not quarantined.may_have(chunk.chunk_id) or await repair.verify(chunk, sources):
-                        lacking = [disk for disk in chunk.holders if disk in there and disk not in good]
-                        excess += [SurplusReplica(chunk.chunk_id, disk, good) for disk in lacking]
+                for one in (Located.of(chunk, there) for chunk in chunks):
+                    for found in one.files if one.confirmed().state == "whole" else ():
+                        file, good = found.file, tuple(sorted(found.confirmed))
+                        lacking = [disk for disk in file.holders if disk not in found.there]
+                        sources = [self._disks[disk] for disk in good]
+                        if lacking and (not quarantined.may_have(file) or await repair.verify(file, sources)):
+                            excess += [SurplusReplica(file.chunk_id, disk, good) for disk in lacking]
                 for batch in batched(excess, _QUERIED_MAX, strict=False):
                     await self._meta.commit(DropSurplus(scheme, batch), deadline=self._deadline())
 
@@ -195,22 +207,28 @@ class ReplicaCheck:
         there = await self._find(chunks, everywhere=corrupt is not None)
         faults = {}
         for chunk in chunks:
-            lacking = [disk for disk in chunk.holders if disk in there and chunk.chunk_id not in there[disk]]
-            good = len(chunk.holders) - len(lacking)
-            shared, crowded = self.layout.crowding(chunk.scheme, chunk.holders) or (None, ())
-            if not lacking and good >= chunk.scheme.disks and not crowded:
+            one = Located.of(chunk, there)
+            lacking = [(disk, at.file.chunk_id) for at in one.files for disk in at.file.holders if disk not in at.there]
+            found = one.expected()
+            shared, crowded = self.layout.crowding(chunk.scheme, *chunk.file_holders) or (None, ())
+            if not lacking and found.state == "whole" and not crowded:
                 continue
-            quarantined = [disk for disk in lacking if chunk.chunk_id in (corrupt or {}).get(disk, ())]
-            others = [disk for disk, has in there.items() if chunk.chunk_id in has and disk not in chunk.holders]
+            quarantined = {(disk, name) for disk, name in lacking if name in (corrupt or {}).get(disk, ())}
+            others = [at.unknown(there) for at in one.files]
+            anywhere = [at.there | more for at, more in zip(one.files, others, strict=True)]
             faults[chunk.place] = Fault(
                 chunk_id=chunk.chunk_id.hex(),
-                good=good,
+                good=found.good,
                 required=chunk.scheme.disks,
-                missing=self._nodes(disk for disk in lacking if disk not in quarantined),
-                corrupt=self._nodes(quarantined),
-                unregistered=self._nodes(others),
+                missing=self._nodes(disk for disk, name in lacking if (disk, name) not in quarantined),
+                corrupt=self._nodes(disk for disk, _ in quarantined),
+                unregistered=self._nodes(disk for more in others for disk in more),
                 crowded=crowded,
                 shared=shared,
+                lost=redundancy(chunk.scheme, anywhere).state == "lost",
+                needed=found.needed,
+                doubled=found.good + found.lacking - chunk.scheme.disks if chunk.fragments else 0,
+                coded=bool(chunk.fragments),
             )
         return faults
 
@@ -219,8 +237,9 @@ class ReplicaCheck:
 
         A disk is queried only for the chunks whose rows list it, unless `everywhere` is set.
         """
+        files = [file for chunk in chunks for file in chunk.files]
         wanted = {
-            node: [chunk.chunk_id for chunk in chunks if everywhere or disk_id in chunk.holders]
+            node: [file.chunk_id for file in files if everywhere or disk_id in file.holders]
             for disk_id, node in self._disks.items()
         }
         there = await find_replicas(wanted, self._deadline())
@@ -235,17 +254,7 @@ class ReplicaCheck:
             self.silent.add(node.name)
 
     def _nodes(self, disks: Iterable[bytes]) -> tuple[str, ...]:
-        return tuple(sorted(self._names.get(disk, disk.hex()) for disk in disks))
+        return tuple(sorted({self._names.get(disk, disk.hex()) for disk in disks}))
 
     def _deadline(self) -> float:
         return trio.current_time() + self._timings.metadata_deadline_s
-
-
-def _batches(places: Iterable[Place]) -> Iterator[tuple[Scheme, tuple[bytes, ...]]]:
-    """Group the chunks by scheme, in batches that fit into one query."""
-    by_scheme: dict[Scheme, list[bytes]] = {}
-    for scheme, chunk_id in places:
-        by_scheme.setdefault(scheme, []).append(chunk_id)
-    for scheme, chunk_ids in by_scheme.items():
-        for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
-            yield scheme, batch

@@ -12,12 +12,14 @@ from collections.abc import Callable, Iterable
 from itertools import batched
 
 from api.cli.nodes.movement import deadline
+from api.steward.repair.rows import read_rows
 from api.steward.repair.throttle import throttled
 from cluster.config import Config
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RemoveDisk
 from metaraft.protocol.model import Scheme, SpaceInfo
-from metaraft.protocol.queries.chunks import GetHolders, ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.redundancy import redundancy
 
 _QUERIED_MAX = 1000
 
@@ -29,8 +31,8 @@ def removed_disks(info: SpaceInfo, node: str, first: bytes) -> list[bytes]:
 
 
 def has_replica(chunk: ListedChunk) -> bool:
-    """Whether a registered disk has the chunk."""
-    return bool(chunk.holders)
+    """Whether the registered disks have a replica of the chunk, or enough fragments."""
+    return redundancy(chunk.scheme, chunk.file_holders).state != "lost"
 
 
 async def restore_if_needed(
@@ -76,7 +78,6 @@ async def _holds_any(meta: Metadata, config: Config, disk_id: bytes, chunks: dic
     """Whether the metadata names the disk for one of the chunks."""
     for scheme, chunk_ids in chunks.items():
         for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
-            found = await meta.read(GetHolders(scheme, batch), deadline=deadline(config))
-            if any(disk_id in chunk.holders for chunk in found.chunks.values()):
+            if any(disk_id in chunk.holders for chunk in await read_rows(meta, scheme, batch, deadline(config))):
                 return True
     return False

@@ -188,7 +188,7 @@ class DiskRemoval:
         zones = Zones.of(disk for disk in info.disks if disk.disk_id != disk_id)
 
         def is_durable(chunk: ListedChunk) -> bool:
-            return zones.is_durable(chunk.scheme, chunk.holders)
+            return zones.keeps(chunk.scheme, chunk.file_holders)
 
         is_safe = is_durable if self._serves else has_replica
         await self._meta.commit(RemoveDisk(disk_id, others), deadline=deadline(self._config))

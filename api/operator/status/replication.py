@@ -20,11 +20,13 @@ from itertools import islice
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
 from api.operator.schema import UnderReplicatedFacts
+from api.steward.repair.rows import read_named
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import TrilithError
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import COPIES_MAX, Replicated, SpaceInfo, UnderReplicated
-from metaraft.protocol.queries.chunks import GetHolders, ListChunks, ListedChunk
+from metaraft.protocol.model import SpaceInfo, UnderReplicated
+from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.redundancy import redundancy
 
 SAMPLE_MAX = 1000
 """Chunk rows in the sample, and reported chunks whose rows are read: one page each."""
@@ -60,7 +62,7 @@ async def read_replication(
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
     with suppress(TrilithError):  # the result then rests on the steward's count
-        reported = await _rows(meta, tuple(islice(damaged, SAMPLE_MAX)), deadline)
+        reported = await read_named(meta, space, tuple(islice(damaged, SAMPLE_MAX)), deadline)
         if away or has_reports or layout.may_crowd:
             page = await meta.read(ListChunks(limit=SAMPLE_MAX), deadline=deadline)
             sample, is_complete = page.chunks, page.cursor is None
@@ -89,22 +91,14 @@ async def read_replication(
 def _count(
     chunks: Iterable[ListedChunk], reachable: Set[bytes], damaged: Mapping[bytes, Set[bytes]]
 ) -> tuple[int, int, int]:
-    """Count the chunks with too few reachable replicas, those without any, and those with only unreachable ones."""
+    """Count the chunks that are not whole on the reachable disks, those that are lost, and those that cannot be read
+    without a disk that is down."""
     short = lost = unreachable = 0
     for chunk in chunks:
-        good = set(chunk.holders).difference(damaged.get(chunk.chunk_id, ()))
-        served = len(good & reachable)
-        short += served < chunk.scheme.disks
-        lost += not good
-        unreachable += bool(good) and not served
+        good = [set(file.holders).difference(damaged.get(file.chunk_id, ())) for file in chunk.files]
+        served = redundancy(chunk.scheme, [disks & reachable for disks in good]).state
+        is_lost = redundancy(chunk.scheme, good).state == "lost"
+        short += served != "whole"
+        lost += is_lost
+        unreachable += served == "lost" and not is_lost
     return short, lost, unreachable
-
-
-async def _rows(meta: Metadata, chunk_ids: tuple[bytes, ...], deadline: float) -> list[ListedChunk]:
-    """The referenced rows of these chunks, under all schemes."""
-    rows = []
-    for copies in range(1, COPIES_MAX + 1) if chunk_ids else ():
-        scheme = Replicated(copies)
-        found = (await meta.read(GetHolders(scheme, chunk_ids), deadline=deadline)).chunks
-        rows += [ListedChunk(scheme, chunk_id, row.size, row.holders) for chunk_id, row in found.items() if row.count]
-    return rows

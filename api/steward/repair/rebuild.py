@@ -30,9 +30,9 @@ class Quarantined:
     replicas: dict[bytes, set[bytes]]
     complete: bool
 
-    def may_have(self, chunk_id: bytes) -> bool:
-        """Whether some disk may have a corrupt replica."""
-        return not self.complete or any(chunk_id in chunk_ids for chunk_ids in self.replicas.values())
+    def may_have(self, chunk: ListedChunk) -> bool:
+        """Whether some disk may have a corrupt replica or fragment."""
+        return not self.complete or any(file.chunk_id in ids for ids in self.replicas.values() for file in chunk.files)
 
 
 async def find_quarantined(

@@ -1,6 +1,8 @@
 """Repairs all chunks: restores missing replicas, moves misplaced ones, and drops surplus ones.
 
-Rules (`api.steward.repair.replica_plan` decides for a single chunk):
+What is said of replicas here holds for the fragments of stripes too.
+
+Rules (`api.steward.repair.replica_plan` and `api.steward.repair.stripe_plan` decide for a single chunk):
 * A replica counts if the chunk's row names the disk and the disk's daemon has the replica. A daemon that does not
   respond is expected to return, so its replicas count until its disk is absent.
 * If a daemon reports a corrupt or missing replica, the chunk is repaired within seconds. If no replica is left, the
@@ -11,16 +13,17 @@ Rules (`api.steward.repair.replica_plan` decides for a single chunk):
   drained, is absent, has returned, or has a new weight. A bucket was converted. Or some chunks may have too few
   replicas without a report (`api.steward.repair.count_triggers`). The check repeats until nothing is left to do.
   Without an event it runs once in `HORIZONS` times `timings.horizon_s`, because a replica may vanish unnoticed.
-* Chunks with a single replica are restored first, then the other under-replicated ones; only then do replicas move.
+* Chunks are restored in the order of how many more files they may lose; only then do replicas move.
 * The metadata stores the progress, so another steward continues where the last one stopped. The progress has no cursor
-  until all chunks with a single replica were tried. A steward that takes over before then begins with a count.
+  until the chunks closest to loss were tried. A steward that takes over before then begins with a count.
 * The last replicas of a new chunk arrive after its commit. Repair may copy some of these replicas as well, which is
   harmless.
 """
 
 import math
-from collections.abc import Awaitable, Callable, Sequence, Set
-from dataclasses import dataclass, field, replace
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import batched
 from typing import Any
@@ -31,10 +34,12 @@ import trio
 from api.data.layout import Layout
 from api.data.nodes import Nodes
 from api.steward.jobs import Job
+from api.steward.repair.count import Count
 from api.steward.repair.count_triggers import CountTriggers
 from api.steward.repair.repair import Repair
-from api.steward.repair.replica_plan import DiskSet, ReplicaPlan
-from api.steward.repair.replicas import Located, Replicas, Work, read_rows
+from api.steward.repair.replica_plan import DiskSet
+from api.steward.repair.replicas import Replicas, Work
+from api.steward.repair.rows import batches, read_named, read_rows
 from api.steward.repair.short_reports import restore_short
 from api.steward.repair.throttle import throttled
 from cluster.errors import Refused
@@ -43,7 +48,7 @@ from cluster.log import get_logger
 from metaraft.protocol.base import Command
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.commands.steward import CountUnderReplicated, ReportRepair
-from metaraft.protocol.model import COPIES_MAX, RepairProgress, Replicated, Scheme, SpaceInfo
+from metaraft.protocol.model import RepairProgress, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ChunksFound, ListChunks, ListedChunk
 
 POLL_S = 2.0
@@ -68,7 +73,7 @@ Uploads that began before the drain may still store chunks on that disk.
 """
 
 REMEMBERED_MAX = 10_000
-"""The most chunks whose ids a count keeps in memory."""
+"""The most chunks whose ids a count keeps in memory, for each number of spare files."""
 
 _QUERIED_MAX = 1000
 
@@ -83,54 +88,6 @@ _log = get_logger("steward")
 
 class DisksChanged(Exception):
     """The disks have changed since the work was planned."""
-
-
-@dataclass(slots=True)
-class Count:
-    """The result of a check of all chunks.
-
-    `short` counts the chunks with too few replicas. Of these, `lost` have no replica and `singles` have one. `names`
-    and `single` list the first `REMEMBERED_MAX` short and single chunks. `missing` is the number and the bytes of the
-    replicas to make for short chunks. `moving` is the same for replicas that belong on another disk. `surplus` counts
-    the replicas to drop, and `crowded` the chunks with several replicas on one host or drive.
-    """
-
-    chunks: int = 0
-    short: int = 0
-    lost: int = 0
-    singles: int = 0
-    missing: tuple[int, int] = (0, 0)
-    moving: tuple[int, int] = (0, 0)
-    surplus: int = 0
-    crowded: int = 0
-    garbage_bytes: int = 0
-    draining: dict[bytes, int] = field(default_factory=dict)
-    names: dict[Scheme, list[bytes]] = field(default_factory=dict)
-    single: list[ListedChunk] = field(default_factory=list)
-
-    @property
-    def to_do(self) -> int:
-        """How much work is left for a further pass. Lost chunks do not count, because they cannot be repaired."""
-        return self.short - self.lost + self.moving[0] + self.surplus
-
-    def add(self, one: Located, plan: ReplicaPlan, absent: Set[bytes]) -> None:
-        """Count a chunk."""
-        chunk = one.chunk
-        self.chunks += 1
-        made = (plan.missing, plan.missing * chunk.size) if one.confirmed else (0, 0)
-        if not plan.lacking:
-            self.moving = (self.moving[0] + made[0], self.moving[1] + made[1])
-            self.surplus += len(plan.surplus) if one.confirmed.issuperset(plan.kept) else 0
-            return
-        self.missing = (self.missing[0] + made[0], self.missing[1] + made[1])
-        self.short += 1
-        self.lost += not one.there
-        if self.short <= REMEMBERED_MAX:
-            self.names.setdefault(chunk.scheme, []).append(chunk.chunk_id)
-        if one.is_single(absent):
-            self.singles += 1
-            if self.singles <= REMEMBERED_MAX:
-                self.single.append(chunk)
 
 
 @dataclass(slots=True)
@@ -244,12 +201,11 @@ class Reconciler:
             self.check_soon()
         return made
 
-    async def _restore_named(self, chunk_ids: Sequence[bytes]) -> Work:
-        """Restore chunks under whichever schemes they have."""
-        disks = self._disks(await self._nodes.space.read(since=trio.current_time()))
-        schemes = [Replicated(copies) for copies in range(1, COPIES_MAX + 1)]
-        chunks = [chunk for scheme in schemes for chunk in await self._rows(scheme, chunk_ids)]
-        return await self._replicas.restore(chunks, disks)
+    async def _restore_named(self, ids: Sequence[bytes]) -> Work:
+        """Restore chunks under whichever schemes they have. An id may be that of a fragment."""
+        space = await self._nodes.space.read(since=trio.current_time())
+        chunks = await read_named(self._meta, space, ids, self._deadline())
+        return await self._replicas.restore(chunks, self._disks(space))
 
     async def _rows(self, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
         return await read_rows(self._meta, scheme, chunk_ids, self._deadline())
@@ -303,32 +259,29 @@ class Reconciler:
             self._on_surplus()
 
     async def _restore_found(self, found: Count, disks: DiskSet) -> None:
-        """Restore the short chunks that a count has found, those with a single replica first.
+        """Restore the short chunks that a count has found, those closest to loss first.
 
         If the count kept the ids of all short chunks, the pass skips its scan for them. Raises DisksChanged.
         """
-        for batch in batched(found.single, WORKED_MAX, strict=False):
-            await self._check_disks(disks)
-            await self._replicas.restore(batch, disks)
-        if found.singles > len(found.single):
-            await self._restore_single(disks)
-        if found.short > REMEMBERED_MAX:
-            return
-        done = {chunk.place for chunk in found.single}
-        for scheme, chunk_ids in found.names.items():
-            left = [chunk_id for chunk_id in chunk_ids if (scheme, chunk_id) not in done]
-            for names in batched(left, WORKED_MAX, strict=False):
+        for spare, count in sorted(found.by_spare.items()):
+            is_remembered = len(found.names[spare]) == count
+            if not is_remembered and 0 < spare == max(found.by_spare):
+                return  # the scan of the pass finds them, and stores its progress
+            for scheme, chunk_ids in batches(found.names[spare], WORKED_MAX):
                 await self._check_disks(disks)
-                await self._replicas.restore(await self._rows(scheme, names), disks)
+                await self._replicas.restore(await self._rows(scheme, chunk_ids), disks)
+            if not is_remembered:
+                await self._restore_closest(disks, spare)
         await self._save(step="moving", checked=0)
 
-    async def _restore_single(self, disks: DiskSet) -> None:
-        """Search all chunks for those with a single replica, and restore them. Raises DisksChanged."""
+    async def _restore_closest(self, disks: DiskSet, spare: int) -> None:
+        """Search all chunks for short ones with at most so many spare files, and restore them. Raises DisksChanged."""
         cursor: bytes | None = b""
         while cursor is not None:
             page = await self._read_page(disks, cursor)
-            single = [one.chunk for one in await self._replicas.locate(page.chunks) if one.is_single(disks.absent)]
-            for batch in batched(single, WORKED_MAX, strict=False):
+            left = [(one.chunk, one.expected(disks.absent)) for one in await self._replicas.locate(page.chunks)]
+            closest = [chunk for chunk, found in left if found.lacking and found.spare <= spare]
+            for batch in batched(closest, WORKED_MAX, strict=False):
                 await self._check_disks(disks)
                 await self._replicas.restore(batch, disks)
             cursor = page.cursor
@@ -337,8 +290,7 @@ class Reconciler:
         self, disks: DiskSet, work: Callable[[Sequence[ListedChunk]], Awaitable[Work]], page: ChunksFound
     ) -> Work:
         """Work on those chunks of a page that need it, `WORKED_MAX` at a time."""
-        located = await self._replicas.locate(page.chunks)
-        plans = zip(located, self._replicas.plan(located, disks), strict=True)
+        plans = self._replicas.plan(await self._replicas.locate(page.chunks), disks)
         total = Work()
         for batch in batched([one.chunk for one, plan in plans if plan.to_do], WORKED_MAX, strict=False):
             await self._check_disks(disks)
@@ -356,13 +308,13 @@ class Reconciler:
         if last.step == "done":
             last = RepairProgress(b"", "counting", now_ms, now_ms, draining=last.draining, crowded=last.crowded)
         self._progress = msgspec.structs.replace(last, disks=disks.identity, step="counting", cursor=b"", checked=0)
-        found, layout = Count(), Layout.of(space, self._nodes)
+        found, layout = Count(REMEMBERED_MAX), Layout.of(space, self._nodes)
 
         async def check(page: ChunksFound) -> Work:
             found.garbage_bytes += page.garbage_bytes
             found.crowded += layout.count_crowded(page.chunks)
             located = await self._replicas.locate(page.chunks)
-            for one, plan in zip(located, self._replicas.plan(located, disks), strict=True):
+            for one, plan in self._replicas.plan(located, disks):
                 found.add(one, plan, disks.absent)
                 for disk_id in disks.draining.intersection(one.chunk.holders):
                     found.draining[disk_id] = found.draining.get(disk_id, 0) + 1
@@ -396,14 +348,13 @@ class Reconciler:
 
     async def _recheck(self, found: Count, disks: DiskSet) -> Count:
         """Check the short chunks of a count again, and return the corrected count."""
-        names = found.names
+        names = [place for some in found.names.values() for place in some]
         others = found.chunks - found.short
-        found = replace(found, chunks=others, short=0, lost=0, singles=0, missing=(0, 0), names={}, single=[])
-        for scheme, chunk_ids in names.items():
-            for batch in batched(chunk_ids, _QUERIED_MAX, strict=False):
-                located = await self._replicas.locate(await self._rows(scheme, batch))
-                for one, plan in zip(located, self._replicas.plan(located, disks), strict=True):
-                    found.add(one, plan, disks.absent)
+        found = replace(found, chunks=others, lost=0, by_spare=Counter(), names={}, missing=(0, 0))
+        for scheme, chunk_ids in batches(names, _QUERIED_MAX):
+            located = await self._replicas.locate(await self._rows(scheme, chunk_ids))
+            for one, plan in self._replicas.plan(located, disks):
+                found.add(one, plan, disks.absent)
         return found
 
     async def _each_page(self, disks: DiskSet, work: Callable[[ChunksFound], Awaitable[Work]]) -> int:

@@ -1,4 +1,4 @@
-"""Makes missing replicas, and adds existing replicas to the metadata where their rows lack them.
+"""Makes missing replicas and fragments, and adds existing ones to the metadata where their rows lack them.
 
 A replica is copied from daemon to daemon; `api.steward.repair.replica_plan` chooses the disk. A found or new replica
 counts only once the daemon has acknowledged it under the present revision. That acknowledgement is committed like a
@@ -6,6 +6,9 @@ writer's late acknowledgement.
 
 The chunk's id chooses the source, so all nodes share the work. After an error the next source is tried, unless the
 error is the target's own.
+
+A fragment that a disk has is copied like a replica. One that no disk has is decoded in this process
+(`api.steward.repair.decoding`), under the same limits as a copy of the whole chunk.
 """
 
 import math
@@ -18,14 +21,18 @@ from typing import Literal
 import trio
 
 from api.data.space import disks_in_use
-from api.steward.repair.replica_plan import DiskSet, plan_replicas
+from api.steward.repair.decoding import decode_fragments
+from api.steward.repair.located import Located, LocatedFile
+from api.steward.repair.rebuild import rebuild
+from api.steward.repair.replica_plan import ChunkPlan, DiskSet
+from api.steward.repair.rows import QUERIED_MAX, Place
+from api.steward.repair.stripe_plan import plan_chunk
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB, Timings
 from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
-from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
 
 LARGE_AT_ONCE = 4
@@ -55,8 +62,8 @@ _OF_TARGET = ("DiskFull", "DiskFailed", "DiskReadOnly", "WrongDisk")
 type Outcome = Literal["made", "source failed", "target failed", "either failed"]
 """`either failed` is a stall or a lost connection. Such an error does not show which daemon caused it."""
 
-type Place = tuple[Scheme, bytes]
-"""A chunk under its scheme."""
+type Made = dict[Place, set[bytes]]
+"""The new holders of each replicated chunk and of each fragment."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,11 +82,21 @@ class CopyJob:
         return sources[first:] + sources[:first]
 
 
+@dataclass(frozen=True, slots=True)
+class DecodeJob:
+    """Fragments to make from the others of their stripe. `targets` has the disks for each of them, by index."""
+
+    stripe: Located
+    targets: Mapping[int, Sequence[bytes]]
+
+
 @dataclass(slots=True)
 class _Failures:
-    """Failed `targets`, and failed `pairs` of source and target. The other chunks of the same call skip them."""
+    """Failed `targets`, and failed `pairs` of source and target. The other chunks of the same call skip them, and
+    decode without the `sources` that did not respond."""
 
     targets: set[bytes] = field(default_factory=set)
+    sources: set[bytes] = field(default_factory=set)
     pairs: set[tuple[bytes, bytes]] = field(default_factory=set)
 
     def next_source(self, sources: Iterable[bytes], target: bytes) -> bytes | None:
@@ -106,7 +123,7 @@ _log = get_logger("repair")
 
 
 class Repair:
-    """Works on the daemons that respond. `report`, `copy` and `make` return the new holders of each chunk."""
+    """Works on the daemons that respond."""
 
     def __init__(
         self, meta: Metadata, timings: Timings, bytes_per_s: float = math.inf, on_made: OnMade | None = None
@@ -119,64 +136,89 @@ class Repair:
         self._small = trio.CapacityLimiter(SMALL_AT_ONCE)
         self._large = trio.CapacityLimiter(LARGE_AT_ONCE)
 
-    async def report(
-        self, unknown: Mapping[Place, tuple[ListedChunk, set[bytes]]], disks: Iterable[ChunkClient]
-    ) -> dict[Place, set[bytes]]:
-        """Renew the replicas that the metadata does not know, and add them to their rows."""
-        if not any(there for _, there in unknown.values()):
-            return {}
+    async def report(self, unknown: Sequence[tuple[LocatedFile, set[bytes]]], disks: Iterable[ChunkClient]) -> int:
+        """Renew the files on disks that their rows do not name, and add these disks to the rows and to the
+        `LocatedFile`. Returns how many were added."""
+        if not any(there for _, there in unknown):
+            return 0
         space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
         registered = {disk.disk_id for disk in disks_in_use(space)}
-        added: dict[Place, set[bytes]] = {}
+        added: Made = {}
         for disk in [disk for disk in disks if disk.disk_id in registered]:
-            mine = [where for where, (_, there) in unknown.items() if disk.disk_id in there]
+            mine = [one.file for one, there in unknown if disk.disk_id in there]
             if not mine:
                 continue
             try:
-                ids = [chunk_id for _, chunk_id in mine]
-                renewed = await disk.renew(ids, space.revision, deadline=self._deadline())
+                renewed = await disk.renew([file.chunk_id for file in mine], space.revision, deadline=self._deadline())
             except TrilithError as error:
                 _log.warning("renew_failed", node=disk.name, code=error.code, reason=error.message)
                 continue
-            for where, good in zip(mine, renewed, strict=True):
+            for file, good in zip(mine, renewed, strict=True):
                 if good:
-                    added.setdefault(where, set()).add(disk.disk_id)
-        await self._add(added, {where: chunk for where, (chunk, _) in unknown.items()}, space.revision)
-        return added
+                    added.setdefault(file.place, set()).add(disk.disk_id)
+        await self._add(added, {one.file.place: one.file for one, _ in unknown}, space.revision)
+        for one, _ in unknown:
+            one.add(added.get(one.file.place, ()), made=False)
+        return sum(map(len, added.values()))
 
-    async def copy(
-        self, lacking: Mapping[Place, tuple[ListedChunk, set[bytes]]], disks: Iterable[ChunkClient]
-    ) -> dict[Place, set[bytes]]:
-        """Make the missing replicas of chunks. Each chunk has a replica on at least one of `disks`."""
-        if not lacking:
-            return {}
+    async def restore(self, short: Sequence[Located], disks: Iterable[ChunkClient]) -> int:
+        """Make the files that chunks lack, as `carry_out` does. No disk counts as absent or as full."""
+        if not short:
+            return 0
         by_id = {disk.disk_id: disk for disk in disks}
         space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
-        used = DiskSet.of(space.disks, 0, math.inf)  # no disk counts as absent; only `there` matters
-        jobs = []
-        for chunk, there in lacking.values():
-            plan = plan_replicas(chunk, there, used, by_id.keys())
-            if plan.lacking:
-                jobs.append(CopyJob(chunk, frozenset(there & by_id.keys()), plan.targets, plan.missing))
-        return await self.make(jobs, by_id)
+        used = DiskSet.of(space.disks, 0, math.inf)
+        plans = [(one, plan_chunk(one, used, by_id.keys())) for one in short]
+        return await self.carry_out([(one, plan) for one, plan in plans if plan.lacking], by_id)
 
-    async def make(self, jobs: Iterable[CopyJob], disks: Mapping[bytes, ChunkClient]) -> dict[Place, set[bytes]]:
-        """Make replicas, and add them to the metadata, a batch at a time."""
-        made: dict[Place, set[bytes]] = {}
+    async def carry_out(self, plans: Sequence[tuple[Located, ChunkPlan]], disks: Mapping[bytes, ChunkClient]) -> int:
+        """Make the files that the plans ask for, and record them in each `Located`. Returns their number."""
+        jobs: list[CopyJob | DecodeJob] = []
+        for one, plan in plans:
+            decoded = {}
+            for index, (found, wanted) in enumerate(zip(one.files, plan.files, strict=True)):
+                if wanted.missing and (sources := frozenset(found.confirmed & disks.keys())):
+                    jobs.append(CopyJob(found.file, sources, wanted.targets, wanted.missing))
+                elif wanted.missing and wanted.lacking:
+                    decoded[index] = wanted.targets
+            if decoded and one.confirmed().state != "lost":
+                jobs.append(DecodeJob(one, decoded))
+        return _record(await self.make(jobs, disks), (one for one, _ in plans))
+
+    async def salvage(self, lost: Located, disks: Sequence[ChunkClient]) -> int:
+        """Store a chunk again that is lost unless the valid blocks of its corrupt files count, and record the new files
+        in `lost`. Returns their number."""
+        if not lost.chunk.fragments:
+            disk_id = await rebuild(self._meta, lost.chunk, disks, self._timings)
+            return _record({} if disk_id is None else {lost.chunk.place: {disk_id}}, [lost])
+        by_id = {disk.disk_id: disk for disk in disks}
+        targets = {
+            index: [disk_id for disk_id in one.file.holders if disk_id in by_id]
+            for index, one in enumerate(lost.files)
+            if not one.there
+        }
+        return _record(await self.make([DecodeJob(lost, targets)], by_id), [lost])
+
+    async def make(self, jobs: Iterable[CopyJob | DecodeJob], disks: Mapping[bytes, ChunkClient]) -> Made:
+        """Make files, and add them to the metadata, a batch at a time."""
+        made: Made = {}
         failures = _Failures()
         for batch in batched(jobs, CHUNKS_PER_REVISION, strict=False):
             space = (await self._meta.read(GetSpace(), deadline=self._deadline())).space
+            chunks = (job.chunk if isinstance(job, CopyJob) else job.stripe.chunk for job in batch)
+            files = {file.place: file for chunk in chunks for file in chunk.files}
             new = await self._make(batch, disks, space.revision, failures)
+            await self._add(new, files, space.revision)
             made |= new
             if self._on_made is not None:
-                await self._on_made([job.chunk.size for job in batch for _ in new.get(job.chunk.place, ())])
+                await self._on_made([files[place].size for place, disk_ids in new.items() for _ in disk_ids])
         return made
 
     async def _make(
-        self, jobs: Sequence[CopyJob], disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures
-    ) -> dict[Place, set[bytes]]:
-        """Make replicas under the revision `seen`, on disks that have not failed."""
-        made: dict[Place, set[bytes]] = {}
+        self, jobs: Sequence[CopyJob | DecodeJob], disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures
+    ) -> Made:
+        """Make files under the revision `seen`, on disks that have not failed."""
+        made: Made = {}
 
         async def make_one(job: CopyJob, targets: Iterator[bytes]) -> None:
             """Make one replica, on the first target that accepts it. The tasks of one chunk share the iterator."""
@@ -199,11 +241,39 @@ class Repair:
 
         async with trio.open_nursery() as nursery:
             for job in jobs:
+                if isinstance(job, DecodeJob):
+                    nursery.start_soon(self._decode, job, disks, seen, failures, made)
+                    continue
                 targets = iter(job.targets)
                 for _ in range(job.count):
                     nursery.start_soon(make_one, job, targets)
-        await self._add(made, {job.chunk.place: job.chunk for job in jobs}, seen)
         return made
+
+    async def _decode(
+        self, job: DecodeJob, disks: Mapping[bytes, ChunkClient], seen: int, failures: _Failures, made: Made
+    ) -> None:
+        """Decode fragments, store them, and add them to `made`."""
+        stripe = job.stripe.chunk
+        async with self._slot(stripe.size):
+            if all(failures.targets.issuperset(targets) for targets in job.targets.values()):
+                return
+            await self._pace(stripe.size)
+            began = trio.current_time()
+            fragments = await decode_fragments(job.stripe, disks, self._timings, failures.sources, job.targets)
+            for index, fragment in fragments.items():
+                file, data = stripe.fragments[index], b"".join((fragment.blocks, fragment.tail))
+                for target in [disk_id for disk_id in job.targets[index] if disk_id not in failures.targets]:
+                    deadline, node = trio.current_time() + self._timings.request_deadline_s, disks[target]
+                    try:
+                        await node.put(file.chunk_id, fragment.hashes, data, seen=seen, deadline=deadline, cached=False)
+                    except TrilithError as error:
+                        names = {"chunk": file.chunk_id.hex(), "node": node.name}
+                        _log.warning("fragment_not_made", code=error.code, reason=error.message, **names)
+                        failures.targets.add(target)
+                    else:
+                        made.setdefault(file.place, set()).add(target)
+            took_s = trio.current_time() - began
+            await trio.sleep(REST_PER_COPY * took_s if took_s < self._timings.request_deadline_s else 0)
 
     async def verify(self, chunk: ListedChunk, disks: Iterable[ChunkClient]) -> bool:
         """Whether the first of the replicas that can be verified is good. A corrupt one goes to quarantine."""
@@ -249,7 +319,16 @@ class Repair:
                 for where, disks in found.items()
                 if where[0] == scheme
             )
-            await self._meta.commit(AddHolders(scheme, stored), deadline=self._deadline())
+            for batch in batched(stored, QUERIED_MAX, strict=False):
+                await self._meta.commit(AddHolders(scheme, batch), deadline=self._deadline())
 
     def _deadline(self) -> float:
         return trio.current_time() + self._timings.metadata_deadline_s
+
+
+def _record(made: Made, located: Iterable[Located]) -> int:
+    """Note new files in the chunks that they belong to, and return their number."""
+    for one in located:
+        for found in one.files:
+            found.add(made.get(found.file.place, ()), made=True)
+    return sum(map(len, made.values()))

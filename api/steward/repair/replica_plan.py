@@ -23,6 +23,7 @@ from api.data.space import is_absent
 from cluster.placement import place
 from metaraft.protocol.model import Disk
 from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.redundancy import redundancy
 from metaraft.protocol.zones import Zones
 
 
@@ -50,10 +51,15 @@ class DiskSet:
             identity=blake2b(msgspec.msgpack.encode(facts), digest_size=8).digest(),
         )
 
+    def order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
+        """The disks among `usable` that take chunks of this scheme, in the order of placement."""
+        eligible = [disk for disk in self.places if disk.disk_id in usable]
+        return [disk.disk_id for disk in place(chunk.chunk_id, eligible)]
+
 
 @dataclass(frozen=True, slots=True)
 class ReplicaPlan:
-    """What one chunk needs.
+    """What one replicated chunk or one fragment needs.
 
     The chunk has `lacking` fewer replicas than required. `missing` replicas are to be made, on the first of `targets`
     that accept one. The disks in `surplus` are to be dropped from the holders, because the disks in `kept` have the
@@ -66,21 +72,41 @@ class ReplicaPlan:
     surplus: tuple[bytes, ...] = ()
     kept: tuple[bytes, ...] = ()
 
+
+@dataclass(frozen=True, slots=True)
+class ChunkPlan:
+    """What a chunk needs: a plan for each of its `files`. It is `lacking` so many replicas or fragments."""
+
+    lacking: int
+    files: tuple[ReplicaPlan, ...]
+
+    @property
+    def missing(self) -> int:
+        """The number of files to make."""
+        return sum(plan.missing for plan in self.files)
+
+    @property
+    def surplus(self) -> int:
+        """The number of files to drop."""
+        return sum(len(plan.surplus) for plan in self.files)
+
     @property
     def to_do(self) -> bool:
-        """Whether replicas are to be made or dropped."""
+        """Whether files are lacking, or are to be made or dropped."""
         return bool(self.lacking or self.missing or self.surplus)
+
+    def is_confirmed(self, confirmed: Iterable[Set[bytes]]) -> bool:
+        """Whether the disks that have each file include all that are to keep it."""
+        return all(disks >= {*plan.kept} for disks, plan in zip(confirmed, self.files, strict=True))
 
 
 def plan_replicas(chunk: ListedChunk, there: Set[bytes], disks: DiskSet, able: Set[bytes]) -> ReplicaPlan:
     """Plan the replicas of a chunk. The disks in `there` have the chunk; those in `able` can take a replica."""
     wanted = chunk.scheme.disks
     counting = frozenset(there - disks.absent)
-    eligible = [disk for disk in disks.places if disk.disk_id in counting or disk.disk_id in able]
-    order = [disk.disk_id for disk in place(chunk.chunk_id, eligible)]
-    if len(counting) < wanted:
+    order = disks.order(chunk, counting | able)
+    if missing := redundancy(chunk.scheme, [counting]).lacking:
         free = _for_restoring(chunk, counting, [disk_id for disk_id in order if disk_id not in there], disks.zones)
-        missing = wanted - len(counting)
         return ReplicaPlan(lacking=missing, missing=min(missing, len(free)), targets=free)
     home = order[:wanted]
     targets = tuple(disk_id for disk_id in home if disk_id not in counting)

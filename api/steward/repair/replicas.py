@@ -1,21 +1,21 @@
-"""Works on the replicas of a page of chunks: finds them, makes missing ones, and drops surplus ones.
+"""Works on the replicas and fragments of a page of chunks: finds them, makes missing ones, and drops surplus ones.
 
 Silent daemons (`api.data.nodes`) are not called, because each call would wait for its deadline. Their replicas still
 count. A silent daemon is neither the source nor the target of a copy, and its replica never justifies dropping another.
 """
 
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import batched
 
-import msgspec
 import trio
 
 from api.data.nodes import Nodes
-from api.steward.repair.rebuild import rebuild
-from api.steward.repair.repair import CopyJob, Repair
-from api.steward.repair.replica_plan import DiskSet, ReplicaPlan, plan_replicas
+from api.steward.repair.located import Located, LocatedFile
+from api.steward.repair.repair import Repair
+from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan
+from api.steward.repair.stripe_plan import plan_chunk
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError
@@ -24,7 +24,7 @@ from cluster.log import get_logger
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import DropSurplus, SurplusReplica
 from metaraft.protocol.model import Scheme
-from metaraft.protocol.queries.chunks import GetHolders, ListedChunk
+from metaraft.protocol.queries.chunks import ListedChunk
 
 _DROPPED_MAX = 1000
 """Replicas in one command."""
@@ -32,31 +32,13 @@ _DROPPED_MAX = 1000
 _log = get_logger("steward")
 
 
-@dataclass(frozen=True, slots=True)
-class Located:
-    """A chunk and the disks that have its replicas.
-
-    `there` includes the holders whose daemons do not respond. `confirmed` has only the disks whose daemons reported the
-    replica. `made` has the disks that got a new replica after the chunk was located.
-    """
-
-    chunk: ListedChunk
-    there: set[bytes]
-    confirmed: set[bytes]
-    made: set[bytes] = field(default_factory=set)
-
-    def is_single(self, absent: Set[bytes]) -> bool:
-        """Whether the chunk should have several replicas and has only one. Absent disks do not count."""
-        return len(self.there - absent) == 1 < self.chunk.scheme.disks
-
-
 @dataclass(slots=True)
 class Work:
     """The result of work on some chunks.
 
-    `made` and `dropped` count replicas. `lost` counts the chunks left without a replica, and `short` those left with
-    too few. `failed` has the ids of the short chunks that a disk could have taken. `crowded` counts the chunks
-    with replicas in the same zone, of which one could move to another zone.
+    `made` and `dropped` count files. `lost` counts the chunks that stay lost, and `short` those that are still not
+    whole. `failed` has the ids of the short chunks that a disk could have taken. `crowded` counts the chunks with
+    replicas in the same zone, of which one could move to another zone, and the stripes with fragments to move or drop.
     """
 
     made: int = 0
@@ -77,135 +59,104 @@ class Replicas:
         self._repair = repair
 
     async def locate(self, chunks: Sequence[ListedChunk]) -> list[Located]:
-        """Find the replicas of some chunks.
+        """Find the files of some chunks.
 
-        If a chunk has too few, replicas that its row does not name are added to the row.
+        If too few disks have a file, disks that have it although its row does not name them are added to the row.
         """
+        files = [file for chunk in chunks for file in chunk.files]
         async with throttled():
             nodes = self._nodes.responding()
-            wanted = {node: [chunk.chunk_id for chunk in chunks if node.disk_id in chunk.holders] for node in nodes}
+            wanted = {node: [file.chunk_id for file in files if node.disk_id in file.holders] for node in nodes}
             found = await find_replicas(wanted, self._deadline())
-        located = []
-        for chunk in chunks:
-            confirmed = {disk_id for disk_id in chunk.holders if chunk.chunk_id in found.get(disk_id, ())}
-            silent = {disk_id for disk_id in chunk.holders if disk_id not in found}
-            located.append(Located(chunk, confirmed | silent, confirmed))
-        await self._add_unknown([one for one in located if len(one.confirmed) < one.chunk.scheme.disks])
+        located = [Located.of(chunk, found) for chunk in chunks]
+        await self._add_unknown([file for one in located for file in one.files if file.is_short])
         return located
 
-    async def _add_unknown(self, short: Sequence[Located]) -> None:
-        """Look for the chunks on disks that their rows do not name, and add the replicas found there to the rows."""
+    async def _add_unknown(self, short: Sequence[LocatedFile]) -> None:
+        """Look for the files on disks that their rows do not name, and add the disks that have them to the rows."""
         nodes = self._nodes.responding()
-        wanted = {node: [one.chunk.chunk_id for one in short if node.disk_id not in one.there] for node in nodes}
+        wanted = {node: [one.file.chunk_id for one in short if node.disk_id not in one.there] for node in nodes}
         found = await find_replicas(wanted, self._deadline())
-        unknown = {}
-        for one in short:
-            disks = {disk_id for disk_id, ids in found.items() if one.chunk.chunk_id in ids} - one.there
-            if disks:
-                unknown[one.chunk.place] = one.chunk, disks
-        added = await self._repair.report(unknown, nodes)
-        for one in short:
-            new = added.get(one.chunk.place, set())
-            one.there.update(new)
-            one.confirmed.update(new)
+        await self._repair.report([(one, one.unknown(found)) for one in short], nodes)
 
-    def plan(self, located: Iterable[Located], disks: DiskSet) -> list[ReplicaPlan]:
-        """What each of the chunks needs."""
+    def plan(self, located: Iterable[Located], disks: DiskSet) -> list[tuple[Located, ChunkPlan]]:
+        """The chunks, each with what it needs."""
         states = {state.disk_id: state.status for state in self._nodes.status()}
         responding = [node.disk_id for node in self._nodes.responding()]
         able = {disk_id for disk_id in responding if (status := states[disk_id]) is None or status.state == "ok"}
-        return [plan_replicas(one.chunk, one.there, disks, able) for one in located]
+        nearly_full = {disk_id for disk_id, status in states.items() if status is not None and status.nearly_full}
+        return [(one, plan_chunk(one, disks, able, nearly_full)) for one in located]
 
     async def restore(self, chunks: Sequence[ListedChunk], disks: DiskSet) -> Work:
-        """Make the missing replicas of under-replicated chunks."""
+        """Make the missing files of chunks that are not whole."""
         located = await self.locate(chunks)
-        await self._rebuild([one for one in located if not one.there])
+        await self._salvage([one for one in located if one.expected().state == "lost"])
         plans = self.plan(located, disks)
-        lacking = [(one, plan) for one, plan in zip(located, plans, strict=True) if plan.lacking]
+        lacking = [(one, plan) for one, plan in plans if plan.lacking]
         work = await self._make(lacking)
-        work.lost = sum(not one.there for one in located)
-        movable = [one for one, plan in zip(located, plans, strict=True) if plan.missing and not plan.lacking]
-        work.crowded = sum(disks.zones.is_crowded(one.chunk.scheme, one.there) for one in movable)
-        tried = [one for one, _ in lacking]
-        for one, plan in zip(tried, self.plan(tried, disks), strict=True):
+        work.lost = sum(one.expected().state == "lost" for one in located)
+        for one, plan in self.plan(located, disks):
             work.short += plan.lacking > 0
-            if plan.lacking and plan.missing and one.confirmed:
+            if plan.lacking and plan.missing and one.confirmed().state != "lost":
                 work.failed.append(one.chunk.chunk_id)
+            elif one.chunk.fragments:
+                work.crowded += not plan.lacking and plan.to_do
+            elif plan.missing and not plan.lacking:
+                work.crowded += disks.zones.is_crowded(one.chunk.scheme, one.files[0].there)
         return work
 
-    async def _rebuild(self, lost: Sequence[Located]) -> None:
-        """Store chunks again that no disk has in full, but whose blocks may be valid in different corrupt replicas."""
+    async def _salvage(self, lost: Sequence[Located]) -> None:
+        """Store chunks again that have too few good files, but whose corrupt files may have enough valid blocks."""
         statuses = [state.status for state in self._nodes.status() if state.status is not None]
         quarantined = {replica.chunk_id for status in statuses for replica in status.bad}
         complete = all(status.bad_count <= len(status.bad) for status in statuses)
         for one in lost:
-            if complete and one.chunk.chunk_id not in quarantined:
-                continue
-            disk_id = await rebuild(self._meta, one.chunk, self._nodes.responding(), self._timings)
-            if disk_id is not None:
-                for found in (one.there, one.confirmed, one.made):
-                    found.add(disk_id)
+            if not complete or any(file.chunk_id in quarantined for file in one.chunk.files):
+                await self._repair.salvage(one, self._nodes.responding())
 
     async def move(self, chunks: Sequence[ListedChunk], disks: DiskSet, epoch: int) -> Work:
-        """Make replicas on the disks where they belong, then drop the replicas that have become surplus."""
+        """Make files on the disks where they belong, then drop the files that have become surplus."""
         located = await self.locate(chunks)
-        work = await self._make(list(zip(located, self.plan(located, disks), strict=True)))
-        plans = zip(located, self.plan(located, disks), strict=True)
-        work.dropped = await self._drop([one for one, plan in plans if plan.surplus], disks, epoch)
+        work = await self._make(self.plan(located, disks))
+        work.dropped = await self._drop([one for one, plan in self.plan(located, disks) if plan.surplus], disks, epoch)
         return work
 
     async def _drop(self, crowded: Sequence[Located], disks: DiskSet, epoch: int) -> int:
-        """Drop the surplus replicas of chunks, and return their number.
+        """Drop the surplus files of chunks, and return their number.
 
-        All kept replicas of a chunk must exist on working disks. One of them must be newly made, or pass verification.
+        All kept files of a chunk must exist on working disks. A replica or a fragment is dropped only if a kept file
+        with the same bytes is newly made, or passes verification.
         """
-        made = {one.chunk.place: one.made for one in crowded}
-        chunks = [
-            msgspec.structs.replace(one.chunk, holders=tuple({*one.chunk.holders, *one.there})) for one in crowded
-        ]
-        located = await self.locate(chunks)  # again: copying may have taken minutes
+        made = {found.file.place: found.made for one in crowded for found in one.files}
+        located = await self.locate([one.listed() for one in crowded])  # again: copying may have taken minutes
         states = {state.disk_id: state.status for state in self._nodes.status()}
         working = {disk_id for disk_id, status in states.items() if status is not None and status.state != "failed"}
         nodes = {node.disk_id: node for node in self._nodes.responding() if node.disk_id in working}
         surplus: dict[Scheme, list[SurplusReplica]] = {}
 
-        async def check(one: Located, plan: ReplicaPlan) -> None:
-            chunk = one.chunk
-            new = made[chunk.place] & {*plan.kept}
-            if new or await self._repair.verify(chunk, [nodes[disk_id] for disk_id in plan.kept]):
-                replicas = surplus.setdefault(chunk.scheme, [])
-                replicas += [SurplusReplica(chunk.chunk_id, disk_id, plan.kept) for disk_id in plan.surplus]
+        async def check(file: ListedChunk, plan: ReplicaPlan) -> None:
+            new = made[file.place] & {*plan.kept}
+            if new or await self._repair.verify(file, [nodes[disk_id] for disk_id in plan.kept]):
+                replicas = surplus.setdefault(file.scheme, [])
+                replicas += [SurplusReplica(file.chunk_id, disk_id, plan.kept) for disk_id in plan.surplus]
 
         async with trio.open_nursery() as nursery:
-            for one, plan in zip(located, self.plan(located, disks), strict=True):
-                if plan.surplus and (one.confirmed & nodes.keys()).issuperset(plan.kept):
-                    nursery.start_soon(check, one, plan)
+            for one, plan in self.plan(located, disks):
+                if plan.is_confirmed(found.confirmed & nodes.keys() for found in one.files):
+                    for file, of_file in zip(one.chunk.files, plan.files, strict=True):
+                        if of_file.surplus:
+                            nursery.start_soon(check, file, of_file)
         for scheme, replicas in surplus.items():
             for batch in batched(replicas, _DROPPED_MAX, strict=False):
                 await self._meta.commit(DropSurplus(scheme, batch, epoch), deadline=self._deadline())
         return sum(map(len, surplus.values()))
 
-    async def _make(self, wanted: Sequence[tuple[Located, ReplicaPlan]]) -> Work:
-        """Make replicas, and record them in each chunk's `Located`."""
-        work = Work()
-        nodes = {node.disk_id: node for node in self._nodes.responding()}
-        jobs = [
-            CopyJob(one.chunk, sources, plan.targets, plan.missing)
-            for one, plan in wanted
-            if plan.missing and (sources := frozenset(one.confirmed & nodes.keys()))
-        ]
-        if not jobs:
-            return work
-        made = await self._repair.make(jobs, nodes)
-        for one, _ in wanted:
-            new = made.get(one.chunk.place, set())
-            one.there.update(new)
-            one.confirmed.update(new)
-            one.made.update(new)
-            work.made += len(new)
-        if work.made:
-            _log.info("replicas_made", replicas=work.made)
-        return work
+    async def _make(self, wanted: Sequence[tuple[Located, ChunkPlan]]) -> Work:
+        """Make files, and record them in each chunk's `Located`."""
+        made = await self._repair.carry_out(wanted, {node.disk_id: node for node in self._nodes.responding()})
+        if made:
+            _log.info("replicas_made", replicas=made)
+        return Work(made=made)
 
     def _deadline(self) -> float:
         return trio.current_time() + self._timings.metadata_deadline_s
@@ -225,13 +176,3 @@ async def find_replicas(wanted: Mapping[ChunkClient, Sequence[bytes]], deadline:
             if ids:
                 nursery.start_soon(query, node, ids)
     return found
-
-
-async def read_rows(meta: Metadata, scheme: Scheme, chunk_ids: Sequence[bytes], deadline: float) -> list[ListedChunk]:
-    """Read the rows of the chunks under a scheme, and return those that have references."""
-    found = await meta.read(GetHolders(scheme, tuple(chunk_ids)), deadline=deadline)
-    return [
-        ListedChunk(scheme, chunk_id, chunk.size, chunk.holders)
-        for chunk_id, chunk in found.chunks.items()
-        if chunk.count
-    ]

@@ -5,7 +5,7 @@ from typing import Annotated
 import msgspec
 
 from metaraft.protocol.base import Query
-from metaraft.protocol.model import Chunk, Scheme, SpaceInfo
+from metaraft.protocol.model import Chunk, Coded, Scheme, SpaceInfo
 
 
 class HoldersFound(msgspec.Struct, frozen=True, tag="holders_found"):
@@ -17,21 +17,42 @@ class OrphansFound(msgspec.Struct, frozen=True, tag="strays_found"):
 
     The disk may delete the orphans under this horizon, because any row that names the disk later is based on an
     acknowledgement at or above the horizon. `needed` has the orphans whose chunks are still referenced, each with the
-    number of replicas that the chunk should have and with its holders.
+    number of replicas that the chunk should have and with its holders. `known` has the orphans whose chunks have a row.
     """
 
     chunk_ids: tuple[bytes, ...]
     horizon: int
     needed: dict[bytes, tuple[int, tuple[bytes, ...]]] = {}
+    known: tuple[bytes, ...] = ()
 
 
 class ListedChunk(msgspec.Struct, frozen=True, array_like=True):
-    """A chunk row: the disks that should hold the chunk."""
+    """A chunk row: the disks that should hold the chunk.
+
+    A coded chunk has its `fragments` in order, each with an id, a size and holders of its own. The chunk's `holders`
+    are then the disks that hold any fragment.
+    """
 
     scheme: Scheme
     chunk_id: bytes
     size: int
     holders: tuple[bytes, ...]
+    fragments: tuple["ListedChunk", ...] = ()
+
+    @property
+    def files(self) -> tuple["ListedChunk", ...]:
+        """What the disks store: the fragments, or else the chunk itself."""
+        return self.fragments or (self,)
+
+    @property
+    def file_holders(self) -> list[tuple[bytes, ...]]:
+        """The holders of each of `files`."""
+        return [file.holders for file in self.files]
+
+    @property
+    def copies(self) -> int:
+        """How many disks should have one of `files`."""
+        return 1 if isinstance(self.scheme, Coded) else self.scheme.disks
 
     @property
     def place(self) -> tuple[Scheme, bytes]:
@@ -46,6 +67,13 @@ class ChunksFound(msgspec.Struct, frozen=True, tag="chunks_found"):
     chunks: tuple[ListedChunk, ...]
     cursor: bytes | None
     garbage_bytes: int = 0
+
+
+class NamedChunksFound(msgspec.Struct, frozen=True, tag="named_chunks_found"):
+    """The chunks for the first `answered` ids of the query."""
+
+    chunks: tuple[ListedChunk, ...]
+    answered: int
 
 
 class Reference(msgspec.Struct, frozen=True, array_like=True):
@@ -99,6 +127,13 @@ class ListChunks(Query[ChunksFound], frozen=True, tag="list_chunks"):
     limit: int = 1000
 
 
+class FindChunks(Query[NamedChunksFound], frozen=True, tag="find_chunks"):
+    """The referenced chunks, under all schemes, that have one of these ids or a fragment with one. Only members that
+    know level 3 have this query."""
+
+    ids: tuple[bytes, ...]
+
+
 class ListReferences(Query[ReferencesFound], frozen=True, tag="list_references"):
     """About `limit` references to chunks, in the order of their rows and starting after `cursor`. The references of
     versions come first, then those of uploads in progress. A version or upload with many references is split over
@@ -115,7 +150,7 @@ class GetSpace(Query[SpaceFound], frozen=True, tag="get_space"):
     """The revision, horizon and disks of the space."""
 
 
-type ChunkQuery = GetHolders | FindOrphans | ListChunks | ListReferences | GetSpace
+type ChunkQuery = GetHolders | FindOrphans | ListChunks | FindChunks | ListReferences | GetSpace
 
 
-type ChunkResult = HoldersFound | OrphansFound | ChunksFound | ReferencesFound | SpaceFound
+type ChunkResult = HoldersFound | OrphansFound | ChunksFound | NamedChunksFound | ReferencesFound | SpaceFound

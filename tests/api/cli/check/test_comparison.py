@@ -102,7 +102,7 @@ async def test_each_chunk_is_named_with_the_daemons_that_lack_it(tmp_path: Path)
             [
                 Fault(missing, 2, 3, missing=(names[1],)),
                 Fault(corrupt, 2, 3, corrupt=(names[2],)),
-                Fault(lost, 0, 3, missing=tuple(names)),
+                Fault(lost, 0, 3, missing=tuple(names), lost=True),
                 Fault(few, 2, 3, unregistered=(names[0],)),
             ],
             key=lambda fault: fault.chunk_id,

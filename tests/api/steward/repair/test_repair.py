@@ -7,6 +7,7 @@ import pytest
 import trio
 import trio.testing
 
+from api.steward.repair.located import Located
 from api.steward.repair.repair import SMALL_AT_ONCE, CopyJob, Repair
 from cluster.errors import Unavailable
 from cluster.limits import Timings
@@ -54,10 +55,9 @@ async def test_a_new_replica_is_made_in_a_zone_without_one(there: tuple[str, ...
     scheme = Replicated(len(there) + 1)
     disks = {name.encode() for name in there}
     chunks = [ListedChunk(scheme, bytes([number]) * 32, 1000, tuple(disks)) for number in range(50)]
-    lacking = {(scheme, chunk.chunk_id): (chunk, disks) for chunk in chunks}
-    made = await Repair(metadata, Timings()).copy(lacking, daemons)
-    assert len(made) == 50
-    used = {ZONES[disk.decode()] for new in made.values() for disk in new}
+    located = [Located.of(chunk, {disk: {chunk.chunk_id} for disk in disks}) for chunk in chunks]
+    assert await Repair(metadata, Timings()).restore(located, daemons) == 50
+    used = {ZONES[disk.decode()] for one in located for disk in one.files[0].made}
     assert used == {"a", "b", "c"} - {ZONES[name] for name in there}
 
 

@@ -163,7 +163,8 @@ def test_a_replica_does_not_leave_its_zone_because_another_disk_there_is_full() 
 @pytest.mark.parametrize("leaving", [{"state": "draining"}, {"weight": 0}])
 def test_the_last_replica_outside_a_zone_stays_until_another_zone_has_one(leaving: dict[str, object]) -> None:
     disks = disks_of(*HOSTS[:2], disk("c", "2", **leaving), HOSTS[4])
-    assert not plan(chunk(1, *"abc", copies=2), "abc", disks, able="ab").to_do
+    found = plan(chunk(1, *"abc", copies=2), "abc", disks, able="ab")
+    assert (found.lacking, found.missing, found.surplus) == (0, 0, ())
     assert names(plan(chunk(1, *"abc", copies=2), "abc", disks).targets) == "e"
     assert b"c" in plan(chunk(1, *"abce", copies=2), "abce", disks).surplus
 

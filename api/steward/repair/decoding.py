@@ -1,0 +1,132 @@
+"""Reads a coded chunk from its fragments, and makes fragments from it.
+
+The data fragments are read first, and parity only for the blocks that they lack. A corrupt fragment still gives its
+valid blocks, so a chunk can be read as long as each block is valid in k fragments. One stripe takes at most three times
+the size of its chunk in memory.
+"""
+
+from collections.abc import Callable, Collection, Mapping
+from contextlib import suppress
+
+import trio
+
+from api.data.coding.fragments import Fragment, Shape, encode
+from api.data.coding.reed_solomon import solve
+from api.steward.repair.located import Located
+from chunkd.protocol.chunk_format import block_count, name_chunk
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Corrupt, TrilithError
+from cluster.limits import BLOCK_BYTES, Timings
+from cluster.log import get_logger
+from metaraft.protocol.model import Coded
+from metaraft.protocol.queries.chunks import ListedChunk
+
+type OnCorrupt = Callable[[tuple[ChunkClient, bytes]], object]
+"""Called with the disk and the id of a fragment, for each of its corrupt blocks."""
+
+_log = get_logger("repair")
+
+
+async def decode_fragments(
+    stripe: Located, disks: Mapping[bytes, ChunkClient], timings: Timings, silent: set[bytes], indexes: Collection[int]
+) -> dict[int, Fragment]:
+    """The fragments with these indexes, as far as they can be made and have the ids in the stripe's row. A corrupt
+    source goes to quarantine."""
+    corrupt: list[tuple[ChunkClient, bytes]] = []
+    content = await read_stripe(stripe, disks, timings, silent, on_corrupt=corrupt.append)
+    for disk, fragment_id in dict.fromkeys(corrupt):
+        with suppress(TrilithError):
+            await disk.report(fragment_id, deadline=trio.current_time() + timings.request_deadline_s)
+    if content is None:
+        return {}
+    fragments = {index: one for index, one in fragments_of(stripe.chunk, content).items() if index in indexes}
+    if len(fragments) < len(indexes):
+        _log.error("fragments_disagree", chunk=stripe.chunk.chunk_id.hex())
+    return fragments
+
+
+def fragments_of(stripe: ListedChunk, content: bytearray) -> dict[int, Fragment]:
+    """Encode a chunk, and return those of its fragments that have the ids in the stripe's row, by index. The trailers
+    name the chunk's id, so wrong content yields none."""
+    shape = _shape(stripe)
+    encoded = encode(
+        shape.scheme, memoryview(content), name_chunk(content)[1], memoryview(bytearray(shape.parity_bytes))
+    )
+    return {index: one for index, one in enumerate(encoded) if one.fragment_id == stripe.fragments[index].chunk_id}
+
+
+async def read_stripe(
+    stripe: Located,
+    disks: Mapping[bytes, ChunkClient],
+    timings: Timings,
+    silent: set[bytes],
+    *,
+    everywhere: bool = False,
+    on_corrupt: OnCorrupt = lambda _file: None,
+) -> bytearray | None:
+    """The bytes of a coded chunk, or None if a block is valid in too few fragments. Decoded blocks are not verified.
+
+    The disks in `silent` are skipped, and those that do not respond are added to it. With `everywhere`, disks are also
+    asked for fragments whose rows do not name them.
+    """
+    shape = _shape(stripe.chunk)
+    k, content = shape.scheme.k, bytearray(shape.length)
+    payloads = {index: memoryview(content)[index * shape.slice_bytes :][: shape.slice_bytes] for index in range(k)}
+    # For each block, the fragments in which it is known. A short data fragment is known to continue with zeros.
+    known = [
+        {index for index in range(k) if len(payloads[index]) <= block * BLOCK_BYTES}
+        for block in range(block_count(len(payloads[0])))
+    ]
+    for index, one in sorted(enumerate(stripe.files), key=lambda pair: not pair[1].confirmed):
+        for disk_id in dict.fromkeys((*sorted(one.confirmed), *one.file.holders, *(disks if everywhere else ()))):
+            wanted = [block for block, some in enumerate(known) if len(some) < k and index not in some]
+            if not wanted or disk_id in silent or disk_id not in disks:
+                continue
+            if index not in payloads:
+                payloads[index] = memoryview(bytearray(shape.payload_bytes(index)))
+            for block in await _read(
+                disks[disk_id], one.file.chunk_id, payloads[index], wanted, timings, silent, on_corrupt
+            ):
+                known[block].add(index)
+    if any(len(some) < k for some in known):
+        return None
+    for block, some in enumerate(known):
+        views = {index: payload[block * BLOCK_BYTES :][:BLOCK_BYTES] for index, payload in payloads.items()}
+        if lacking := {index: views[index] for index in range(k) if index not in some}:
+            solve(k, shape.scheme.m, {index: views[index] for index in sorted(some)[:k]}, lacking)
+    return content
+
+
+async def _read(
+    disk: ChunkClient,
+    fragment_id: bytes,
+    payload: memoryview,
+    blocks: list[int],
+    timings: Timings,
+    silent: set[bytes],
+    on_corrupt: OnCorrupt,
+) -> list[int]:
+    """Read from the first of these blocks to the last into `payload`, and return the valid ones."""
+    valid: list[int] = []
+    start, stop = blocks[0] * BLOCK_BYTES, min(len(payload), (blocks[-1] + 1) * BLOCK_BYTES)
+    deadline = trio.current_time() + timings.request_deadline_s
+    while start < stop:
+        try:
+            async with disk.get(fragment_id, start, stop - start, deadline=deadline) as pieces:
+                async for piece in pieces:
+                    payload[start : start + len(piece)] = piece
+                    valid += range(start // BLOCK_BYTES, block_count(start + len(piece)))
+                    start += len(piece)
+        except Corrupt:
+            on_corrupt((disk, fragment_id))
+            start += BLOCK_BYTES
+        except TrilithError as error:
+            if error.code != "NoSuchChunk":
+                silent.add(disk.disk_id)
+            break
+    return valid
+
+
+def _shape(stripe: ListedChunk) -> Shape:
+    assert isinstance(stripe.scheme, Coded), "only coded chunks have fragments"
+    return Shape(stripe.scheme, stripe.size)

@@ -1,0 +1,99 @@
+"""Plans which fragments of a stripe to make, and which to drop as surplus. Pure.
+
+`api.steward.repair.replica_plan` says which disks count, and which are eligible. Rules:
+
+* A stripe belongs on its first k+m eligible disks, its **home**. Any fragment may be on any of them, so a fragment that
+  has a disk of its own there never moves.
+* Each other fragment goes to a free disk of the home. It is copied if a disk has it, and otherwise decoded.
+* If the stripe would then not survive the loss of a zone, fragments are **doubled**: disks get further ones until it
+  does. That needs more space than the scheme, so it leaves out the disks that are nearly full.
+* Nothing is dropped before each fragment has a disk of its own. Then all other files are surplus, unless the stripe
+  would not be durable without them.
+"""
+
+from collections.abc import Sequence, Set
+
+from api.data.coding.placement import additions
+from api.steward.repair.located import Located
+from api.steward.repair.replica_plan import ChunkPlan, DiskSet, ReplicaPlan, plan_replicas
+from metaraft.protocol.model import Coded
+from metaraft.protocol.queries.chunks import ListedChunk
+from metaraft.protocol.redundancy import assign, redundancy
+from metaraft.protocol.zones import Zones
+
+type _Layout = list[set[bytes]]
+"""The disks of each fragment."""
+
+
+def plan_chunk(one: Located, disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes] = frozenset()) -> ChunkPlan:
+    """Plan a chunk of any scheme."""
+    if one.chunk.fragments:
+        return plan_stripe(one.chunk, [found.there for found in one.files], disks, able, nearly_full)
+    plan = plan_replicas(one.chunk, one.files[0].there, disks, able)
+    return ChunkPlan(plan.lacking, (plan,))
+
+
+def plan_stripe(
+    stripe: ListedChunk, there: Sequence[Set[bytes]], disks: DiskSet, able: Set[bytes], nearly_full: Set[bytes]
+) -> ChunkPlan:
+    """Plan the fragments of a stripe. `there` has the disks of each; those in `able` can take a further one."""
+    scheme = stripe.scheme
+    assert isinstance(scheme, Coded), "only coded chunks have fragments"
+    counting = [set(some & disks.zones.by_disk.keys() - disks.absent) for some in there]
+    found = redundancy(scheme, counting)
+    if found.state == "lost":
+        return ChunkPlan(found.lacking, tuple(ReplicaPlan() for _ in counting))
+    holding = set[bytes]().union(*counting)
+    order = disks.order(stripe, holding | able)
+    home = sorted(order[: scheme.disks], key=able.__contains__)  # first the full disks, which cannot take another one
+    layout = _at_home(stripe, counting, home, able)
+    if not disks.zones.keeps(scheme, layout):
+        roomy = [disk_id for disk_id in order if disk_id in able and disk_id not in nearly_full]
+        for index, disk_id in additions(disks.zones, scheme, layout, roomy) or ():
+            layout[index].add(disk_id)
+    if found.lacking or layout != counting:
+        new = [tuple(sorted(after - before)) for before, after in zip(counting, layout, strict=True)]
+        plans = (ReplicaPlan(int(not now), len(targets), targets) for now, targets in zip(counting, new, strict=True))
+        return ChunkPlan(found.lacking, tuple(plans))
+    others = sorted(holding.difference(home), key=lambda disk_id: (disk_id in disks.draining, disk_id))
+    kept = _kept(scheme, counting, [*home, *others], disks.zones)
+    if kept is None:
+        return ChunkPlan(0, tuple(ReplicaPlan() for _ in counting))
+    # A row may also name a disk whose file is lost or in quarantine. Absent disks stay holders.
+    held = [{*file.holders, *has} - (has & disks.absent) for file, has in zip(stripe.fragments, there, strict=True)]
+    pairs = zip(held, kept, strict=True)
+    return ChunkPlan(
+        0, tuple(ReplicaPlan(surplus=(*sorted(now - keep),), kept=(*sorted(keep),)) for now, keep in pairs)
+    )
+
+
+def _at_home(stripe: ListedChunk, counting: _Layout, home: Sequence[bytes], able: Set[bytes]) -> _Layout:
+    """The layout once the free disks of the home have their fragments. Those that no disk has come first.
+
+    A disk that has lost a fragment gets the same one again, which replaces the corrupt file in its quarantine.
+    """
+    own = assign(counting, home)
+    free = [disk_id for disk_id in home if disk_id not in own.values() and disk_id in able]
+    left = sorted((index for index in range(len(counting)) if index not in own), key=lambda index: len(counting[index]))
+    del left[len(free) :]
+    layout = [set(some) for some in counting]
+    for index in sorted(left, key=lambda index: {*free}.isdisjoint(stripe.fragments[index].holders)):
+        target = next((disk_id for disk_id in free if disk_id in stripe.fragments[index].holders), free[0])
+        free.remove(target)
+        layout[index].add(target)
+    return layout
+
+
+def _kept(scheme: Coded, counting: _Layout, order: Sequence[bytes], zones: Zones) -> _Layout | None:
+    """The files to keep: one of each fragment, on the earliest disks of `order`, and those that durability needs.
+    None if the stripe is not durable even with all its files."""
+    if not zones.keeps(scheme, counting):
+        return None
+    own, kept = assign(counting, order), [set(some) for some in counting]
+    for disk_id in reversed(order):
+        for index, some in enumerate(kept):
+            if disk_id in some and own[index] != disk_id:
+                some.remove(disk_id)
+                if not zones.keeps(scheme, kept):
+                    some.add(disk_id)
+    return kept
