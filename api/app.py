@@ -29,6 +29,8 @@ from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
+from api.kms.administration import KeyAdministration
+from api.kms.problems import KeyProblems
 from api.kms.service import KeyService
 from api.native.cursors import Cursors
 from api.native.dialect import compose_native
@@ -42,6 +44,7 @@ from api.operator.access import access_blueprint
 from api.operator.app import SUBJECTS, operator_app
 from api.operator.health import Health, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
+from api.operator.kms import kms_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
@@ -197,13 +200,15 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 
 def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIdentity, root: Credentials) -> Apps:
     meta, nodes, keyring, router = parts.meta, parts.nodes, parts.keyring, parts.router
-    status = Status(config, meta, nodes, parts.process)
+    key_problems = KeyProblems(parts.keys)
+    status = Status(config, meta, nodes, parts.process, key_problems)
     events, traffic = History(status.read), Traffic(parts.counters, nodes)
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
     metrics = Metrics(config, name, meta, status, siblings)
     blueprints = [
         access_blueprint(parts.access, meta, config.oidc),
+        kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         metrics_blueprint(metrics),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),

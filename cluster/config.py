@@ -125,7 +125,7 @@ class Identity(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
     `tls` is the folder with `ca.pem`, and with `NAME.pem` and `NAME.key` for each node of this host (TCP only). Each
     host with an API has the other two files, with mode 0600. `credentials` has the root key (JSON: access_key,
-    secret_key). `cluster_key` has the key that encrypts users' secrets (64 hex digits).
+    secret_key). `cluster_key` has the key that encrypts users' secrets and named keys (64 hex digits).
     """
 
     tls: str = "tls"

@@ -401,7 +401,7 @@ def read_cluster_keys(path: Path) -> ClusterKeys:
         raise Refused(
             "NoClusterKey",
             f"{path} is missing. `trilith init` created it, and each host with an API has the same: copy it from there "
-            "or from your backup. If it is lost, so are the users' keys; create a new one by "
+            "or from your backup. If it is lost, so are the users' keys and the encrypted objects; create a new one by "
             f"`(umask 077; openssl rand -hex {CLUSTER_KEY_BYTES} > {shlex.quote(str(path))})`",
         ) from error
     except OSError as error:

@@ -111,6 +111,11 @@ def _key(text: str) -> bytes:
     return key
 
 
+def sealing_key_id(sealed: bytes) -> bytes:
+    """The `key_id` of the cluster key that has encrypted a secret."""
+    return sealed[len(VERSION) : _NONCE_AT]
+
+
 def key_id(key: bytes) -> bytes:
     """A short hash that identifies a cluster key."""
     return blake3(key, derive_key_context=_ID_CONTEXT).digest(_ID_BYTES)

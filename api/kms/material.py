@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from api.encryption.sealing import KEY_BYTES
 from cluster.errors import Corrupt
-from cluster.sealing import Sealer
+from cluster.sealing import Sealer, sealing_key_id
 from metaraft.protocol.named_keys import KeyVersion, NamedKey, VaultKey
 
 
@@ -51,16 +51,25 @@ def credentials_of(sealer: Sealer, name: str, vault: VaultKey) -> VaultCredentia
 
 
 def resealed(sealer: Sealer, key: NamedKey) -> NamedKey:
-    """The key with all its secrets under the current cluster key. Raises Corrupt (BadSeal)."""
+    """The key with all its secrets under the current cluster key, except for those that no cluster key opens."""
 
     def reseal(sealed: bytes, associated: str) -> bytes:
         if not sealed or sealer.is_current(sealed):
             return sealed
-        return sealer.seal(_unseal(sealer, key.name, sealed, associated), associated)
+        try:
+            return sealer.seal(sealer.unseal(sealed, associated), associated)
+        except Corrupt:
+            return sealed
 
     versions = (replace(one, sealed=reseal(one.sealed, _of_version(key.key_id, one.number))) for one in key.versions)
     vault = key.vault and replace(key.vault, sealed=reseal(key.vault.sealed, _of_vault(key.name, key.vault)))
     return replace(key, versions=tuple(versions), vault=vault)
+
+
+def sealed_with(key: NamedKey) -> list[str]:
+    """The hashes of the cluster keys that a key needs, as `trilith cluster-key ls` shows them."""
+    secrets = [version.sealed for version in key.versions] if key.vault is None else [key.vault.sealed]
+    return sorted({sealing_key_id(sealed).hex() for sealed in secrets})
 
 
 def opens(sealer: Sealer, key: NamedKey) -> bool:

@@ -7,10 +7,8 @@ costs one call for each wrap and unwrap, and nothing that Vault has decrypted is
 
 import hashlib
 import hmac
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import NamedTuple
 
 import trio
 
@@ -20,7 +18,7 @@ from api.access.principal import account_id, denied
 from api.encryption.sealing import KEY_BYTES, binding, seal, unseal
 from api.kms.material import VaultCredentials, credentials_of, new_key_id, new_version, version_bytes
 from api.kms.names import key_name
-from api.kms.rights import KeyAction, decide_key
+from api.kms.rights import Use, decide_key
 from api.kms.vault import Vault
 from cluster.errors import Corrupt, Refused
 from cluster.log import get_logger
@@ -49,16 +47,6 @@ class _Known:
     versions: dict[int, bytes] = field(default_factory=dict, repr=False)
 
 
-class _Use(NamedTuple):
-    """What a call does with a key. `wrapped` is what it unwraps."""
-
-    action: KeyAction
-    name: str
-    context: Mapping[str, str]
-    arn: str = ""
-    wrapped: WrappedKey | None = None
-
-
 class KeyService:
     """The named keys, for one process. All methods may raise Unavailable, and Corrupt (BadSeal)."""
 
@@ -69,7 +57,8 @@ class KeyService:
         self.sealer = sealer
         self._meta = meta
         self._keyring = keyring
-        self._arn_prefix = f"arn:aws:kms:{region}:{account_id(keyring.root if keyring else '')}:key/"
+        self._root = "" if keyring is None else keyring.root
+        self._arn_prefix = f"arn:aws:kms:{region}:{account_id(self._root)}:key/"
         self._known: dict[str, _Known] = {}
         self._vaults: dict[tuple[str, str, VaultCredentials], Vault] = {}
 
@@ -96,18 +85,18 @@ class KeyService:
         its bucket if that has a bucket key. Raises Refused: NoSuchNamedKey, NamedKeyDisabled, AccessDenied,
         LevelTooLow.
         """
-        known = await self._require(_Use("kms:GenerateDataKey", key_name(key_id), context, arn), call)
+        known = await self._require(Use("kms:GenerateDataKey", key_name(key_id), context, arn), call)
         return await self._seal(known, "object key", object_key, binding(mode, known.key.key_id, context))
 
     async def unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> bytes:
         """The object key of a version or upload that the call has read. Raises Refused as `wrap`."""
         wrapped, context = encryption.key, encryption.context
-        known = await self._require(_Use("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
+        known = await self._require(Use("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
         return await self._unseal(known, "object key", wrapped, binding(encryption.mode, wrapped.key_id, context))
 
     async def wrap_list_key(self, list_key: bytes, sealed_object_key: bytes, call: Call) -> WrappedKey:
         """Wrap the list key of an upload with a client's key, so that its completion does not need that key."""
-        known = await self._require(_Use("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
+        known = await self._require(Use("kms:GenerateDataKey", DEFAULT_KEY, {}), call)
         return await self._seal(known, "list key", list_key, sealed_object_key)
 
     async def unwrap_list_key(self, encryption: Encryption, call: Call) -> bytes:
@@ -115,7 +104,7 @@ class KeyService:
         wrapped = encryption.list_key
         if wrapped is None:
             raise Corrupt("BadSeal", "the upload has a client's key, but no list key")
-        known = await self._require(_Use("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call)
+        known = await self._require(Use("kms:Decrypt", wrapped.name, {}, wrapped=wrapped), call)
         return await self._unseal(known, "list key", wrapped, encryption.key.sealed)
 
     async def rewrap(self, encryption: Encryption, call: Call) -> WrappedKey:
@@ -128,7 +117,7 @@ class KeyService:
     async def vault(self, name: str, vault: VaultKey) -> Vault:
         """The client for the key `name`, which is in Vault."""
         place = (vault.url, vault.namespace, credentials_of(self.sealer, name, vault))
-        found = self._vaults[place] = self._vaults.pop(place, None) or Vault(*place)
+        found = self._vaults[place] = self._vaults.pop(place) if place in self._vaults else Vault(*place)
         if len(self._vaults) > _VAULTS_MAX:
             await self._vaults.pop(next(iter(self._vaults))).aclose()
         return found
@@ -157,7 +146,7 @@ class KeyService:
             known.versions[version.number] = version_bytes(self.sealer, known.key, version)
         return known.versions[version.number]
 
-    async def _require(self, use: _Use, call: Call) -> _Known:
+    async def _require(self, use: Use, call: Call) -> _Known:
         """The key, if the caller may use it in this way. The call rests on that from now on."""
 
         async def decide_again(call: Call) -> int:
@@ -167,7 +156,7 @@ class KeyService:
         call.authority.add(self._meta, decide_again, revision)
         return known
 
-    async def _decide(self, use: _Use, call: Call) -> tuple[_Known, int]:
+    async def _decide(self, use: Use, call: Call) -> tuple[_Known, int]:
         """Returns the key and the access revision of the decision. A refusal rests on a key that is read for it."""
         subject = named_key_subject(use.name)
         call.authority.subjects.add(subject)
@@ -186,14 +175,13 @@ class KeyService:
             if call.authority.is_unchanged(self._meta, revision):
                 return known, revision
 
-    async def _check(self, use: _Use, key: NamedKey, call: Call, *, is_final: bool) -> None:
+    async def _check(self, use: Use, key: NamedKey, call: Call, *, is_final: bool) -> None:
         if key.name != DEFAULT_KEY:
             principal, arn = call.principal, self.arn(key.name)
             if self._keyring is not None:
                 principal = await self._keyring.in_force(principal, deadline=call.deadline, trace_id=call.trace_id)
                 call.authority.subjects.update(principal.subjects)
-            context = {**use.context, "aws:s3:arn": use.arn} if use.arn else use.context
-            decision = decide_key(principal.caller, use.action, key, arn, call.context, context)
+            decision = decide_key(principal.caller, use, key, arn, call.context, self._root)
             if not decision.allowed:
                 if is_final:
                     call.notes.decide(use.action, arn, decision, allowed=False)
@@ -201,7 +189,7 @@ class KeyService:
         if not key.enabled:
             raise Refused("NamedKeyDisabled", f"the key {key.name!r} is disabled")
         if use.wrapped is not None and key.version_of(use.wrapped) is None:
-            raise Refused("NoSuchNamedKey", f"the object is encrypted with a removed key of the name {key.name!r}")
+            raise _removed(key.name)
 
     async def _read(self, name: str, call: Call, *, create: bool) -> _Known:
         """Read a key and cache it. With `create` a missing `default` is created; of several attempts one succeeds."""
@@ -215,9 +203,15 @@ class KeyService:
                 await self._meta.commit(command, deadline=call.deadline, trace_id=call.trace_id)
                 _log.warning("default_key_created", advice=KEEP_CLUSTER_KEY)
             found = await call.read(self._meta, GetNamedKey(name))
+        if found.key is None and not create:
+            raise _removed(name)
         if found.key is None:
-            raise Refused("NoSuchNamedKey", f"there is no key {name!r}")
+            raise Refused("NoSuchNamedKey", f"there is no key {name!r}; `trilith kms add {name}` creates it")
         if len(self._known) >= NAMED_KEYS_MAX:
             self._known.clear()
         known = self._known[name] = _Known(found.key, found.access_revision)
         return known
+
+
+def _removed(name: str) -> Refused:
+    return Refused("NoSuchNamedKey", f"the object is encrypted with a key {name!r} that was removed")

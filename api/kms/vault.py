@@ -75,6 +75,12 @@ class Vault:
             raise self._unavailable("sent no plaintext")
         return found.data.plaintext
 
+    async def probe(self, key: VaultKey) -> None:
+        """Encrypt and decrypt once. Raises as `decrypt`."""
+        plain = bytes(64)
+        if await self.decrypt(key, await self.encrypt(key, plain)) != plain:
+            raise self._unavailable("decrypted something else than it had encrypted")
+
     async def rotate(self, key: VaultKey) -> bool:
         """Add a version to a key. Returns False if the credentials lack that right. Raises Unavailable."""
         status, _ = await self._call(f"{key.mount}/keys/{key.key}/rotate", {}, expected=403)
@@ -133,7 +139,7 @@ class Vault:
             async with client.stream("POST", f"{self._url}/v1/{path}", json=body, headers=headers) as response:
                 async for piece in response.aiter_bytes():
                     received += piece[: _RESPONSE_BYTES_MAX - len(received)]
-        except (httpx2.HTTPError, OSError) as error:
+        except (httpx2.HTTPError, httpx2.InvalidURL, OSError) as error:
             raise self._unavailable(f"cannot be reached: {str(error) or type(error).__name__}") from None
         try:
             return response.status_code, msgspec.json.decode(received or b"{}", type=_Response)

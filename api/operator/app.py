@@ -20,6 +20,7 @@ type Subjects = dict[bytes, tuple[bytes, ...]]
 SUBJECTS: Subjects = {
     b"access": (b"/access/",),
     b"keys": (b"/users", b"/keys"),
+    b"kms": (b"/kms",),
     b"metrics": (b"/metrics",),
     b"status": (b"/status",),
     b"users": (b"/users", b"/keys"),

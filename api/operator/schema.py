@@ -158,6 +158,23 @@ class LifecycleFacts(msgspec.Struct):
     skipped: int
 
 
+class EncryptionFacts(msgspec.Struct):
+    """The named `keys`, and the versions and uploads that are `encrypted` with them.
+
+    `outdated` of these wait to be rewrapped after a rotation. `unreadable` counts others, whose key was removed.
+    `problems` says by the key's name why the responding process cannot use a key. `cluster_key_on_data_drive` is about
+    the host of that process.
+    """
+
+    keys: int
+    disabled: int
+    encrypted: int
+    outdated: int
+    unreadable: int
+    problems: dict[str, str]
+    cluster_key_on_data_drive: bool
+
+
 class StatusFacts(msgspec.Struct):
     """The response to `GET /status`.
 
@@ -200,6 +217,7 @@ class StatusFacts(msgspec.Struct):
     notes: list[str] = []
     clock_unconfirmed_s: int = 0
     lifecycle: LifecycleFacts | None = None
+    encryption: EncryptionFacts | None = None
     copies: int = 0
     usable_bytes: int | None = None
 

@@ -7,6 +7,8 @@ from functools import partial
 import trio
 
 from api.data.nodes import Nodes
+from api.kms.service import KeyService
+from api.steward.cluster_keys import FileSealer
 from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDisks
 from api.steward.feed_trimming import FeedTrimming
@@ -17,6 +19,7 @@ from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
+from api.steward.rewrapping import Rewrapping
 from api.steward.subscriptions import Subscriptions
 from cluster.config import Config, StewardConfig
 from cluster.identity import NodeIdentity
@@ -51,15 +54,19 @@ async def run_steward(
     """Work, or wait for the lease, until cancelled. Started when the first connections are attempted."""
     meta = MetaClient(config, me)
     nodes = Nodes.of(config, me, meta)
+    keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
+        await nursery.start(keys.run)
         await nursery.start(nodes.run)
         task_status.started()
-        await maintain(config, node.name, meta, nodes)
+        await maintain(config, node.name, meta, nodes, keys)
 
 
-async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes) -> None:
-    """Run the jobs of the steward `name` whenever it holds the lease, until cancelled."""
+async def maintain(
+    config: Config, name: str, meta: TimedMetadata, nodes: Nodes, keys: KeyService | None = None
+) -> None:
+    """Run the jobs of the steward `name` whenever it holds the lease, until cancelled. The simulator has no `keys`."""
     timings = config.timings
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
@@ -81,6 +88,7 @@ async def maintain(config: Config, name: str, meta: TimedMetadata, nodes: Nodes)
             subscriptions.job(epoch),
             feed_trimming.job(epoch),
             garbage.job(epoch),
+            *([] if keys is None else Rewrapping(meta, keys, timings).jobs(epoch)),
         ]
         await run_jobs(jobs, timings)
 

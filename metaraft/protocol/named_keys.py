@@ -16,6 +16,14 @@ KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 KEY_ID = re.compile(r"[0-9a-f]{32}")
 """The permanent id of a key. It is random, so a later key of the same name has another one."""
 
+EVERYBODY = "*"
+"""Among the users of a key: whoever may read or write the object."""
+
+
+def invalid_name(name: str) -> str:
+    """The message for a name that does not match `KEY_NAME`."""
+    return f"a key's name has up to 128 letters and digits, and '.', '_' or '-' after the first, unlike {name[:200]!r}"
+
 
 class WrappedKey(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """A key that is `sealed` by a version of the named key `name`, or by a client's key if `name` is empty."""
@@ -46,7 +54,7 @@ class VaultKey(msgspec.Struct, frozen=True, array_like=True):
 class NamedKey(msgspec.Struct, frozen=True, array_like=True):
     """A named key. The first of its `versions` is the newest, and wraps new object keys.
 
-    `accounts` has the canonical ids of the accounts that may use the key; without any, all may. The newest version was
+    `users` has the canonical ids of the users that may use the key without a policy. The newest version was
     added at `rotated_ms`, which is 0 for the first.
     """
 
@@ -54,7 +62,7 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
     key_id: str
     versions: tuple[KeyVersion, ...]
     vault: VaultKey | None = None
-    accounts: tuple[str, ...] = ()
+    users: tuple[str, ...] = ()
     enabled: bool = True
     created_ms: int = 0
     rotated_ms: int = 0
@@ -80,3 +88,8 @@ class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):
     held: int = 0
     retained: int = 0
     until_ms: int = 0
+
+    @property
+    def total(self) -> int:
+        """Versions and uploads."""
+        return self.versions + self.uploads

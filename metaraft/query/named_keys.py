@@ -1,8 +1,5 @@
 """Queries on named keys. Pure."""
 
-from itertools import groupby
-from operator import itemgetter
-
 import msgspec
 
 from metaraft.protocol.commands.named_keys import REWRAPS_MAX
@@ -24,11 +21,9 @@ from metaraft.query.key_ranges import PAGE_BYTES_MAX
 from metaraft.rows.lookups import access_revision
 from metaraft.rows.named_keys import (
     ENCRYPTABLE,
-    decode_key,
-    decode_use,
     find_named_key,
     is_encryptable_row,
-    named_key_rows,
+    listed_keys,
 )
 from metaraft.rows.schema import Kind, Reader, space_key, successor
 
@@ -47,14 +42,12 @@ def list_named_keys(rows: Reader, _space: int, query: ListNamedKeys, rows_max: i
         return refused("InvalidArgument", f"{query.after[:200]!r} is not the name of a key")
     listed: list[ListedKey] = []
     rows_read = page_bytes = 0
-    for name, group in groupby(named_key_rows(rows, query.after), itemgetter(0)):
+    for one in listed_keys(rows, query.after):
         if rows_read >= rows_max or page_bytes >= PAGE_BYTES_MAX:
             return NamedKeysFound(tuple(listed), more=True)
-        values = [(is_key, value) for _, is_key, value in group]
-        rows_read += len(values)
-        page_bytes += sum(len(value) for _, value in values)
-        key = next((decode_key(value) for is_key, value in values if is_key), None)
-        listed.append(ListedKey(name, key, tuple(decode_use(value) for is_key, value in values if not is_key)))
+        rows_read += 1 + len(one.uses)
+        page_bytes += len(msgspec.msgpack.encode(one))
+        listed.append(one)
     return NamedKeysFound(tuple(listed), more=False)
 
 

@@ -4,14 +4,17 @@ All rows of a name are adjacent: first the key, and then the use of each version
 """
 
 from collections.abc import Iterator
+from itertools import groupby
+from operator import itemgetter
 
 import msgspec
 
 from cluster.limits import KEY_BYTES_MAX
 from metaraft.protocol.named_keys import KEY_NAME, KeyUse, NamedKey
+from metaraft.protocol.queries.named_keys import ListedKey
 from metaraft.rows.schema import UPLOAD_ID_BYTES, VERSION_HEAD_BYTES, Kind, Reader, prefix, successor
 
-decode_key = msgspec.msgpack.Decoder(NamedKey).decode
+_decode_key = msgspec.msgpack.Decoder(NamedKey).decode
 decode_use = msgspec.msgpack.Decoder(KeyUse).decode
 
 ENCRYPTABLE = (Kind.VERSION, Kind.UPLOAD)
@@ -39,7 +42,7 @@ def is_encryptable_row(row_key: bytes) -> bool:
 def find_named_key(rows: Reader, name: str) -> NamedKey | None:
     """The key of that name."""
     row = rows.get(named_key_key(name)) if KEY_NAME.fullmatch(name) else None
-    return None if row is None else decode_key(row)
+    return None if row is None else _decode_key(row)
 
 
 def key_uses(rows: Reader, key: NamedKey) -> list[KeyUse]:
@@ -53,3 +56,11 @@ def named_key_rows(rows: Reader, after: str = "") -> Iterator[tuple[str, bool, b
     for row_key, value in rows.scan(successor(named_key_key(after)), successor(_START)):
         name, _, rest = row_key[1:].partition(b"\x00")
         yield name.decode(), not rest, value
+
+
+def listed_keys(rows: Reader, after: str = "") -> Iterator[ListedKey]:
+    """Each name after `after` that has a key or a use."""
+    for name, group in groupby(named_key_rows(rows, after), itemgetter(0)):
+        values = [(is_key, value) for _, is_key, value in group]
+        key = next((_decode_key(value) for is_key, value in values if is_key), None)
+        yield ListedKey(name, key, tuple(decode_use(value) for is_key, value in values if not is_key))

@@ -24,8 +24,10 @@ from cluster.errors import UNDECODABLE, Corrupt, Refused
 from cluster.limits import MIB
 from metaraft.protocol.iam.model import AccessKey
 from metaraft.protocol.model import DEFAULT_SPACE, Disk
+from metaraft.protocol.named_keys import NamedKey
 from metaraft.rows.lmdb import LmdbReader
 from metaraft.rows.lookups import disks_of
+from metaraft.rows.named_keys import listed_keys
 from metaraft.rows.schema import LEVEL, SCHEMA, STATE_KEY, Kind, Reader, Space, State, space_key
 from metaraft.snapshot.snapshot_file import SnapshotInfo, open_snapshot
 from metaraft.storage.inspect import read_stored, walk_rows
@@ -76,6 +78,7 @@ class Contents(msgspec.Struct, frozen=True):
     kinds: dict[str, int]
     disks: tuple[Disk, ...]
     access_keys: tuple[AccessKey, ...]
+    named_keys: tuple[NamedKey, ...]
 
 
 def encode_footer(manifest: Manifest) -> bytes:
@@ -165,6 +168,7 @@ def describe(file: Path, size: int, version: str) -> tuple[Manifest, Contents]:
         stored = read_stored(rows, file)
         walked = walk_rows(txn, visit)
         disks = tuple(disks_of(rows))
+        named_keys = tuple(one.needed for one in listed_keys(rows) if one.needed is not None)
         state = _decode_state(_get(rows, STATE_KEY))
         space = _decode_space(_get(rows, space_key(DEFAULT_SPACE)))
     manifest = Manifest(
@@ -182,7 +186,7 @@ def describe(file: Path, size: int, version: str) -> tuple[Manifest, Contents]:
         version=version,
     )
     names = {Kind(kind).name.lower(): count for kind, count in sorted(kinds.items())}
-    return manifest, Contents(names, disks, tuple(access_keys))
+    return manifest, Contents(names, disks, tuple(access_keys), named_keys)
 
 
 def verify(file: Path, on_bytes: OnBytes = lambda _count: None) -> tuple[Manifest, Contents]:

@@ -32,6 +32,7 @@ from metaraft.rows.schema import (
     successor,
 )
 from metaraft.snapshot.access_references import wrong_access_rows
+from metaraft.snapshot.key_references import KeyFindings, compare_key_uses
 
 NAMED_MAX = 100_000
 """The most wrong chunks that the result lists (chosen: some 20 MB). The result still counts all of them."""
@@ -78,6 +79,7 @@ class WrongCounters(msgspec.Struct):
     access: list[str] = []
     quotas: list[str] = []
     lifecycle: list[str] = []
+    named_keys: KeyFindings = msgspec.field(default_factory=KeyFindings)
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
@@ -92,6 +94,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
         chunks += 1
     wrong = sorted(group for group, total in sums.items() if total)
     found = WrongCounters(0, [], list(usage.differences(rows, space)), list(wrong_access_rows(rows)))
+    found.named_keys = compare_key_uses(rows, space)
     found.quotas += wrong_quotas(rows, space)
     found.lifecycle += _wrong_lifecycle_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):

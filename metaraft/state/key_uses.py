@@ -56,7 +56,7 @@ def _count(counters: Counters, row: Version | Upload, encryption: Encryption, st
             until_ms = max(use.until_ms, row.lock.retention.until_ms) if retained else 0
             use = replace(use, retained=retained, until_ms=until_ms)
     assert min(use.versions, use.uploads, use.held, use.retained) >= 0, "only what was added is removed"
-    if use.versions or use.uploads:
+    if use.total:
         counters.rows.put(row_key, encode_row(use))
     else:
         counters.rows.delete(row_key)

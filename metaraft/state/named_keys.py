@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from metaraft.protocol.base import Done
 from metaraft.protocol.commands.named_keys import (
-    KEY_ACCOUNTS_MAX,
+    KEY_USERS_MAX,
     KEY_VERSIONS_MAX,
     NAMED_KEYS_MAX,
     AddNamedKey,
@@ -20,7 +20,7 @@ from metaraft.protocol.commands.named_keys import (
     ResealNamedKey,
     RotateNamedKey,
 )
-from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID, KEY_NAME, NamedKey
+from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID, KEY_NAME, NamedKey, invalid_name
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.named_keys import find_named_key, key_uses, named_key_key, named_key_rows
@@ -30,24 +30,23 @@ from metaraft.state.counters import Counters
 def add_named_key(counters: Counters, space: int, command: AddNamedKey) -> Result:
     """Create a key."""
     if not KEY_NAME.fullmatch(command.name):
-        message = f"a key's name has 1 to 128 letters, digits, '.', '_' and '-', unlike {command.name[:200]!r}"
-        return refused("InvalidArgument", message)
+        return refused("InvalidArgument", invalid_name(command.name))
     if not KEY_ID.fullmatch(command.key_id) or command.version.number != 1:
         return refused("InvalidArgument", "a new key has an id of 32 hex digits, and the version 1")
     if find_named_key(counters.rows, command.name) is not None:
         return refused("NamedKeyExists", f"there is a key {command.name!r} already")
     if sum(is_key for _, is_key, _ in named_key_rows(counters.rows)) >= NAMED_KEYS_MAX:
         return refused("TooManyNamedKeys", f"a cluster has at most {NAMED_KEYS_MAX} keys")
-    key = NamedKey(command.name, command.key_id, (command.version,), command.vault, command.accounts)
+    key = NamedKey(command.name, command.key_id, (command.version,), command.vault, command.users)
     return _store(counters, space, replace(key, created_ms=counters.state.date_ms))
 
 
 def change_named_key(counters: Counters, space: int, command: ChangeNamedKey) -> Result:
-    """Enable or disable a key, or replace its accounts or its access to Vault."""
+    """Enable or disable a key, or replace its users or its access to Vault."""
     key = find_named_key(counters.rows, command.name)
     if key is None:
         return _no_such_key(command.name)
-    changes = {"enabled": command.enabled, "accounts": command.accounts, "vault": command.vault}
+    changes = {"enabled": command.enabled, "users": command.users, "vault": command.vault}
     return _store(counters, space, replace(key, **{name: new for name, new in changes.items() if new is not None}))
 
 
@@ -100,12 +99,12 @@ def remove_named_key(counters: Counters, space: int, command: RemoveNamedKey) ->
 
 
 def _store(counters: Counters, space: int, key: NamedKey) -> Result:
-    if key.name == DEFAULT_KEY and (key.vault or key.accounts or not key.enabled):
+    if key.name == DEFAULT_KEY and (key.vault or key.users or not key.enabled):
         return refused("InvalidArgument", f"the key {DEFAULT_KEY!r} stays in the cluster, enabled and open to all")
     if any(bool(version.sealed) != (key.vault is None) for version in key.versions):
         return refused("InvalidArgument", f"the key {key.name!r} is either in the cluster or in Vault, and stays there")
-    if len(key.accounts) > KEY_ACCOUNTS_MAX:
-        return refused("InvalidArgument", f"a key lists at most {KEY_ACCOUNTS_MAX} accounts, not {len(key.accounts)}")
+    if len(key.users) > KEY_USERS_MAX:
+        return refused("InvalidArgument", f"a key lists at most {KEY_USERS_MAX} users, not {len(key.users)}")
     counters.rows.put(named_key_key(key.name), encode_row(key))
     counters.revise_access()
     return Done(counters.revise(space))

@@ -40,7 +40,7 @@ def _rewrap(counters: Counters, rewrap: Rewrap) -> None:
     if old.encryption is None or old.encryption.by_named_key != rewrap.old or rewrap.new.key_id != rewrap.old.key_id:
         return
     encryption = replace(old.encryption, **{"list_key" if old.encryption.list_key else "key": rewrap.new})
-    if encryption.by_named_key is not None and unusable_key(counters, encryption) is None:
+    if rewrap.new.name == rewrap.old.name and unusable_key(counters, encryption) is None:
         _put(counters, rewrap.row, old, replace(old, encryption=encryption))
 
 

@@ -16,11 +16,14 @@ from api.cli.session import operate
 from api.client.names import Name, parse
 from api.client.progress import shown
 from api.data.nodes import Nodes
+from api.http.version_ids import which_id
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
 from metaraft.protocol.client import MetaClient
+from metaraft.protocol.model import Which
+from metaraft.snapshot.key_references import Keyless
 from metaraft.snapshot.references import WrongCounters
 
 _SHOWN_MAX = 1000
@@ -191,6 +194,8 @@ def _summary(report: Report) -> str:
         (sum(orphans.replicas for orphans in report.orphans), "orphan", "orphans"),
         (len(report.counters.usage), "wrong usage counter", "wrong usage counters"),
         (len(report.counters.access), "wrong row of users and policies", "wrong rows of users and policies"),
+        (len(report.counters.named_keys.wrong), "wrong count of a key's uses", "wrong counts of keys' uses"),
+        (report.counters.named_keys.keyless_count, "object without its key", "objects without their keys"),
         (len(report.counters.quotas), "wrong count of a quota", "wrong counts of quotas"),
         (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
     )
@@ -260,8 +265,15 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
             f"there {'is' if usage.found.objects == 1 else 'are'} {usage.found.objects} with {usage.found.bytes}"
         )
     yield from counters.access[:_SHOWN_MAX]
+    yield from counters.named_keys.wrong[:_SHOWN_MAX]
+    yield from map(_keyless, counters.named_keys.keyless[:_SHOWN_MAX])
     yield from counters.quotas[:_SHOWN_MAX]
     yield from counters.lifecycle[:_SHOWN_MAX]
+
+
+def _keyless(one: Keyless) -> str:
+    what = f"upload {one.upload_id}" if one.upload_id else f"version {which_id(Which(one.revision))}"
+    return f"{shown(one.bucket)}/{shown(one.key)} {what}: unreadable, because its key {one.named_key} was removed"
 
 
 def _some(names: list[str], count: int) -> str:

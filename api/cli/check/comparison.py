@@ -114,7 +114,8 @@ class Report(msgspec.Struct):
         """No difference was found."""
         counters = self.counters
         wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
-        return not (self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing or wrong)
+        of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
+        return not (of_chunks or wrong or counters.named_keys.any)
 
 
 class Comparison:

@@ -8,10 +8,11 @@ import click
 from api.cli.check.saving import save_snapshot
 from api.cli.check.snapshot_check import check_chunks
 from api.cli.metadata.restore import adopt, restore
-from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, verify_backup
+from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import command, human_bytes, meter, print_json
 from api.client.progress import shown
+from cluster.text import plural
 from metaraft.snapshot.backup_file import Manifest
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
@@ -42,7 +43,7 @@ def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
 
 @snapshot.command(short_help="Verify every byte and row of a snapshot FILE, and describe it.")
 @click.argument("file", type=_FILE)
-@click.option("--cluster-key-file", type=_FILE, help="Check which users' keys this cluster key decrypts.")
+@click.option("--cluster-key-file", type=_FILE, help="Check which keys in it this cluster key decrypts.")
 @json_option
 @command
 def verify(file: Path, cluster_key_file: Path | None, as_json: bool) -> None:
@@ -71,6 +72,10 @@ def _print(found: Verified) -> None:
         click.echo(f"key        {shown(key.access_key)} of {shown(key.user)} cannot be decrypted by this cluster key")
     if len(lost) > KEYS_SHOWN_MAX:
         click.echo(f"key        {len(lost) - KEYS_SHOWN_MAX} more cannot be decrypted; --json names them")
+    if found.named_keys:
+        click.echo(f"encryption {plural(len(found.named_keys), 'key')}, under {needed_cluster_keys(found.named_keys)}")
+    for named in [named for named in found.named_keys if named.opens is False][:KEYS_SHOWN_MAX]:
+        click.echo(f"encryption the key {named.name} and its objects cannot be decrypted by this cluster key")
     click.echo("verified: every byte and every row")
 
 

@@ -7,7 +7,7 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.metadata.verified import KEYS_SHOWN_MAX, Key, Verified, verify_backup
+from api.cli.metadata.verified import KEYS_SHOWN_MAX, Key, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import dir_option, directory_argument, json_option, shape_of, shape_options
 from api.cli.output import command, print_json, say
 from api.client.endpoint import directory_of
@@ -28,8 +28,9 @@ from cluster.local.supervisor import RUN_NAME, locked
 @click.option(
     "--cluster-key-file",
     type=click.Path(path_type=Path, dir_okay=False),
-    help="The old cluster.key, under which the users' keys are sealed. Without it they are lost.",
+    help="The old cluster.key, under which users' keys and named keys are sealed. Without it they are lost.",
 )
+@click.option("--lose-encrypted", is_flag=True, help="Restore although encrypted objects will be unreadable.")
 @click.option(
     "--credentials-file",
     type=click.Path(path_type=Path, dir_okay=False),
@@ -43,6 +44,7 @@ def restore(
     directory: str,
     cluster_key_file: Path | None,
     credentials_file: Path | None,
+    lose_encrypted: bool,
     as_json: bool,
     **shape: Any,
 ) -> None:
@@ -55,6 +57,7 @@ def restore(
         kept_key = folder / Identity().cluster_key
         key_file = cluster_key_file or (kept_key if kept_key.exists() else None)
         found = verify_backup(file, key_file)
+        _check_named_keys(found, key_file, may_lose=lose_encrypted)
         snapshot = msgspec.convert(found.snapshot, Snapshot, from_attributes=True)
         origin = Origin(file, Restored(snapshot, found.disks), cluster_key_file, credentials_file)
         made = create(folder, shape_of(shape, chunkds=0), origin)
@@ -64,6 +67,20 @@ def restore(
         print_json({"cluster_id": made.cluster_id, "snapshot": snapshot, "disks": found.disks, "lost_keys": keys})
     else:
         _print_restored(made, found, lost, folder)
+
+
+def _check_named_keys(found: Verified, key_file: Path | None, *, may_lose: bool) -> None:
+    """Raises Refused (NoClusterKey) if the cluster key does not open all named keys, unless that loss is accepted."""
+    lost = [key for key in found.named_keys if not key.opens]
+    if not lost:
+        return
+    names = ", ".join(key.name for key in lost[:KEYS_SHOWN_MAX]) + (", ..." if len(lost) > KEYS_SHOWN_MAX else "")
+    lack = "no --cluster-key-file was given" if key_file is None else f"{key_file} lacks it"
+    reason = f"the objects under the named keys {names} need {needed_cluster_keys(lost)}, and {lack}"
+    if not may_lose:
+        advice = "give the cluster.key from the time of this backup, or --lose-encrypted. Nothing was restored"
+        raise Refused("NoClusterKey", f"{reason}; {advice}")
+    say(f"lost: {reason}")
 
 
 def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path) -> None:

@@ -5,6 +5,7 @@ from pathlib import Path
 import msgspec
 
 from api.cli.output import meter
+from api.kms.material import opens, sealed_with
 from cluster.errors import Corrupt
 from cluster.identity import read_cluster_keys
 from cluster.local.restored import OldDisk
@@ -25,6 +26,14 @@ class Key(msgspec.Struct):
     opens: bool | None
 
 
+class SealedKey(msgspec.Struct):
+    """A named key. `cluster_keys` has the hashes of the cluster keys that it needs, and `opens` is as for `Key`."""
+
+    name: str
+    cluster_keys: list[str]
+    opens: bool | None
+
+
 class Verified(msgspec.Struct):
     """The contents of a backup file. `kinds` has the number of rows of each kind."""
 
@@ -32,6 +41,7 @@ class Verified(msgspec.Struct):
     kinds: dict[str, int]
     disks: tuple[OldDisk, ...]
     access_keys: list[Key]
+    named_keys: list[SealedKey]
 
 
 def verify_backup(file: Path, cluster_key_file: Path | None) -> Verified:
@@ -45,7 +55,16 @@ def verify_backup(file: Path, cluster_key_file: Path | None) -> Verified:
         for disk in sorted(contents.disks, key=lambda disk: disk.node)
     )
     keys = [Key(key.access_key, key.user, _opens(sealer, key) if sealer else None) for key in contents.access_keys]
-    return Verified(manifest, contents.kinds, disks, keys)
+    named = [
+        SealedKey(one.name, sealed_with(one), opens(sealer, one) if sealer else None) for one in contents.named_keys
+    ]
+    return Verified(manifest, contents.kinds, disks, keys, named)
+
+
+def needed_cluster_keys(keys: list[SealedKey]) -> str:
+    """A phrase that names the cluster keys which these named keys need."""
+    hashes = sorted({each for key in keys for each in key.cluster_keys})
+    return f"the cluster key{'s' * (len(hashes) > 1)} {', '.join(hashes)}"
 
 
 def _opens(sealer: Sealer, key: AccessKey) -> bool:

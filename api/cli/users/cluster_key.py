@@ -22,6 +22,7 @@ from api.cli.session import operate
 from api.data.space import disks_in_use
 from api.events.registry import reseal_targets
 from api.iam.sts.credentials import USER_SESSION_S_MAX
+from api.kms.registry import reseal_named_keys
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys
@@ -44,7 +45,7 @@ _BATCH = 1000
 
 @click.group(cls=Aliases)
 def cluster_key() -> None:
-    """Replace the cluster key, which encrypts users' secret keys and temporary credentials."""
+    """Replace the cluster key, which encrypts users' secret keys, temporary credentials and named keys."""
 
 
 @cluster_key.command("ls")
@@ -81,7 +82,7 @@ def add(directory: str | None) -> None:
 @dir_option("the cluster")
 @command
 def rotate(directory: str | None) -> None:
-    """Replace the cluster key on this host, and encrypt all secret keys of users with the new one."""
+    """Replace the cluster key on this host, and encrypt all secret keys and named keys with the new one."""
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
@@ -133,6 +134,7 @@ def remove(directory: str | None, end_sessions: bool) -> None:
         write_cluster_keys(file, replace(keys, former=()))
         wait_until_loaded(config)
     click.echo(f"{file} has no former key; secrets and temporary credentials encrypted with one are refused")
+    click.echo("backups from before the rotation need the former key: keep the old copy of the file as long as them")
 
 
 async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> int:
@@ -161,7 +163,7 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
         for batch in batched(changed.items(), _BATCH, strict=False):
             await meta.commit(ReplaceSealedSecrets(dict(batch)), deadline=deadline())
         count += len(changed)
-    return count + await reseal_targets(meta, sealer, deadline)
+    return count + await reseal_targets(meta, sealer, deadline) + await reseal_named_keys(meta, sealer, deadline)
 
 
 async def _require_level(meta: AccessMetadata, config: Config) -> None:

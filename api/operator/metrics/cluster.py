@@ -8,6 +8,7 @@ from prometheus_client.core import Metric
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import (
     ChunkdFacts,
+    EncryptionFacts,
     LifecycleFacts,
     MemberFacts,
     ProtectionFacts,
@@ -138,6 +139,15 @@ _LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
     ("trilith_lifecycle_skipped_total", "Due, but locked or changed meanwhile.", lambda one: one.skipped),
 )
 
+_ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
+    ("trilith_kms_keys", "Named keys.", lambda one: one.keys),
+    ("trilith_kms_disabled_keys", "Of these, the disabled ones.", lambda one: one.disabled),
+    ("trilith_kms_unusable_keys", "Enabled keys that this process cannot use.", lambda one: len(one.problems)),
+    ("trilith_kms_objects", "Versions and uploads under named keys.", lambda one: one.encrypted),
+    ("trilith_kms_outdated_objects", "Of these, those to be rewrapped after a rotation.", lambda one: one.outdated),
+    ("trilith_kms_unreadable_objects", "Versions and uploads whose key was removed.", lambda one: one.unreadable),
+)
+
 _USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_buckets", "Buckets.", lambda found: found.buckets),
     ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
@@ -182,6 +192,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges(("disk",), _DISKS, disks)
     yield from gauges(("disk",), _RUNNING_DISKS, [one for one in disks if one[1].bytes_total])
     yield from gauges(("disk",), _VERIFIER, [(name, disk.verifier) for name, disk in disks if disk.verifier])
+    yield from gauges((), _ENCRYPTION, [] if facts.encryption is None else [((), facts.encryption)])
     yield from gauges((), _LIFECYCLE, [] if facts.lifecycle is None else [((), facts.lifecycle)])
     yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])
 

@@ -12,10 +12,12 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, is_absent
+from api.kms.problems import KeyProblems
 from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
@@ -53,11 +55,12 @@ def status_blueprint(status: "Status") -> Blueprint:
 class Status:
     """Reads the state of the cluster."""
 
-    def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process) -> None:
+    def __init__(self, config: Config, meta: MetaClient, nodes: Nodes, process: Process, keys: KeyProblems) -> None:
         self._config = config
         self._meta = meta
         self._nodes = nodes
         self._process = process
+        self._encryption = EncryptionStatus(meta, keys, config.path(config.identity.cluster_key))
         self._single_copy = SingleCopyBuckets(meta)
         self._drives: dict[int, str] = {}  # by slot; kept while a member is down
 
@@ -85,6 +88,7 @@ class Status:
                 facts.notes.append(space.clock.advice)
             facts.notes += await self._full_quotas()
             await self._add_lifecycle(facts)
+            degraded += await self._add_encryption(facts, space)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
@@ -137,6 +141,16 @@ class Status:
             services=services(self._config, self._process.name, reports),
             capacity=capacity_of(self._nodes),
         )
+
+    async def _add_encryption(self, facts: StatusFacts, space: SpaceInfo) -> list[str]:
+        """Add the facts of named keys. Returns what is wrong with them."""
+        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
+        drives = {*self._drives.values(), *(site.drive for site in Layout.of(space, self._nodes).sites)}
+        facts.encryption = await self._encryption.read(drives, deadline)
+        if facts.encryption is None:
+            return []
+        facts.notes += encryption_notes(facts.encryption)
+        return [*encryption_reasons(facts.encryption)]
 
     async def _add_lifecycle(self, facts: StatusFacts) -> None:
         timings = self._config.timings

@@ -13,8 +13,8 @@ NAMED_KEYS_MAX = 10_000
 KEY_VERSIONS_MAX = 16
 """Versions of one key that are in use (chosen)."""
 
-KEY_ACCOUNTS_MAX = 100
-"""Accounts that one key lists (chosen)."""
+KEY_USERS_MAX = 100
+"""Users that one key lists (chosen)."""
 
 REWRAPS_MAX = 256
 """Wrapped keys in one command, which bounds the time to apply it (chosen)."""
@@ -27,7 +27,7 @@ class AddNamedKey(Command[Done], frozen=True, tag="add_named_key"):
     key_id: str
     version: KeyVersion
     vault: VaultKey | None = None
-    accounts: tuple[str, ...] = ()
+    users: tuple[str, ...] = ()
 
     level_min, heavy, grows = 3, False, True
 
@@ -37,7 +37,7 @@ class ChangeNamedKey(Command[Done], frozen=True, tag="change_named_key"):
 
     name: str
     enabled: bool | None = None
-    accounts: tuple[str, ...] | None = None
+    users: tuple[str, ...] | None = None
     vault: VaultKey | None = None
 
     level_min, heavy, grows = 3, False, False

@@ -10,7 +10,7 @@ The rules are divided into **subjects**. A subject is a name, whether or not any
 | managed policy | its row and the documents of its versions |
 | instance profile | its row, with its role's name |
 | bucket | its existence and owner, policy, ACL, ownership and public access block |
-| named key | its row: versions, state and accounts |
+| named key | its row: versions, state and users |
 
 From feature level 3 on, each step of the access revision changes one subject (`metaraft.state.iam.changes`). A decision
 notes the subjects of all that it reads, and the access revision from before the first read.

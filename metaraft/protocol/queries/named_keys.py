@@ -22,6 +22,28 @@ class ListedKey(msgspec.Struct, frozen=True, array_like=True):
     key: NamedKey | None
     uses: tuple[KeyUse, ...]
 
+    @property
+    def outdated(self) -> int:
+        """The versions and uploads that use an older version of the key."""
+        key = self.key
+        if key is None:
+            return 0
+        return sum(use.total for use in self.uses if use.key_id == key.key_id and use.version < key.versions[0].number)
+
+    @property
+    def needed(self) -> NamedKey | None:
+        """The key with its newest version, and the older ones that are in use."""
+        key = self.key
+        if key is None:
+            return None
+        used = {use.version for use in self.uses if use.key_id == key.key_id} | {key.versions[0].number}
+        return msgspec.structs.replace(key, versions=tuple(one for one in key.versions if one.number in used))
+
+    @property
+    def unreadable(self) -> int:
+        """The versions and uploads that use a removed key of this name."""
+        return sum(use.total for use in self.uses if self.key is None or use.key_id != self.key.key_id)
+
 
 class NamedKeysFound(msgspec.Struct, frozen=True, tag="named_keys_found"):
     """One page of names in order. `more` says whether others follow."""

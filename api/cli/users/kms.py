@@ -1,0 +1,225 @@
+"""`trilith kms`: the named keys that encrypt objects. Needs the root key."""
+
+import os
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from api.cli.options import TEXT, Aliases, operator_client, reaches_operator, read_document, yes_option
+from api.cli.output import command, confirm, meter, print_json, say
+from api.cli.users.keys import send
+from api.client.http import Client, decode
+from api.client.progress import shown
+from api.kms.schema import NamedKeyEntry, NamedKeyList
+from cluster.errors import Refused
+from cluster.text import plural
+
+_POLL_S = 0.5
+
+_STALLED_S = 60
+"""After this long without progress, a waiting command says where to look (chosen)."""
+
+_NOBODY = "none"
+
+
+@click.group(cls=Aliases)
+def kms() -> None:
+    """Add, rotate and remove the keys that encrypt objects."""
+
+
+def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """The options of `add` and `set`. The command passes them to `_body`."""
+    users = "A user who may use the key without a policy; * for everybody, none for nobody. Repeatable."
+    file = "File with the token, or - for standard input (default: VAULT_TOKEN)."
+    options = (
+        click.option("--for", "users", type=TEXT, multiple=True, metavar="USER", help=users),
+        click.option("--vault", "url", type=TEXT, metavar="URL", help="Keep the key in this Vault or OpenBao."),
+        click.option("--vault-mount", "mount", type=TEXT, help="Path of its transit engine (default: transit)."),
+        click.option("--vault-key", "key", type=TEXT, help="Name of the key there (default: NAME)."),
+        click.option("--vault-namespace", "namespace", type=TEXT, help="Its namespace."),
+        click.option("--vault-token-file", "secret", metavar="FILE", help=file),
+        click.option("--vault-role-id", "role_id", type=TEXT, help="An AppRole; the token file has its secret id."),
+        click.option("--vault-ca", "ca", metavar="FILE", help="Authorities to trust instead of the system's."),
+        click.option("--vault-cert", "certificate", metavar="FILE", help="A client's certificate with its key."),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+@kms.command()
+@click.argument("name", type=TEXT)
+@_takes_settings
+@reaches_operator
+@command
+def add(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+    """Create the key NAME, in the cluster or in Vault.
+
+    Root may use it, and so may the users of root's account whose policies allow kms:GenerateDataKey and kms:Decrypt on
+    it. --for names further users.
+    """
+    body = {"name": name, **_body(**options)}
+    with operator_client(directory, endpoint) as client:
+        _print_one(decode(send(client, "POST", "/kms", body), NamedKeyEntry), as_json=as_json)
+
+
+@kms.command("set")
+@click.argument("name", type=TEXT)
+@_takes_settings
+@reaches_operator
+@command
+def change(name: str, directory: str | None, endpoint: str | None, as_json: bool, **options: Any) -> None:
+    """Replace the users of the key NAME, or its address or credentials in Vault."""
+    body = _body(**options)
+    if not body:
+        raise click.UsageError("nothing to change; give --for or an option of Vault")
+    _change(name, body, directory, endpoint, as_json=as_json)
+
+
+@kms.command()
+@reaches_operator
+@command
+def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the keys, and count the objects of each."""
+    with operator_client(directory, endpoint) as client:
+        found = decode(client.call("GET", "/kms"), NamedKeyList)
+    if as_json:
+        print_json(found)
+        return
+    for entry in found.keys:
+        click.echo("\n".join(_lines(entry)))
+    for name, count in found.unreadable.items():
+        click.echo(f"{shown(name)}  removed  {plural(count, 'unreadable object')}")
+
+
+@kms.command()
+@click.argument("name", type=TEXT)
+@click.option("--no-wait", is_flag=True, help="Do not wait until all objects are rewrapped.")
+@reaches_operator
+@command
+def rotate(name: str, no_wait: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Add a version to the key NAME, and wrap the keys of its objects with it. No data moves.
+
+    The steward does the work, and continues if this command is interrupted.
+    """
+    with operator_client(directory, endpoint) as client:
+        entry = decode(send(client, "POST", f"{_path(name)}/rotate", {}), NamedKeyEntry)
+        warning = entry.warning
+        if not no_wait and not entry.problem:
+            entry = _wait(client, entry)
+            entry.warning = warning
+    _print_one(entry, as_json=as_json)
+    if not entry.outdated and not as_json:
+        click.echo(f"done: all its objects use version {entry.version}")
+
+
+@kms.command()
+@click.argument("name", type=TEXT)
+@reaches_operator
+@command
+def disable(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Refuse all reads and writes under the key NAME, until it is enabled."""
+    _change(name, {"enabled": False}, directory, endpoint, as_json=as_json)
+
+
+@kms.command()
+@click.argument("name", type=TEXT)
+@reaches_operator
+@command
+def enable(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Allow the use of the key NAME again."""
+    _change(name, {"enabled": True}, directory, endpoint, as_json=as_json)
+
+
+@kms.command()
+@click.argument("name", type=TEXT)
+@click.option("--in-use", is_flag=True, help="Also if objects use it. They are then unreadable for good.")
+@yes_option
+@reaches_operator
+@command
+def rm(name: str, in_use: bool, yes: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove the key NAME. A key that locked versions use is never removed."""
+    try:
+        _remove(name, directory, endpoint, in_use=False)
+    except Refused as error:
+        if error.code != "NamedKeyInUse":
+            raise
+        if not in_use:
+            advice = "--in-use removes it nevertheless, which makes them unreadable for good"
+            raise Refused(error.code, f"{error.message}; {advice}") from None
+        if not yes:
+            say(f"{shown(error.message)}. Without the key they are unreadable for good.")
+            confirm("the key was not removed")
+        _remove(name, directory, endpoint, in_use=True)
+    print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
+
+
+def _remove(name: str, directory: str | None, endpoint: str | None, *, in_use: bool) -> None:
+    with operator_client(directory, endpoint) as client:
+        client.call("DELETE", _path(name), query={"in_use": "true"} if in_use else None).body()
+
+
+def _change(name: str, body: dict[str, Any], directory: str | None, endpoint: str | None, *, as_json: bool) -> None:
+    with operator_client(directory, endpoint) as client:
+        _print_one(decode(send(client, "PUT", _path(name), body), NamedKeyEntry), as_json=as_json)
+
+
+def _body(users: tuple[str, ...], **options: str | None) -> dict[str, Any]:
+    """The fields of a request for the options that were given."""
+    vault = {name: value for name, value in options.items() if value is not None}
+    for name, what in (("secret", "token"), ("ca", "certificate"), ("certificate", "certificate")):
+        if name in vault:
+            vault[name] = read_document(vault[name], what).decode(errors="replace").strip()
+    if "url" in vault and "secret" not in vault:
+        if "role_id" in vault or not os.environ.get("VAULT_TOKEN"):
+            raise click.UsageError("--vault needs --vault-token-file, or a token in the variable VAULT_TOKEN")
+        vault["secret"] = os.environ["VAULT_TOKEN"].strip()
+    body: dict[str, Any] = {"vault": vault} if vault else {}
+    return body | ({"users": [] if users == (_NOBODY,) else users} if users else {})
+
+
+def _wait(client: Client, entry: NamedKeyEntry) -> NamedKeyEntry:
+    """The key, once nothing is left to rewrap. Raises Refused (NamedKeyDisabled)."""
+    with meter(in_bytes=False) as progress:
+        progress.start("rewrapping", entry.outdated)
+        stalled_at: float | None = time.monotonic() + _STALLED_S
+        while left := entry.outdated:
+            if not entry.enabled:
+                raise Refused("NamedKeyDisabled", "the key was disabled; rewrapping continues once it is enabled")
+            time.sleep(_POLL_S)
+            entry = decode(client.call("GET", _path(entry.name)), NamedKeyEntry)
+            if entry.outdated < left:
+                progress.add(left - entry.outdated)
+                stalled_at = time.monotonic() + _STALLED_S
+            elif stalled_at is not None and time.monotonic() > stalled_at:
+                say(f"nothing was rewrapped for {_STALLED_S} s; see `trilith status` and the steward's log")
+                stalled_at = None
+    return entry
+
+
+def _print_one(entry: NamedKeyEntry, *, as_json: bool) -> None:
+    if entry.warning:
+        say(f"warning: {shown(entry.warning)}")
+    print_json(entry) if as_json else click.echo("\n".join(_lines(entry)))
+
+
+def _lines(entry: NamedKeyEntry) -> Iterator[str]:
+    uses = plural(entry.versions, "object") + (f", {plural(entry.uploads, 'upload')}" if entry.uploads else "")
+    state = "enabled" if entry.enabled else "disabled"
+    yield shown(f"{entry.name}  {state}  version {entry.version}  {uses}  {entry.arn}")
+    if (vault := entry.vault) is not None:
+        namespace = f", namespace {vault.namespace}" if vault.namespace else ""
+        yield shown(f"  in Vault at {vault.url}: {vault.mount}/{vault.key}{namespace}")
+    if entry.users:
+        yield shown(f"  for {', '.join(entry.users)}")
+    if entry.outdated:
+        yield f"  {entry.outdated:,} to be rewrapped with this version"
+    if entry.problem:
+        yield shown(f"  cannot be used: {entry.problem}")
+
+
+def _path(name: str) -> str:
+    return f"/kms/{quote(name, safe='')}"

@@ -1,0 +1,79 @@
+"""The JSON of named keys on the operator port."""
+
+from typing import Annotated
+
+import msgspec
+
+_Word = Annotated[str, msgspec.Meta(pattern=r"\A[!-~]*\Z", max_length=4096)]
+_Path = Annotated[str, msgspec.Meta(pattern=r"(?a)\A(?:\w[\w.@-]*(?:/\w[\w.@-]*)*)?\Z", max_length=256)]
+_Pem = Annotated[str, msgspec.Meta(max_length=16_384)]
+
+
+class VaultBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
+    """How a key in Vault is reached. `secret` is a token, or the secret id of the AppRole `role_id`. `ca` has the
+    authorities to trust, and `certificate` a client's certificate with its key. A field that is None keeps its value,
+    or gets its default: `transit` for `mount`, and the key's own name for `key`. A new `url` keeps none of the
+    credentials."""
+
+    url: _Word | None = None
+    mount: _Path | None = None
+    key: _Path | None = None
+    namespace: _Path | None = None
+    secret: _Word | None = None
+    role_id: _Word | None = None
+    ca: _Pem | None = None
+    certificate: _Pem | None = None
+
+    def __repr__(self) -> str:
+        return "VaultBody()"
+
+
+class NewKeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that adds a named key. `users` has names, or `*`."""
+
+    name: str
+    users: tuple[str, ...] = ()
+    vault: VaultBody | None = None
+
+
+class KeyChangeBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that changes a named key."""
+
+    enabled: bool | None = None
+    users: tuple[str, ...] | None = None
+    vault: VaultBody | None = None
+
+
+class VaultEntry(msgspec.Struct):
+    """Where a key is in Vault."""
+
+    url: str
+    mount: str
+    key: str
+    namespace: str
+
+
+class NamedKeyEntry(msgspec.Struct):
+    """A named key. `versions` and `uploads` use it, and `outdated` of these wait to be rewrapped with its newest
+    `version`. `problem` says why the process that responds cannot use the key."""
+
+    name: str
+    arn: str
+    enabled: bool
+    version: int
+    created: str
+    rotated: str | None
+    users: list[str]
+    vault: VaultEntry | None
+    versions: int
+    uploads: int
+    outdated: int
+    problem: str | None = None
+    warning: str | None = None
+
+
+class NamedKeyList(msgspec.Struct):
+    """All named keys. `unreadable` counts the versions and uploads whose key was removed, by the key's name."""
+
+    keys: list[NamedKeyEntry]
+    unreadable: dict[str, int]

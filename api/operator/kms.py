@@ -1,0 +1,66 @@
+"""Named keys on the operator port, as JSON (`api.kms.schema`). Needs the root key:
+
+GET /kms                        all keys with their uses
+POST /kms                       {name, users?, vault?}: 201
+GET /kms/{name}
+PUT /kms/{name}                 {enabled?, users?, vault?}
+POST /kms/{name}/rotate
+DELETE /kms/{name}?in_use=true  204; without `in_use` a key that objects use is not removed
+"""
+
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.http.messages import parse_query
+from api.kms.administration import KeyAdministration
+from api.kms.schema import KeyChangeBody, NewKeyBody
+from api.kms.service import KEEP_CLUSTER_KEY
+from api.operator.adapter import NO_STORE, request
+from api.operator.users import begin, read_body
+from cluster.errors import Refused
+from cluster.limits import Limits
+
+
+def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
+    """The routes of named keys."""
+    blueprint = Blueprint("kms", __name__)
+
+    @blueprint.get("/kms")
+    async def list_keys() -> ResponseReturnValue:
+        return jsonify(await keys.show_all(begin("kms:ListKeys"))), NO_STORE
+
+    @blueprint.post("/kms")
+    async def add_key() -> ResponseReturnValue:
+        call, body = begin("kms:CreateKey"), await read_body(NewKeyBody, limits)
+        call.notes.resource = f"/kms/{body.name[:200]}"
+        await keys.add(body, call)
+        entry = await keys.show(body.name, call)
+        entry.warning = None if entry.vault else KEEP_CLUSTER_KEY
+        return jsonify(entry), 201, NO_STORE
+
+    @blueprint.get("/kms/<name:name>")
+    async def show_key(name: str) -> ResponseReturnValue:
+        return jsonify(await keys.show(name, begin("kms:DescribeKey"))), NO_STORE
+
+    @blueprint.put("/kms/<name:name>")
+    async def change_key(name: str) -> ResponseReturnValue:
+        call, body = begin("kms:UpdateKey"), await read_body(KeyChangeBody, limits)
+        await keys.change(name, body, call)
+        return jsonify(await keys.show(name, call)), NO_STORE
+
+    @blueprint.post("/kms/<name:name>/rotate")
+    async def rotate_key(name: str) -> ResponseReturnValue:
+        call = begin("kms:RotateKey")
+        warning = await keys.rotate(name, call)
+        entry = await keys.show(name, call)
+        entry.warning = warning
+        return jsonify(entry), NO_STORE
+
+    @blueprint.delete("/kms/<name:name>")
+    async def remove_key(name: str) -> ResponseReturnValue:
+        call, in_use = begin("kms:DeleteKey", "in_use"), parse_query(request.query_string).get("in_use", "false")
+        if in_use not in ("true", "false"):
+            raise Refused("InvalidArgument", f"in_use is {in_use[:40]!r}; true and false are allowed")
+        await keys.remove(name, call, in_use=in_use == "true")
+        return "", 204
+
+    return blueprint

@@ -1,0 +1,119 @@
+"""The steward's jobs for named keys: rewrap object keys after a rotation, and keep Vault's tokens alive.
+
+The use counts say whether anything is left to rewrap, so a scan needs no stored cursor: another steward scans again,
+and finds only what is left.
+"""
+
+import trio
+
+from api.access.call import Call
+from api.access.principal import Principal
+from api.kms.registry import read_keys
+from api.kms.service import KeyService
+from api.steward.jobs import Job
+from api.steward.repair.throttle import throttled
+from cluster.errors import Corrupt, TrilithError
+from cluster.limits import Timings
+from cluster.log import get_logger
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.named_keys import Rewrap, RewrapKeys
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.queries.named_keys import FindOutdatedKeys
+
+POLL_S = 2.0
+"""How often the steward looks for rotated keys (chosen)."""
+
+RETRY_S = 60.0
+"""The pause after a scan that has rewrapped nothing (chosen: a scan reads all versions)."""
+
+RENEW_S = 60.0
+"""How often tokens of Vault are renewed (chosen)."""
+
+PARALLEL = 8
+"""Object keys in progress, which matters for those that Vault wraps (chosen)."""
+
+_STEWARD = Principal("steward", "root")
+
+_log = get_logger("steward")
+
+
+class Rewrapping:
+    """The jobs of one steward."""
+
+    def __init__(self, meta: Metadata, keys: KeyService, timings: Timings) -> None:
+        self._meta = meta
+        self._keys = keys
+        self._timings = timings
+        self._failed: tuple[dict[str, int], float] = ({}, 0.0)  # what a scan could not do, and when to try again
+
+    def jobs(self, epoch: int) -> list[Job]:
+        """The jobs under the lease of this epoch."""
+        return [Job("rewrapping", lambda: self.step(epoch), RETRY_S), Job("vault_tokens", self.renew, RENEW_S)]
+
+    async def step(self, epoch: int) -> float:
+        """Scan once, if an enabled key has older versions in use."""
+        async with throttled():
+            listed = await read_keys(self._meta, self._deadline())
+        due = [one.key for one in listed if one.key is not None and one.key.enabled and one.outdated]
+        newest = {key.key_id: key.versions[0].number for key in due}
+        if not due or (newest == self._failed[0] and trio.current_time() < self._failed[1]):
+            return POLL_S
+        if count := await self._scan(dict(newest), epoch):
+            _log.info("keys_rewrapped", keys=[key.name for key in due[:10]], objects=count)
+        else:
+            self._failed = newest, trio.current_time() + RETRY_S
+        return POLL_S
+
+    async def renew(self) -> float:
+        """Renew each token of Vault once."""
+        renewed = set()
+        for one in await read_keys(self._meta, self._deadline()):
+            if one.key is None or one.key.vault is None:
+                continue
+            try:
+                if (vault := await self._keys.vault(one.name, one.key.vault)) not in renewed:
+                    renewed.add(vault)
+                    await vault.renew()
+            except TrilithError as error:
+                _log.warning("vault_token_not_renewed", key=one.name, code=error.code, reason=error.message)
+        return RENEW_S
+
+    async def _scan(self, newest: dict[str, int], epoch: int) -> int:
+        """Rewrap what is older than `newest`, and return how much that was. A key that fails leaves `newest`."""
+        cursor: bytes | None = b""
+        count = 0
+        while cursor is not None and newest:
+            async with throttled():
+                found = await self._meta.read(FindOutdatedKeys(newest, cursor), deadline=self._deadline())
+                if rewraps := await self._rewrap_all(found.rows, newest):
+                    await self._meta.commit(RewrapKeys(rewraps, epoch), deadline=self._deadline())
+            cursor, count = found.cursor, count + len(rewraps)
+        return count
+
+    async def _rewrap_all(self, rows: dict[bytes, Encryption], newest: dict[str, int]) -> tuple[Rewrap, ...]:
+        waiting, rewraps = iter(rows.items()), []
+        errors: dict[str, TrilithError] = {}
+
+        async def work() -> None:
+            for row, encryption in waiting:
+                old = encryption.by_named_key
+                if old is None or old.key_id not in newest:
+                    continue
+                try:
+                    new = await self._keys.rewrap(encryption, Call(_STEWARD, self._deadline(), ""))
+                except TrilithError as error:
+                    errors[old.name] = error
+                    if not isinstance(error, Corrupt):  # otherwise this object alone may be at fault
+                        newest.pop(old.key_id, None)
+                else:
+                    rewraps.append(Rewrap(row, old, new))
+
+        async with trio.open_nursery() as nursery:
+            for _ in range(PARALLEL):
+                nursery.start_soon(work)
+        for name, error in errors.items():
+            _log.warning("keys_not_rewrapped", key=name, code=error.code, reason=error.message)
+        return tuple(rewraps)
+
+    def _deadline(self) -> float:
+        return trio.current_time() + self._timings.metadata_deadline_s

@@ -1,0 +1,101 @@
+"""Compares the use counts of named keys with the rows that they count, and finds what a removed key has wrapped.
+
+Pure reads of a snapshot.
+"""
+
+from collections import Counter
+from collections.abc import Iterator
+
+import msgspec
+
+from metaraft.protocol.model import Upload, Version
+from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.named_keys import ENCRYPTABLE, listed_keys
+from metaraft.rows.schema import VERSION_HEAD_BYTES, Kind, Reader, space_key, successor
+
+KEYLESS_NAMED_MAX = 100_000
+"""The most versions and uploads that the result lists (chosen)."""
+
+_COUNTS = ("versions", "uploads", "held", "retained")
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_upload = msgspec.msgpack.Decoder(Upload).decode
+
+
+class Keyless(msgspec.Struct, frozen=True):
+    """An upload (id in hex), or else a version, that needs the removed key `named_key`. `revision` is None for a null
+    version."""
+
+    bucket: str
+    key: str
+    named_key: str
+    revision: int | None = None
+    upload_id: str = ""
+
+
+class KeyFindings(msgspec.Struct):
+    """`wrong` describes wrong use counts. `keyless` lists the first of `keyless_count` versions and uploads."""
+
+    wrong: list[str] = []
+    keyless_count: int = 0
+    keyless: list[Keyless] = []
+
+    @property
+    def any(self) -> bool:
+        """Whether something was found."""
+        return bool(self.wrong or self.keyless)
+
+
+def compare_key_uses(rows: Reader, space: int) -> KeyFindings:
+    """Count all uses anew."""
+    listed = list(listed_keys(rows))
+    keys = {one.name: one.key for one in listed if one.key is not None}
+    uses = {(one.name, use.key_id, use.version): use for one in listed for use in one.uses}
+    stored = Counter({(*version, what): getattr(use, what) for version, use in uses.items() for what in _COUNTS})
+    findings = KeyFindings()
+    found: Counter[tuple[str, str, int, str]] = Counter()
+    for row_key, row in _encryptable(rows, space):
+        wrapped = None if row.encryption is None else row.encryption.by_named_key
+        if wrapped is None:
+            continue
+        version = (wrapped.name, wrapped.key_id, wrapped.version)
+        found.update((*version, what) for what in _counted_as(row, uses[version].until_ms if version in uses else 0))
+        if wrapped.name not in keys or keys[wrapped.name].version_of(wrapped) is None:
+            findings.keyless_count += 1
+            if len(findings.keyless) < KEYLESS_NAMED_MAX:
+                findings.keyless.append(_keyless(rows, row_key, row, wrapped.name))
+    for count in sorted(stored.keys() | found.keys()):
+        if stored[count] != found[count]:
+            name, _, number, what = count
+            findings.wrong.append(
+                f"version {number} of the key {name} counts {stored[count]} {what}, not {found[count]}"
+            )
+    return findings
+
+
+def _encryptable(rows: Reader, space: int) -> Iterator[tuple[bytes, Version | Upload]]:
+    for kind in ENCRYPTABLE:
+        start = space_key(space, kind)
+        for row_key, value in rows.scan(start, successor(start)):
+            yield row_key, _decode_version(value) if kind == Kind.VERSION else _decode_upload(value)
+
+
+def _counted_as(row: Version | Upload, until_ms: int) -> Iterator[str]:
+    """A retention that ends after `until_ms` is not counted, so that it shows as a difference."""
+    if isinstance(row, Upload):
+        yield "uploads"
+        return
+    yield "versions"
+    if row.lock is not None and row.lock.hold:
+        yield "held"
+    if row.lock is not None and row.lock.retention is not None and row.lock.retention.until_ms <= until_ms:
+        yield "retained"
+
+
+def _keyless(rows: Reader, row_key: bytes, row: Version | Upload, named_key: str) -> Keyless:
+    found = rows.get(bytes([Kind.BUCKET]) + row_key[1:VERSION_HEAD_BYTES])
+    bucket = "" if found is None else decode_bucket(found).name
+    if isinstance(row, Upload):
+        return Keyless(bucket, row.key, named_key, upload_id=row.upload_id.hex())
+    key = row_key[VERSION_HEAD_BYTES:].partition(b"\x00")[0].decode()
+    return Keyless(bucket, key, named_key, None if row.null else row.revision)
