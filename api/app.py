@@ -25,6 +25,8 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.space import METADATA_SHARE
 from api.data.writer import Writer
+from api.events.notifications.buckets import Notifications
+from api.events.notifications.targets import Targets
 from api.http.counters import RequestCounters
 from api.http.messages import Handler, Request, Response
 from api.iam.composition import compose_iam
@@ -51,6 +53,7 @@ from api.operator.metrics.siblings import Siblings
 from api.operator.process import Process
 from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
+from api.operator.targets import notifications_blueprint, targets_blueprint
 from api.operator.users import users_blueprint
 from api.router import Router
 from api.s3.composition import S3, compose_s3
@@ -162,7 +165,7 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     authorizer = Authorizer(meta, keyring, may_exist, Regions(config.s3.region).of)
     access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root), config.s3.new_buckets == "acls")
     native = compose_native(config, operations, access, Authenticator(keyring), cursors)
-    s3 = compose_s3(config, name, operations, keyring, access)
+    s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
     iam = compose_iam(meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None))
     router = Router(native, s3.dialect, iam, config.s3.domains)
 
@@ -212,6 +215,8 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         metrics_blueprint(metrics),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
+        targets_blueprint(Targets(meta, parts.sealer), config.limits),
+        notifications_blueprint(Notifications(meta, parts.sealer), config.limits),
         users_blueprint(Users(meta, keyring, parts.sealer, root.access_key), meta, config.limits),
     ]
 

@@ -42,6 +42,8 @@ api.http < api.access, api.data, api.server
 api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations
+api.events.senders < api.events
+api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward
 api.operations.lifecycle, api.operations.replication < api.operations
 api.access, api.encryption, api.events.senders < api.kms < api.operations
@@ -59,7 +61,7 @@ api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, 
 api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
 api.cli.local < api.cli.nodes
 api.cli.check < api.cli.metadata < api.cli.hosts
-api.cli.users < api.cli.importing
+api.cli.users < api.cli.events, api.cli.importing
 chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim

@@ -21,6 +21,8 @@ _MODULES = {
     **dict.fromkeys(("tag", "cors"), ".objects.settings"),
     "lifecycle": ".objects.lifecycle",
     "lock": ".objects.locks",
+    "notify": ".events.notify",
+    "target": ".events.targets",
     "sync": ".objects.sync",
     "uploads": ".objects.uploads",
     "user": ".users.users",

@@ -17,7 +17,12 @@ def arn_of(target: Target) -> str:
 
     Terraform accepts only a partition of AWS, and `mc event` only the services sqs, sns and lambda.
     """
-    return f"arn:aws:s3:::{target.name}" if target.kind == "s3" else f"arn:aws:sqs:::{target.name}"
+    return f"arn:aws:s3:::{target.name}" if target.kind == "s3" else queue_arn(target.name)
+
+
+def queue_arn(name: str) -> str:
+    """The ARN of a target for notifications."""
+    return f"arn:aws:sqs:::{name}"
 
 
 def name_in(arn: str) -> str | None:
@@ -31,9 +36,9 @@ def is_open_to(target: Target, account: str) -> bool:
     return account in target.accounts or ALL_ACCOUNTS in target.accounts
 
 
-def seal_credentials(sealer: Sealer, name: str, secret: str, certificate: str = "") -> bytes:
+def seal_credentials(sealer: Sealer, name: str, secret: str, certificate: str = "", signing_secret: str = "") -> bytes:
     """The field `sealed` of the target `name`."""
-    return sealer.seal(msgspec.json.encode((secret, certificate)).decode(), _subject(name))
+    return sealer.seal(msgspec.json.encode((secret, certificate, signing_secret)).decode(), _subject(name))
 
 
 def destination_of(target: Target, sealer: Sealer) -> Destination:
@@ -43,14 +48,14 @@ def destination_of(target: Target, sealer: Sealer) -> Destination:
     except Corrupt:
         message = f"this host's cluster key does not decrypt the credentials of the target {target.name!r}"
         raise Refused("NoClusterKey", message) from None
-    secret, certificate = msgspec.json.decode(opened, type=tuple[str, str])
-    return Destination(target.url, target.user, secret, target.ca, certificate)
+    secret, certificate, signing_secret = msgspec.json.decode(opened, type=tuple[str, str, str])
+    return Destination(target.url, target.user, secret, target.ca, certificate, signing_secret)
 
 
 def resealed(target: Target, sealer: Sealer) -> Target:
     """A target with its credentials under the current cluster key. Raises Refused (NoClusterKey)."""
     opened = destination_of(target, sealer)
-    sealed = seal_credentials(sealer, target.name, opened.secret, opened.certificate)
+    sealed = seal_credentials(sealer, target.name, opened.secret, opened.certificate, opened.signing_secret)
     return msgspec.structs.replace(target, sealed=sealed)
 
 

@@ -22,7 +22,9 @@ SUBJECTS: Subjects = {
     b"keys": (b"/users", b"/keys"),
     b"kms": (b"/kms",),
     b"metrics": (b"/metrics",),
+    b"notifications": (b"/notifications/",),
     b"status": (b"/status",),
+    b"targets": (b"/targets",),
     b"users": (b"/users", b"/keys"),
 }
 """The valid first segments of paths.

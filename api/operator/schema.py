@@ -175,6 +175,21 @@ class EncryptionFacts(msgspec.Struct):
     cluster_key_on_data_drive: bool
 
 
+class NotificationFacts(msgspec.Struct):
+    """The notifications to one target, over its `buckets`. `api.events.notifications.schema.Delivery` has the rest."""
+
+    target: str
+    buckets: int
+    lag: int
+    lag_s: float
+    failing: int
+    delivered: int
+    failures: int
+    missed: int
+    error: str
+    error_time: str
+
+
 class StatusFacts(msgspec.Struct):
     """The response to `GET /status`.
 
@@ -220,6 +235,7 @@ class StatusFacts(msgspec.Struct):
     encryption: EncryptionFacts | None = None
     copies: int = 0
     usable_bytes: int | None = None
+    notifications: list[NotificationFacts] = []
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

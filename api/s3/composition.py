@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from blake3 import blake3
 
 from api.access.keyring import Keyring
+from api.events.notifications.buckets import Notifications
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
 from api.s3.auth.authentication import SignatureAuthentication
@@ -14,6 +15,7 @@ from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
 from api.s3.buckets.lifecycle import LifecycleHandlers
 from api.s3.buckets.listings import ListingHandlers
+from api.s3.buckets.notifications import NotificationHandlers
 from api.s3.buckets.replication import ReplicationHandlers
 from api.s3.cross_origin import CorsHandlers
 from api.s3.dialect import Components, S3Dialect
@@ -55,12 +57,13 @@ def compose_s3(
     operations: Operations,
     keyring: Keyring,
     access: BucketAccess,
+    notifications: Notifications,
     now: Callable[[], float] = time.time,
 ) -> S3:
     """The dialect of the API process `name`. `now` is the wall clock, which signatures and form policies refer to."""
     host_id = blake3(f"{config.cluster_id}/{name}".encode(), derive_key_context=_HOST_ID_CONTEXT).hexdigest()
     long_responses = LongResponses(host_id)
-    parts = s3_components(config, host_id, operations, keyring, access, long_responses, now)
+    parts = s3_components(config, host_id, operations, keyring, access, notifications, long_responses, now)
     return S3(S3Dialect(parts), long_responses)
 
 
@@ -70,6 +73,7 @@ def s3_components(
     operations: Operations,
     keyring: Keyring,
     access: BucketAccess,
+    notifications: Notifications,
     long_responses: LongResponses,
     now: Callable[[], float] = time.time,
 ) -> Components:
@@ -99,6 +103,7 @@ def s3_components(
             **BucketRuleHandlers(acls).table(),
             **ListingHandlers(buckets, operations.listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
+            **NotificationHandlers(notifications).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
             **ReplicationHandlers(operations.replications).table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),

@@ -7,6 +7,7 @@ from functools import partial
 import trio
 
 from api.data.nodes import Nodes
+from api.events.notifications.delivery import Deliveries
 from api.kms.service import KeyService
 from api.steward.cluster_keys import FileSealer
 from api.steward.conversion import BucketConversion
@@ -74,7 +75,8 @@ async def maintain(
     reconciler = Reconciler(meta, nodes, timings, config.limits.repair_bytes_per_s, orphans.sweep_soon)
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
     expiration = Expiration(meta, timings)
-    subscriptions = Subscriptions(meta, timings, {})
+    deliveries = Deliveries(config, meta, FileSealer(config.path(config.identity.cluster_key)))
+    subscriptions = Subscriptions(meta, timings, {"notification": deliveries.open_handler})
     feed_trimming = FeedTrimming(meta, config.limits, timings)
     down_disks = DownDisks(meta, nodes, timings)
 
@@ -95,6 +97,7 @@ async def maintain(
     # Sampling also runs without the lease, so that a new steward need not wait for `horizon_s` to pass.
     sampling = Job("horizon", partial(_sample, horizon, meta, nodes, timings), period_s(timings, nearly_full=True))
     async with trio.open_nursery() as nursery:
+        await nursery.start(deliveries.run)
         nursery.start_soon(run_jobs, [sampling], timings)
         await StewardLease(name, meta, timings).hold(work)
 

@@ -26,9 +26,10 @@ type TargetKind = Literal["webhook", "kafka", "nats", "amqp", "s3"]
 class Target(msgspec.Struct, frozen=True, array_like=True):
     """A receiver of notifications, or (`s3`) of the replicas of objects.
 
-    `url` has no credentials. `user` is a login name or an access key. `sealed` has the secret and the client's
+    `url` has no credentials. `user` is a login name or an access key. `sealed` has the secrets and the client's
     certificate. `ca` has the authorities to trust, as PEM text. The buckets of `accounts` may use the target without an
-    operator's help. Apply sets `revision` at each change, and `created_ms`.
+    operator's help. Apply sets `revision` at each change, and `created_ms`. `blocks` is that of the target's
+    subscriptions, and never changes.
 
     Only for `s3`: `url` is the endpoint, which has the `bucket` in a `region`. `bytes_per_s` limits the bandwidth,
     unless it is 0.
@@ -46,17 +47,19 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     bytes_per_s: int = 0
     created_ms: int = 0
     revision: int = 0
+    blocks: bool = False
 
 
 class SetTarget(Command[Done], frozen=True, tag="set_target"):
-    """Create a target if its `revision` is 0. Otherwise replace the target of that name, kind and revision.
+    """Create a target if its `revision` is 0. Otherwise replace the target of that name and revision; the
+    followers of its subscriptions then start again, with the new settings.
 
     Refused: InvalidArgument, TargetExists, TooManyTargets, NoSuchTarget, TargetChanged.
     """
 
     target: Target
 
-    level_min, heavy = 3, False
+    level_min, heavy = 3, True
 
     @property
     def grows(self) -> bool:
@@ -64,7 +67,7 @@ class SetTarget(Command[Done], frozen=True, tag="set_target"):
 
 
 class RemoveTarget(Command[Done], frozen=True, tag="remove_target"):
-    """Refused: NoSuchTarget."""
+    """Refused: NoSuchTarget; TargetInUse while it has a subscription."""
 
     name: str
 

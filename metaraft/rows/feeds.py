@@ -63,6 +63,12 @@ def subscriptions_of(rows: Reader, space: int, bucket_id: int) -> list[Subscript
     return [_decode_subscription(value) for _, value in rows.scan(start, successor(start))]
 
 
+def subscriptions_to(rows: Reader, space: int, target: str) -> list[Subscription]:
+    """The subscriptions of a target in all buckets. Reads the rows of all subscriptions."""
+    start, end = space_key(space, Kind.SUBSCRIPTION), b"\x00" + target.encode()
+    return [_decode_subscription(value) for key, value in rows.scan(start, successor(start)) if key.endswith(end)]
+
+
 def find_subscription(rows: Reader, space: int, name: SubscriptionId) -> Subscription | None:
     is_valid = 0 <= name.bucket_id <= REVISION_MAX and len(name.name) <= 255  # the size of a row's key is limited
     row = rows.get(subscription_key(space, name)) if is_valid else None

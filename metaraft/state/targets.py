@@ -4,13 +4,16 @@ import re
 
 from msgspec.structs import replace
 
+from cluster.text import plural
 from metaraft.protocol.base import Done
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.targets import TARGET_BYTES_MAX, TARGET_NAME_BYTES_MAX, TARGETS_MAX, RemoveTarget, SetTarget
 from metaraft.rows.encoding import encode_row
+from metaraft.rows.feeds import put_subscription, subscriptions_to
 from metaraft.rows.replication import all_links
 from metaraft.rows.targets import all_targets, find_target, target_key
 from metaraft.state.counters import Counters
+from metaraft.state.feed.subscriptions import restarted, revise_subscriptions
 
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9_-]{{0,{TARGET_NAME_BYTES_MAX - 1}}}")
 """A name is the last part of an ARN, so it has only the characters that SQS, SNS and Lambda all allow."""
@@ -32,10 +35,13 @@ def set_target(counters: Counters, space: int, command: SetTarget) -> Result:
             return refused("TooManyTargets", f"a cluster has at most {TARGETS_MAX} targets")
     elif not target.revision:
         return refused("TargetExists", f"there is a target {target.name!r} already")
-    elif (before.revision, before.kind) != (target.revision, target.kind):
+    elif (before.revision, before.kind, before.blocks) != (target.revision, target.kind, target.blocks):
         return refused("TargetChanged", f"the target {target.name!r} has just been changed; try again")
     created_ms = counters.state.date_ms if isinstance(before, Failed) else before.created_ms
-    revision = counters.revise(space)
+    subscriptions = subscriptions_to(counters.rows, space, target.name)
+    revision = revise_subscriptions(counters, space) if subscriptions else counters.revise(space)
+    for subscription in subscriptions:
+        put_subscription(counters.rows, space, restarted(subscription, revision))
     counters.rows.put(target_key(target.name), encode_row(replace(target, created_ms=created_ms, revision=revision)))
     return Done(revision)
 
@@ -48,5 +54,7 @@ def remove_target(counters: Counters, space: int, command: RemoveTarget) -> Resu
     for link in all_links(counters.rows, space):
         if link.target == target.name and not link.removed:
             return refused("TargetInUse", f"the bucket {link.bucket!r} is replicated to the target {target.name!r}")
+    if buckets := len(subscriptions_to(counters.rows, space, target.name)):
+        return refused("TargetInUse", f"the target {target.name!r} is used by {plural(buckets, 'bucket', 'buckets')}")
     counters.rows.delete(target_key(target.name))
     return Done(counters.revise(space))

@@ -32,7 +32,7 @@ class Destination:
     """Where messages go. `url` has no credentials. `secret` is a password if there is a `user`, and otherwise a token.
 
     `ca` has the authorities to trust instead of the system's. `certificate` is a client's certificate followed by its
-    key. Both are PEM text.
+    key. Both are PEM text. A webhook signs each message with `signing_secret`.
     """
 
     url: str
@@ -40,6 +40,7 @@ class Destination:
     secret: str = field(default="", repr=False)
     ca: str = ""
     certificate: str = field(default="", repr=False)
+    signing_secret: str = field(default="", repr=False)
 
 
 @dataclass(frozen=True, slots=True)

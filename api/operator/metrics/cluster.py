@@ -11,6 +11,7 @@ from api.operator.schema import (
     EncryptionFacts,
     LifecycleFacts,
     MemberFacts,
+    NotificationFacts,
     ProtectionFacts,
     RepairFacts,
     ServiceFacts,
@@ -148,6 +149,15 @@ _ENCRYPTION: tuple[Row[EncryptionFacts], ...] = (
     ("trilith_kms_unreadable_objects", "Versions and uploads whose key was removed.", lambda one: one.unreadable),
 )
 
+_NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
+    ("trilith_notification_lag_changes", "Changes that still wait for the target.", lambda one: one.lag),
+    ("trilith_notification_lag_seconds", "How long the oldest of them has waited.", lambda one: one.lag_s),
+    ("trilith_notification_failing_keys", "Keys whose event waits for another attempt.", lambda one: one.failing),
+    ("trilith_notification_delivered_total", "Events that the target has acknowledged.", lambda one: one.delivered),
+    ("trilith_notification_failures_total", "Failed attempts.", lambda one: one.failures),
+    ("trilith_notification_missed_total", "Changes that were skipped, or dropped at the cap.", lambda one: one.missed),
+)
+
 _USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_buckets", "Buckets.", lambda found: found.buckets),
     ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
@@ -194,6 +204,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges(("disk",), _VERIFIER, [(name, disk.verifier) for name, disk in disks if disk.verifier])
     yield from gauges((), _ENCRYPTION, [] if facts.encryption is None else [((), facts.encryption)])
     yield from gauges((), _LIFECYCLE, [] if facts.lifecycle is None else [((), facts.lifecycle)])
+    yield from gauges(("target",), _NOTIFICATIONS, [((one.target,), one) for one in facts.notifications])
     yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])
 
 

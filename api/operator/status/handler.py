@@ -19,6 +19,7 @@ from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
+from api.operator.status.notifications import notification_notes, read_notifications
 from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
@@ -89,6 +90,7 @@ class Status:
             facts.notes += await self._full_quotas()
             await self._add_lifecycle(facts)
             degraded += await self._add_encryption(facts, space)
+            await self._add_notifications(facts)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
@@ -158,6 +160,11 @@ class Status:
         facts.lifecycle = await read_lifecycle(self._meta, timings.lifecycle_day_s, deadline)
         if facts.lifecycle is not None and facts.lifecycle.buckets:
             facts.notes.append(lifecycle_note(facts.lifecycle, timings.lifecycle_day_s))
+
+    async def _add_notifications(self, facts: StatusFacts) -> None:
+        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
+        facts.notifications = await read_notifications(self._meta, deadline)
+        facts.notes += notification_notes(facts.notifications)
 
     async def _add_replicas(self, facts: StatusFacts, nodes: list[NodeState], space: SpaceInfo) -> list[str]:
         """Add the facts of the replicas and of the layout. Returns what is wrong with them."""

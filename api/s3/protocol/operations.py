@@ -168,6 +168,14 @@ OPERATIONS: tuple[Operation, ...] = (
         errors=("InvalidArgument", "InvalidRequest", "NotImplemented", *_DOCUMENT_ERRORS),
     ),
     _bucket("DeleteBucketReplication", "DELETE", "replication"),
+    _bucket("GetBucketNotificationConfiguration", "GET", "notification"),
+    _bucket(
+        "PutBucketNotificationConfiguration",
+        "PUT",
+        "notification",
+        understood=(*_DIGESTS, "x-amz-skip-destination-validation"),
+        errors=("InvalidArgument", "NotImplemented", *_DOCUMENT_ERRORS),
+    ),
     _bucket("GetBucketRequestPayment", "GET", "requestPayment"),
     _bucket("PutBucketRequestPayment", "PUT", "requestPayment", understood=_DIGESTS, errors=_DOCUMENT_ERRORS),
     # ---- access to buckets

@@ -19,11 +19,13 @@ class SwitchFeed(Command[Done], frozen=True, tag="switch_feed"):
 
 class SetSubscriptions(Command[Done], frozen=True, tag="set_subscriptions"):
     """Replace all subscriptions that a consumer has of a bucket. A new one starts after this command, and one whose
-    name stays keeps its cursor. Refused: NoSuchBucket, NoSuchTarget, BadSubscription."""
+    name stays keeps its cursor. Unless `replaces` is None, it must have the present `config` of each subscription.
+    Refused: NoSuchBucket, NoSuchTarget, BadSubscription, RulesChanged."""
 
     bucket: str
     consumer: Consumer
     subscribers: tuple[Subscriber, ...]
+    replaces: dict[str, bytes] | None = None
 
     level_min, heavy = 3, False
 

@@ -41,6 +41,8 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
     rows, space = counters.rows, bucket.space
     present = subscriptions_of(rows, space, bucket.bucket_id)
     before = {one.name: one for one in present if one.consumer == command.consumer}
+    if command.replaces not in (None, {name: one.subscriber.config for name, one in before.items()}):
+        return refused("RulesChanged", f"the rules of the bucket {bucket.name!r} have just been changed")
     reason = _invalid(command, others=len(present) - len(before))
     if reason is not None:
         return refused("BadSubscription", reason)

@@ -14,6 +14,7 @@ import trio
 
 from api.access.authorizer import Authorizer
 from api.access.keyring import Keyring
+from api.events.notifications.buckets import Notifications
 from api.http.messages import Response
 from api.operations.names import may_exist
 from api.operations.permissions.accounts import Accounts
@@ -41,7 +42,9 @@ class Composed(LocalDialect):
         self.words: dict[str, str] = {}
         keyring = Keyring(do.meta, Sealer(CLUSTER_KEY), Credentials(ACCESS, SECRET), trio.current_time)
         access = BucketAccess(do.do.buckets, Authorizer(do.meta, keyring, may_exist), Accounts(do.meta, keyring.root))
-        parts = s3_components(do.disks.config, "host-1", do.do, keyring, access, answers)
+        parts = s3_components(
+            do.disks.config, "host-1", do.do, keyring, access, Notifications(do.meta, Sealer(CLUSTER_KEY)), answers
+        )
         handlers = {name: self._recording(handler) for name, handler in parts.handlers.items()}
         self.dialect = S3Dialect(replace(parts, authentication=self._authentication, handlers=handlers))
 

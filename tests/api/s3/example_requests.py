@@ -101,6 +101,7 @@ _MORE: dict[str, Example] = {
     ),
     "PutBucketTagging": Example("PUT", "/bucket?tagging", TAGS.format("a")),
     "PutBucketLifecycleConfiguration": Example("PUT", "/bucket?lifecycle", LIFECYCLE),
+    "PutBucketNotificationConfiguration": Example("PUT", "/bucket?notification", "<NotificationConfiguration/>"),
     "PutBucketCors": Example("PUT", "/bucket?cors", CORS),
     "PutBucketRequestPayment": Example(
         "PUT",

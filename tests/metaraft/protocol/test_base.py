@@ -54,7 +54,7 @@ ReportRepair          2  light  never      all
 CountUnderReplicated  2  light  never      all
 RaiseLevel            1  light  never      all
 SetQuota              3  heavy  never      all
-SetTarget             3  light  sometimes  all
+SetTarget             3  heavy  sometimes  all
 RemoveTarget          3  heavy  never      all
 SetReplication        3  heavy  sometimes  all
 AdvanceLink           3  heavy  always     all

@@ -139,7 +139,7 @@ FIELDS_OF_3 = {
     "SetBucketEncryption": ["bucket", "encryption"],
     "DeleteObject": ["bypass", "origin"],
     "SwitchFeed": ["bucket", "on"],
-    "SetSubscriptions": ["bucket", "consumer", "subscribers"],
+    "SetSubscriptions": ["bucket", "consumer", "subscribers", "replaces"],
     "Subscriber": ["name", "config", "blocks"],
     "SubscriptionId": ["bucket_id", "consumer", "name"],
     "RemoveSubscription": ["subscription"],

@@ -59,7 +59,6 @@ async def test_without_an_id_an_empty_list_is_returned(query: str) -> None:
 @pytest.mark.parametrize(
     ("query", "document"),
     [
-        ("notification", b"<NotificationConfiguration xmlns="),
         ("logging", b"<BucketLoggingStatus xmlns="),
         ("accelerate", b"<AccelerateConfiguration xmlns="),
     ],

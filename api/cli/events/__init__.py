@@ -1,0 +1,1 @@
+"""Commands for targets and notifications."""

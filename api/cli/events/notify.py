@@ -1,0 +1,135 @@
+"""`trilith notify`: the notification rules of a bucket, and a webhook in one step. Needs the root key."""
+
+import hashlib
+import re
+from contextlib import suppress
+from typing import Any
+from urllib.parse import quote
+
+import click
+import msgspec
+
+from api.cli.events.targets import (
+    credentials_body,
+    list_targets,
+    say_signing_secret,
+    takes_credentials,
+    target_path,
+    try_target,
+)
+from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
+from api.cli.output import command, print_json, say
+from api.cli.users.keys import send
+from api.client.http import Client, decode
+from api.client.progress import shown
+from api.events.notifications.schema import RuleEntry, RuleList, TargetEntry
+from cluster.errors import Refused, TrilithError
+
+_EVENTS = {
+    "created": "s3:ObjectCreated:*",
+    "removed": "s3:ObjectRemoved:*",
+    "expired": "s3:LifecycleExpiration:*",
+    "tagged": "s3:ObjectTagging:*",
+}
+
+_LOGIN = re.compile(r"(?<=://)[^/?#]*@")
+
+
+@click.command()
+@click.argument("bucket", type=BUCKET)
+@click.argument("place", metavar="[URL|TARGET]", type=TEXT, required=False)
+@click.option(
+    "--events",
+    type=TEXT,
+    default="created,removed,expired",
+    show_default=True,
+    help=f"Any of {','.join(_EVENTS)}, or types of S3 such as s3:ObjectCreated:Copy.",
+)
+@click.option("--prefix", type=TEXT, default="", help="Only keys that begin with this.")
+@click.option("--suffix", type=TEXT, default="", help="Only keys that end with this.")
+@click.option("--remove", type=TEXT, metavar="ID", help="Remove this rule instead.")
+@takes_credentials
+@reaches_operator
+@command
+def notify(
+    bucket: str,
+    place: str | None,
+    events: str,
+    prefix: str,
+    suffix: str,
+    remove: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+    **credentials: Any,
+) -> None:
+    """Send the events of a bucket to a URL or a target.
+
+    A new URL becomes a target, whose signing secret is shown only once. With BUCKET alone, list its rules.
+    """
+    if place is not None and remove is not None:
+        raise click.UsageError("--remove takes the ID of a rule, and no URL or target")
+    path, added = f"/notifications/{quote(bucket, safe='')}", dict[str, Any]()
+    with operator_client(directory, endpoint) as client:
+        method, query = ("GET", None) if remove is None else ("DELETE", {"id": remove})
+        found = decode(client.call(method, path, query=query), RuleList)
+        if place is not None:
+            types = tuple(_EVENTS.get(word.strip(), word.strip()) for word in events.split(","))
+            entry, is_new = _target(client, place, credentials_body(**credentials))
+            rule = RuleEntry(_rule_id(entry.name, prefix, suffix), entry.name, types, prefix, suffix)
+            found = _add_rule(client, path, rule, is_new=is_new)
+            added = {"target": entry.name, "arn": entry.arn, "signing_secret": entry.signing_secret or None}
+            if not as_json:
+                say_signing_secret(entry)
+            _test(client, entry.name)
+    if as_json:
+        print_json({name: value for name, value in added.items() if value} | {"rules": found.rules})
+        return
+    for one in found.rules:
+        keys = f" of {one.prefix}*{one.suffix}" if one.prefix or one.suffix else ""
+        click.echo(shown(f"{one.id}: {', '.join(one.events)}{keys} -> {one.target}"))
+    if not found.rules:
+        click.echo(f"{shown(bucket)} sends no notifications")
+
+
+def _target(client: Client, place: str, credentials: dict[str, Any]) -> tuple[TargetEntry, bool]:
+    """The target of a name, an ARN or a URL, and whether it had to be added."""
+    url, known = _LOGIN.sub("", place, count=1), list_targets(client).targets
+    for entry in known:
+        if url in (entry.name, entry.arn, entry.url):
+            if credentials or url != place:
+                message = f"the target {entry.name} exists; `trilith target set {entry.name}` changes its credentials"
+                raise Refused("TargetExists", message)
+            return entry, False
+    if "://" not in place:
+        message = f"{place!r} is neither a URL nor a target; `trilith target list` shows the targets"
+        raise Refused("NoSuchTarget", message, detail={"status": "404"})
+    host = re.sub(r"[^A-Za-z0-9]+", "-", re.split("[/?]", url.partition("://")[2])[0]).strip("-")
+    name = f"{host[:40] or 'target'}-{_digest(url)}"
+    return decode(send(client, "POST", "/targets", credentials | {"name": name, "url": place}), TargetEntry), True
+
+
+def _add_rule(client: Client, path: str, rule: RuleEntry, *, is_new: bool) -> RuleList:
+    try:
+        return decode(send(client, "POST", path, msgspec.structs.asdict(rule)), RuleList)
+    except Refused:
+        if is_new:  # nobody has seen its signing secret
+            with suppress(TrilithError):
+                client.call("DELETE", target_path(rule.target)).body()
+        raise
+
+
+def _test(client: Client, name: str) -> None:
+    """A failure is only a warning: the receiver may not have its signing secret yet."""
+    with suppress(TrilithError):
+        if error := try_target(client, name).error:
+            say(f"warning: the test event failed, and events wait until the target takes them: {shown(error)}")
+
+
+def _rule_id(target: str, prefix: str, suffix: str) -> str:
+    """The same target and filters give the same id, so that the command replaces its earlier rule."""
+    return f"{target}-{_digest(repr((prefix, suffix)))}" if prefix or suffix else target
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:6]

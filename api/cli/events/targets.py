@@ -1,0 +1,266 @@
+"""`trilith target`: the places that the cluster may send events and replicas to. Needs the root key."""
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from api.cli.options import BUCKET, TEXT, Aliases, Duration, Size, operator_client, reaches_operator, read_document
+from api.cli.output import command, human_bytes, human_seconds, print_json, say
+from api.cli.users.keys import send
+from api.client.http import Client, decode
+from api.client.progress import shown
+from api.events.notifications.schema import Delivery, MovedList, TargetEntry, TargetList, Tested
+from api.http.timestamps import iso_time, parse_iso_ms
+from cluster.errors import Refused
+from cluster.exit_codes import CommandExit
+from cluster.text import plural
+
+_SECRET_VARIABLE = "TRILITH_TARGET_SECRET"  # noqa: S105 - a name
+
+
+def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """Options for connecting to a target. The command passes them to `credentials_body`."""
+    for option in (
+        click.option("--certificate", metavar="FILE", help="A client certificate, followed by its key (PEM)."),
+        click.option("--ca", metavar="FILE", help="The authorities to trust instead of the system's (PEM)."),
+        click.option("--signing-secret-file", metavar="FILE", help="A webhook's whsec_... (default: generated)."),
+        click.option(
+            "--secret-file",
+            metavar="FILE",
+            help=f"The user's password or secret key, or else a token; - for standard input (or {_SECRET_VARIABLE}).",
+        ),
+        click.option("--user", type=TEXT, help="A login name, or an access key."),
+    ):
+        function = option(function)
+    return function
+
+
+def credentials_body(
+    user: str | None, secret_file: str | None, signing_secret_file: str | None, ca: str | None, certificate: str | None
+) -> dict[str, Any]:
+    """The fields of a request for the options that were given. An empty name of a file removes the field."""
+    files = {"secret": secret_file, "signing_secret": signing_secret_file, "ca": ca, "certificate": certificate}
+    body = {"user": user, "secret": os.environ.get(_SECRET_VARIABLE) or None}
+    for name, file in files.items():
+        if file is not None:
+            body[name] = file and read_document(file, name.replace("_", " ")).decode(errors="replace").rstrip("\r\n")
+    return {name: value for name, value in body.items() if value is not None}
+
+
+def _takes_settings[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    for option in (
+        click.option(
+            "--bandwidth", type=Size(), help="Another store: most bytes a second, such as 10MiB; 0: no limit."
+        ),
+        click.option("--region", type=TEXT, help="Another store: the region of its bucket."),
+        click.option(
+            "--allow",
+            type=TEXT,
+            multiple=True,
+            metavar="USER",
+            help="Let this user's buckets use it too, besides root's; * for all. Repeat it for several.",
+        ),
+    ):
+        function = option(function)
+    return takes_credentials(function)
+
+
+def _body(allow: tuple[str, ...], region: str | None, bandwidth: int | None, **credentials: Any) -> dict[str, Any]:
+    body = {"allow": allow or None, "region": region, "bytes_per_s": bandwidth}
+    return credentials_body(**credentials) | {name: value for name, value in body.items() if value is not None}
+
+
+@click.group(cls=Aliases)
+def target() -> None:
+    """Webhooks, brokers and other stores that the cluster sends to."""
+
+
+@target.command()
+@click.argument("name", type=TEXT)
+@click.argument("url", type=TEXT)
+@_takes_settings
+@click.option("--block-writes", is_flag=True, help="At the cap of a feed, refuse writes rather than drop its events.")
+@reaches_operator
+@command
+def add(
+    name: str, url: str, block_writes: bool, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
+) -> None:
+    """Add a target, and print its ARN. A generated signing secret is shown only once.
+
+    \b
+    URL is one of these; a further s in the scheme means TLS:
+      http://HOST/PATH
+      kafka://HOST/TOPIC
+      nats://HOST/SUBJECT
+      amqp://HOST?queue=NAME
+      s3+http://HOST/BUCKET  (another store, for `trilith replicate`)
+    """
+    body = _body(**options) | {"name": name, "url": url, "blocks": block_writes}
+    with operator_client(directory, endpoint) as client:
+        _print_stored(decode(send(client, "POST", "/targets", body), TargetEntry), as_json=as_json)
+
+
+@target.command("set")
+@click.argument("name", type=TEXT)
+@click.option("--url", type=TEXT, help="Another URL of the same kind.")
+@_takes_settings
+@reaches_operator
+@command
+def change(
+    name: str, url: str | None, directory: str | None, endpoint: str | None, as_json: bool, **options: Any
+) -> None:
+    """Change a target, which keeps its undelivered events.
+
+    An empty value removes a setting; for --signing-secret-file it generates a new secret. --allow replaces all users.
+    """
+    body = _body(**options) | ({} if url is None else {"url": url})
+    if not body:
+        raise click.UsageError("give at least one option to change")
+    with operator_client(directory, endpoint) as client:
+        _print_stored(decode(send(client, "PUT", target_path(name), body), TargetEntry), as_json=as_json)
+
+
+@target.command("ls")
+@reaches_operator
+@command
+def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the targets, with the lag and the last error of each bucket's notifications."""
+    with operator_client(directory, endpoint) as client:
+        found = list_targets(client)
+    if as_json:
+        print_json(found)
+        return
+    if not found.targets:
+        say("there is no target; `trilith target add NAME URL` adds one")
+    for one in found.targets:
+        notes = [f"for {', '.join(one.allow)}", *(["blocks writes at the cap"] if one.blocks else [])]
+        notes += [f"at most {human_bytes(one.bytes_per_s)}/s"] if one.bytes_per_s else []
+        click.echo(shown(f"{one.name}  {one.arn}  {one.url}  ({'; '.join(notes)})"))
+        for delivery in one.buckets:
+            click.echo(shown(f"  {delivery.bucket}: {describe_delivery(delivery)}"))
+
+
+@target.command("test")
+@click.argument("name", type=TEXT)
+@reaches_operator
+@command
+def try_out(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Send a test event to a target, or try out another store."""
+    with operator_client(directory, endpoint) as client:
+        result = try_target(client, name)
+    if as_json:
+        print_json(result)
+    elif result.ok:
+        click.echo(f"{shown(name)} passed the test in {1000 * result.seconds:.0f} ms")
+    if not result.ok:
+        say(f"trilith: TargetFailed: {shown(result.error)}")
+        sys.exit(CommandExit.UNAVAILABLE)
+
+
+@target.command("rm")
+@click.argument("name", type=TEXT)
+@click.option("--force", is_flag=True, help="Also remove its notification rules, and give up their undelivered events.")
+@reaches_operator
+@command
+def remove(name: str, force: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove a target that no bucket uses."""
+    with operator_client(directory, endpoint) as client:
+        try:
+            client.call("DELETE", target_path(name), query={"force": str(force).lower()}).body()
+        except Refused as error:
+            if error.code != "TargetInUse" or force:
+                raise
+            advice = "`trilith target list` names them, and --force removes their notification rules too"
+            raise Refused(error.code, f"{error.message}; {advice}", detail=error.detail) from None
+    if as_json:
+        print_json({"name": name, "removed": True})
+    else:
+        click.echo(f"removed {shown(name)}")
+
+
+@target.command()
+@click.argument("name", type=TEXT)
+@click.option("--since", type=TEXT, required=True, metavar="TIME", help="Such as 2h, or 2030-01-31T12:00Z.")
+@click.option("--bucket", type=BUCKET, help="Only the events of this bucket.")
+@reaches_operator
+@command
+def replay(
+    name: str, since: str, bucket: str | None, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Send the events since a time again, with their former ids."""
+    if parse_iso_ms(since) is None:
+        since = iso_time(max(0, int(time.time() - Duration().convert(since, None, None)) * 1000))
+    with operator_client(directory, endpoint) as client:
+        body = {"since": since, "bucket": bucket or ""}
+        moved = decode(send(client, "POST", f"{target_path(name)}/replay", body), MovedList)
+    if as_json:
+        print_json(moved)
+        return
+    for one in moved.buckets:
+        start = f"{one.begins}, where its feed begins" if one.begins else shown(since)
+        click.echo(f"{one.bucket}: sending the events since {start}")
+
+
+@target.command()
+@click.argument("name", type=TEXT)
+@click.option("--bucket", type=BUCKET, help="Only in this bucket.")
+@click.option("--all", "everything", is_flag=True, help="All undelivered events.")
+@reaches_operator
+@command
+def skip(
+    name: str, bucket: str | None, everything: bool, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Give up the oldest event that a target keeps rejecting, in each bucket."""
+    with operator_client(directory, endpoint) as client:
+        body = {"all": everything, "bucket": bucket or ""}
+        moved = decode(send(client, "POST", f"{target_path(name)}/skip", body), MovedList)
+    if as_json:
+        print_json(moved)
+        return
+    if not moved.buckets:
+        click.echo(f"nothing was skipped: no event of {shown(name)} is {'undelivered' if everything else 'failing'}")
+    for one in moved.buckets:
+        what = f"{plural(one.changes, 'change')}, beginning with one of {shown(one.key)}"
+        click.echo(f"{one.bucket}: skipped {what if one.changes else 'the notice of a gap'}")
+
+
+def target_path(name: str) -> str:
+    return f"/targets/{quote(name, safe='')}"
+
+
+def list_targets(client: Client) -> TargetList:
+    return decode(client.call("GET", "/targets"), TargetList)
+
+
+def try_target(client: Client, name: str) -> Tested:
+    return decode(send(client, "POST", f"{target_path(name)}/test", {}), Tested)
+
+
+def describe_delivery(delivery: Delivery) -> str:
+    """The state of one bucket's notifications."""
+    parts = [f"{delivery.delivered:,} delivered"]
+    parts += [f"{delivery.lag:,} waiting, the oldest for {human_seconds(delivery.lag_s)}"] if delivery.lag else []
+    parts += [f"{delivery.missed:,} skipped or dropped"] if delivery.missed else []
+    if delivery.error:
+        parts.append(f"{'failing' if delivery.failing else f'last error at {delivery.error_time}'}: {delivery.error}")
+    return "; ".join(parts)
+
+
+def say_signing_secret(entry: TargetEntry) -> None:
+    """Show a generated secret."""
+    if entry.signing_secret:
+        say(f"signing secret, shown only now: {entry.signing_secret}")
+
+
+def _print_stored(entry: TargetEntry, *, as_json: bool) -> None:
+    """Standard output has only the ARN, for scripts."""
+    if as_json:
+        print_json(entry)
+    else:
+        click.echo(entry.arn)
+        say_signing_secret(entry)

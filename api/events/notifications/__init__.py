@@ -1,0 +1,1 @@
+"""Notifications: the rules of buckets, the operations on rules and targets, and the delivery of events."""

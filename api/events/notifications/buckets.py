@@ -1,0 +1,107 @@
+"""Operations on the notification rules of buckets."""
+
+from collections.abc import Callable, Sequence
+
+import trio
+
+from api.access.call import Call
+from api.events.notifications.messages import send_test
+from api.events.notifications.rules import Rule, check_rules, configs_of, invalid, rules_of, subscribers_of
+from api.events.registry import read_targets
+from api.events.targets import is_open_to
+from api.operations.commits import commit, read
+from cluster.errors import Refused, TrilithError
+from cluster.sealing import Sealer
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.feeds import SetSubscriptions
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.feeds import GetFeed
+from metaraft.protocol.targets import Target
+
+_UNUSABLE = "Unable to validate the following destination configurations"
+
+
+class Notifications:
+    """Reads and replaces the rules of buckets."""
+
+    def __init__(self, meta: Metadata, sealer: Sealer) -> None:
+        self._meta = meta
+        self._sealer = sealer
+
+    async def get(self, bucket: str, call: Call) -> list[Rule]:
+        """The rules of a bucket. Raises Refused (NoSuchBucket)."""
+        return (await self._read(bucket, call))[1]
+
+    async def put(self, bucket: str, rules: Sequence[Rule], call: Call, *, test: bool) -> None:
+        """Replace the rules. A target that stays keeps its undelivered events.
+
+        With `test`, each target whose rules are new or changed must first acknowledge S3's test event.
+
+        Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
+        """
+        check_rules(rules)
+        found, before = await self._read(bucket, call)
+        if not rules and not before:  # also succeeds at a level that has no notifications
+            return
+        targets = await self._usable(found, rules, before, call)
+        if test:
+            changed = {name: target for name, target in targets.items() if _of(name, rules) != _of(name, before)}
+            await self._test(bucket, rules, changed, call)
+        command = SetSubscriptions(bucket, "notification", subscribers_of(rules, targets))
+        await commit(self._meta, command, call, call.commit_key("SetNotifications", bucket, "", command))
+
+    async def change(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
+        """Replace the rules by an `edit` of the present ones, without a test, and return them. Raises as `put`."""
+        while True:
+            found, before = await self._read(bucket, call)
+            rules = edit(before)
+            check_rules(rules)
+            targets = await self._usable(found, rules, before, call)
+            command = SetSubscriptions(bucket, "notification", subscribers_of(rules, targets), configs_of(before))
+            try:
+                await commit(self._meta, command, call)
+            except Refused as error:
+                if error.code != "RulesChanged":
+                    raise
+            else:
+                return rules
+
+    async def _read(self, name: str, call: Call) -> tuple[Bucket, list[Rule]]:
+        bucket = (await read(self._meta, GetBucket(name), call)).bucket
+        state = (await read(self._meta, GetFeed(name), call)).state if bucket.feed else None  # older members lack it
+        return bucket, [] if state is None else rules_of(one.subscription for one in state.subscriptions)
+
+    async def _usable(self, bucket: Bucket, rules: Sequence[Rule], before: list[Rule], call: Call) -> dict[str, Target]:
+        """The targets of the rules. The error for a target that the caller may not use is that for a missing one."""
+        known = {one.name: one for one in await read_targets(self._meta, call.deadline) if one.kind != "s3"}
+        for rule in rules:
+            target = known.get(rule.target)
+            is_granted = call.principal.kind == "root" or any(old.target == rule.target for old in before)
+            if target is None or not (is_granted or is_open_to(target, bucket.owner)):
+                reason = "no target that the bucket's owner may use; an operator adds one with `trilith target add`"
+                raise invalid(f"{_UNUSABLE}: {rule.arn[:200]} is {reason}", rule.arn[:200], reason)
+        return {rule.target: known[rule.target] for rule in rules}
+
+    async def _test(self, bucket: str, rules: Sequence[Rule], targets: dict[str, Target], call: Call) -> None:
+        """S3 sends no test event to a function. Only root learns the cause of a failure, which names addresses."""
+        arns = {rule.target: rule.arn for rule in rules if rule.target in targets and rule.service != "CloudFunction"}
+        failed: dict[str, str] = {}
+
+        async def test(name: str) -> None:
+            try:
+                await send_test(targets[name], self._sealer, bucket, call.trace_id)
+            except TrilithError as error:
+                failed[name] = error.message if call.principal.kind == "root" else "it did not take the test event"
+
+        began = trio.current_time()
+        async with trio.open_nursery() as nursery:
+            for name in arns:
+                nursery.start_soon(test, name)
+        call.note_answered(began)
+        for name, reason in sorted(failed.items()):
+            raise invalid(f"{_UNUSABLE}: {arns[name]}: {reason}", arns[name], reason)
+
+
+def _of(target: str, rules: Sequence[Rule]) -> list[object]:
+    return [(rule.arn, rule.events, rule.filters) for rule in rules if rule.target == target]

@@ -1,0 +1,65 @@
+"""The messages that a target gets: events, S3's test event, and the notice of a gap."""
+
+import secrets
+import time
+
+import msgspec
+import trio
+
+from api.events.records import Source, event_record
+from api.events.senders import Message, load
+from api.events.targets import destination_of
+from api.http.timestamps import iso_time
+from cluster.errors import TrilithError, Unavailable
+from cluster.sealing import Sealer
+from metaraft.protocol.feed import Change, Gap
+from metaraft.protocol.targets import Target
+
+TEST_S = 20.0
+"""The limit of a test. Each sender gives up earlier, with a better reason."""
+
+_encode = msgspec.json.Encoder().encode
+
+
+def event_message(cluster_id: str, source: Source, change: Change, rule_id: str) -> Message:
+    """The event of a change. A revision is never used twice, not even after a restore, so it identifies the event."""
+    body = _encode({"Records": [event_record(change, source, rule_id)]})
+    return Message(f"event_{cluster_id[:8]}_{change.revision:016x}", f"{source.bucket}/{change.key}", body)
+
+
+def gap_message(cluster_id: str, bucket: str, generation: int, gap: Gap) -> Message:
+    """The notice that events of a bucket are missing or undone, in the form of the test event."""
+    notice = {
+        "Service": "Trilith",
+        "Event": "trilith:Gap",
+        "Time": iso_time(gap.to_ms),
+        "Bucket": bucket,
+        "Reason": gap.reason,
+        "From": iso_time(gap.from_ms),
+        "To": iso_time(gap.to_ms),
+        "Changes": gap.changes,
+    }
+    return Message(f"gap_{cluster_id[:8]}_{generation:016x}_{bucket.replace('.', '_')}", f"{bucket}/", _encode(notice))
+
+
+async def send_test(target: Target, sealer: Sealer, bucket: str, request_id: str) -> None:
+    """Send S3's test event on a connection of its own. Raises Refused, Unavailable."""
+    event = {
+        "Service": "Amazon S3",
+        "Event": "s3:TestEvent",
+        "Time": iso_time(int(time.time() * 1000)),
+        "Bucket": bucket,
+        "RequestId": request_id,
+        "HostId": "",
+    }
+    kind, destination = await trio.to_thread.run_sync(load, target.kind), destination_of(target, sealer)
+    failure: TrilithError | None = Unavailable("TargetFailed", f"the target did not respond within {TEST_S:.0f} s")
+    with trio.move_on_after(TEST_S):
+        async with kind.connect(destination) as sender:
+            try:  # a sender's nursery would wrap the error in a group
+                await sender.send(Message(f"test_{secrets.token_hex(12)}", f"{bucket}/", _encode(event)))
+                failure = None
+            except TrilithError as error:
+                failure = error
+    if failure is not None:
+        raise failure

@@ -1,0 +1,158 @@
+"""The notification rules of a bucket: what is valid, which changes a rule selects, and how rules are stored. Pure.
+
+A bucket has one subscription for each target that its rules name. The subscription has the name of the target, and
+stores the rules for that target. So rules and cursors change in one command.
+
+S3 refuses rules that overlap, and leaves it to SNS to reach several receivers. Here only the rules for one target must
+not overlap. So a target gets at most one event for each change.
+
+Source: S3 User Guide, 'Configuring event notifications using object key name filtering'.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import combinations, product
+from typing import Literal
+
+import msgspec
+
+from api.events.records import EVENTS, kinds_of, selects
+from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.feed import Change, Subscriber, Subscription
+from metaraft.protocol.targets import Target
+
+RULES_MAX = 100
+"""Rules of one bucket, as in S3."""
+
+ID_CHARACTERS_MAX = 255
+
+_NEVER = (
+    "s3:ReducedRedundancyLostObject",
+    "s3:IntelligentTiering",
+    "s3:ObjectAnnotation:Put",
+    "s3:ObjectAnnotation:Delete",
+)
+"""Types of S3 for what cannot happen here. A rule may name them."""
+
+_TYPES = (*(f"s3:{name}" for name in EVENTS.values()), *_NEVER)
+
+type Service = Literal["Queue", "Topic", "CloudFunction"]
+
+
+class Rule(msgspec.Struct, frozen=True, array_like=True):
+    """Sends the `events` of some keys to a target.
+
+    `arn`, `service` and the names in `filters` are kept as the client wrote them, so that it reads back what it wrote.
+    `position` is the rule's place among all rules of the bucket.
+    """
+
+    id: str
+    target: str
+    arn: str
+    events: tuple[str, ...]
+    filters: tuple[tuple[str, str], ...] = ()
+    service: Service = "Queue"
+    position: int = 0
+
+    @property
+    def prefix(self) -> str:
+        return self._filter("prefix")
+
+    @property
+    def suffix(self) -> str:
+        return self._filter("suffix")
+
+    def _filter(self, wanted: str) -> str:
+        return next((value for name, value in self.filters if name.lower() == wanted), "")
+
+
+_decode = msgspec.msgpack.Decoder(tuple[Rule, ...]).decode
+
+
+class Selector:
+    """The rules of one subscription, prepared for many changes."""
+
+    def __init__(self, config: bytes) -> None:
+        self._rules = [(rule.id, kinds_of(rule.events), rule.prefix, rule.suffix) for rule in _decode(config)]
+
+    def rule_for(self, change: Change) -> str | None:
+        """The id of the rule that selects a change, or None."""
+        for rule_id, kinds, prefix, suffix in self._rules:
+            if change.kind in kinds and change.key.startswith(prefix) and change.key.endswith(suffix):
+                return rule_id
+        return None
+
+
+def rules_of(subscriptions: Iterable[Subscription]) -> list[Rule]:
+    """The rules in the subscriptions of a bucket, in their order."""
+    stored = (one.subscriber.config for one in subscriptions if one.consumer == "notification")
+    return sorted((rule for config in stored for rule in _decode(config)), key=lambda rule: rule.position)
+
+
+def subscribers_of(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tuple[Subscriber, ...]:
+    """The subscriptions that store rules."""
+    return tuple(Subscriber(name, config, targets[name].blocks) for name, config in configs_of(rules).items())
+
+
+def configs_of(rules: Sequence[Rule]) -> dict[str, bytes]:
+    """The encoded rules for each target."""
+    by_target: dict[str, list[Rule]] = {}
+    for position, rule in enumerate(rules):
+        by_target.setdefault(rule.target, []).append(msgspec.structs.replace(rule, position=position))
+    return {name: msgspec.msgpack.encode(own) for name, own in by_target.items()}
+
+
+def check_rules(rules: Sequence[Rule]) -> None:
+    """Raises Refused (InvalidArgument), with the messages of S3 where it has one."""
+    if len(rules) > RULES_MAX:
+        raise invalid(f"A bucket has at most {RULES_MAX} notification configurations", "Id", rules[RULES_MAX].id)
+    for rule in rules:
+        _check_rule(rule)
+    for first, second in combinations(rules, 2):
+        if first.id == second.id:
+            raise invalid("Same ID used for multiple configurations. IDs must be unique.", "Id", first.id)
+        if first.target == second.target and _overlap(first, second):
+            message = (
+                "Configurations overlap. Configurations on the same bucket cannot share a common event type."
+                if not first.filters and not second.filters
+                else "Configuration is ambiguously defined. Cannot have overlapping suffixes in two rules if the "
+                "prefixes are overlapping for the same event type."
+            )
+            raise invalid(message, "Id", f"{first.id}, {second.id}")
+
+
+def invalid(message: str, name: str, value: str) -> Refused:
+    """The error for the element `name` of a configuration."""
+    return Refused("InvalidArgument", message, detail={"ArgumentName": name, "ArgumentValue": value[:600]})
+
+
+def _check_rule(rule: Rule) -> None:
+    if not 0 < len(rule.id) <= ID_CHARACTERS_MAX:
+        raise invalid(f"An ID has 1 to {ID_CHARACTERS_MAX} characters", "Id", rule.id)
+    if not 0 < len(rule.events) <= 2 * len(_TYPES):
+        raise invalid(f"A configuration has 1 to {2 * len(_TYPES)} events", "Id", rule.id)
+    for event in rule.events:
+        if event.count(":") > 2 or event == "s3:*" or not _types(event):
+            reads = "; reads cause no events" if event.startswith("s3:ObjectAccessed") else ""
+            raise invalid(f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event)
+    names = [name.lower() for name, _ in rule.filters]
+    for name, value in rule.filters:
+        if name.lower() not in ("prefix", "suffix"):
+            raise invalid("filter rule name must be either prefix or suffix", "FilterRule.Name", name)
+        if names.count(name.lower()) > 1:
+            raise invalid(f"Cannot specify more than one {name.lower()} rule in a filter.", "FilterRule.Name", name)
+        if len(value.encode()) > KEY_BYTES_MAX:
+            message = f"Size of filter rule value cannot exceed {KEY_BYTES_MAX} bytes in UTF-8 representation"
+            raise invalid(message, "FilterRule.Value", value)
+
+
+def _types(event: str) -> set[str]:
+    return {name for name in _TYPES if selects(event, name)}
+
+
+def _overlap(first: Rule, second: Rule) -> bool:
+    return (
+        (first.prefix.startswith(second.prefix) or second.prefix.startswith(first.prefix))
+        and (first.suffix.endswith(second.suffix) or second.suffix.endswith(first.suffix))
+        and any(selects(one, other) or selects(other, one) for one, other in product({*first.events}, {*second.events}))
+    )

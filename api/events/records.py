@@ -1,0 +1,82 @@
+"""Changes as the event records of S3. Pure.
+
+Source: S3 User Guide, 'Event message structure' and 'Event notification types and destinations'.
+"""
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+from urllib.parse import quote_plus
+
+from api.http.timestamps import iso_time
+from api.http.version_ids import version_id
+from metaraft.protocol.feed import Change, ChangeKind
+
+EVENTS: dict[ChangeKind, str] = {
+    "put": "ObjectCreated:Put",
+    "post": "ObjectCreated:Post",
+    "copy": "ObjectCreated:Copy",
+    "complete": "ObjectCreated:CompleteMultipartUpload",
+    "delete": "ObjectRemoved:Delete",
+    "marker": "ObjectRemoved:DeleteMarkerCreated",
+    "expire": "LifecycleExpiration:Delete",
+    "expire_marker": "LifecycleExpiration:DeleteMarkerCreated",
+    "tags_put": "ObjectTagging:Put",
+    "tags_deleted": "ObjectTagging:Delete",
+    "acl": "ObjectAcl:Put",
+    "retention": "ObjectRetention:Put",
+}
+"""The event for each kind of change. S3 has none for a legal hold."""
+
+_REMOVING = frozenset({"delete", "marker", "expire", "expire_marker"})
+
+_SERVICE = "s3.amazonaws.com"
+"""S3's principal and address for its own work. AWS's parsers accept no other word in place of an IP address."""
+
+
+class Source(NamedTuple):
+    """The bucket of an event, the canonical id of its owner, and its region."""
+
+    bucket: str
+    owner: str
+    region: str
+
+
+def selects(event_type: str, name: str) -> bool:
+    """Whether a type such as `s3:ObjectCreated:*` includes the type `name`."""
+    return event_type == name or (event_type.endswith(":*") and name.startswith(event_type[:-1]))
+
+
+def kinds_of(event_types: Iterable[str]) -> frozenset[ChangeKind]:
+    """The kinds of changes that event types select."""
+    return frozenset(kind for one in event_types for kind, name in EVENTS.items() if selects(one, f"s3:{name}"))
+
+
+def event_record(change: Change, source: Source, configuration_id: str) -> dict[str, Any]:
+    """The record of a change whose kind is in `EVENTS`, as values for JSON."""
+    name, origin = EVENTS[change.kind], change.origin
+    changed: dict[str, str | int] = {"key": quote_plus(change.key, safe="/")}
+    if change.kind not in _REMOVING:
+        changed |= {"size": change.size, "eTag": change.etag.strip('"')}
+    if change.versioned:
+        changed["versionId"] = version_id(change.version, change.null)
+    changed["sequencer"] = f"{change.revision:016X}"  # of one width, so that sequencers compare as text
+    return {
+        "eventVersion": "2.1" if name.startswith(("ObjectCreated", "ObjectRemoved")) else "2.3",
+        "eventSource": "aws:s3",
+        "awsRegion": source.region,
+        "eventTime": iso_time(change.time_ms),
+        "eventName": name,
+        "userIdentity": {"principalId": origin.principal or ("Anonymous" if origin.request_id else _SERVICE)},
+        "requestParameters": {"sourceIPAddress": origin.address or _SERVICE},
+        "responseElements": {"x-amz-request-id": origin.request_id, "x-amz-id-2": ""},
+        "s3": {
+            "s3SchemaVersion": "1.0",
+            "configurationId": configuration_id,
+            "bucket": {
+                "name": source.bucket,
+                "ownerIdentity": {"principalId": source.owner},
+                "arn": f"arn:aws:s3:::{source.bucket}",
+            },
+            "object": changed,
+        },
+    }

@@ -1,0 +1,117 @@
+"""Targets and notification rules on the operator port, as JSON. Needs the root key:
+
+GET /targets                         all targets, with the lag of each bucket
+POST /targets                        {name, url, blocks?, and the fields of PUT}: 201
+PUT /targets/{name}                  {url?, user?, secret?, signing_secret?, ca?, certificate?, allow?, region?,
+                                     bytes_per_s?}
+DELETE /targets/{name}?force=        204; force=true: with its notification rules
+POST /targets/{name}/test            {"ok": false, "error": "..."}
+POST /targets/{name}/replay          {since, bucket?}
+POST /targets/{name}/skip            {all?, bucket?}
+GET /notifications/{bucket}          the rules of a bucket
+POST /notifications/{bucket}         {id, target, events, prefix?, suffix?}: adds a rule, or replaces that of the id
+DELETE /notifications/{bucket}?id=   removes a rule
+"""
+
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.events.notifications.buckets import Notifications
+from api.events.notifications.rules import Rule
+from api.events.notifications.schema import (
+    MovedList,
+    NewTarget,
+    Replay,
+    RuleEntry,
+    RuleList,
+    Skip,
+    TargetChange,
+    TargetList,
+)
+from api.events.notifications.targets import Targets
+from api.events.targets import queue_arn
+from api.operator.adapter import NO_STORE, request
+from api.operator.users import begin, read_body
+from cluster.errors import Refused
+from cluster.limits import Limits
+
+
+def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
+    """The routes of targets."""
+    blueprint = Blueprint("targets", __name__)
+
+    @blueprint.get("/targets")
+    async def list_targets() -> ResponseReturnValue:
+        return jsonify(TargetList(await targets.entries(begin("admin:ListTargets")))), NO_STORE
+
+    @blueprint.post("/targets")
+    async def add_target() -> ResponseReturnValue:
+        call, body = begin("admin:AddTarget"), await read_body(NewTarget, limits)
+        call.notes.resource = f"/targets/{body.name}"
+        return jsonify(await targets.add(body, call)), 201, NO_STORE
+
+    @blueprint.put("/targets/<name:name>")
+    async def change_target(name: str) -> ResponseReturnValue:
+        call, body = begin("admin:ChangeTarget"), await read_body(TargetChange, limits)
+        return jsonify(await targets.change(name, body, call)), NO_STORE
+
+    @blueprint.delete("/targets/<name:name>")
+    async def remove_target(name: str) -> ResponseReturnValue:
+        call, force = begin("admin:RemoveTarget", "force"), request.parameters("force").get("force", "false")
+        if force not in ("true", "false"):
+            raise Refused("InvalidArgument", f"force is {force[:40]!r}; true and false are allowed")
+        await targets.remove(name, call, force=force == "true")
+        return "", 204
+
+    @blueprint.post("/targets/<name:name>/test")
+    async def test_target(name: str) -> ResponseReturnValue:
+        return jsonify(await targets.test(name, begin("admin:TestTarget")))
+
+    @blueprint.post("/targets/<name:name>/replay")
+    async def replay_events(name: str) -> ResponseReturnValue:
+        call, body = begin("admin:ReplayEvents"), await read_body(Replay, limits)
+        return jsonify(MovedList(await targets.replay(name, body.since, body.bucket, call)))
+
+    @blueprint.post("/targets/<name:name>/skip")
+    async def skip_events(name: str) -> ResponseReturnValue:
+        call, body = begin("admin:SkipEvents"), await read_body(Skip, limits)
+        return jsonify(MovedList(await targets.skip(name, body, call)))
+
+    return blueprint
+
+
+def notifications_blueprint(notifications: Notifications, limits: Limits) -> Blueprint:
+    """The routes of the notification rules of buckets."""
+    blueprint = Blueprint("notifications", __name__, url_prefix="/notifications")
+
+    @blueprint.get("/<name:bucket>")
+    async def list_rules(bucket: str) -> ResponseReturnValue:
+        return _listed(await notifications.get(bucket, begin("s3:GetBucketNotification")))
+
+    @blueprint.post("/<name:bucket>")
+    async def set_rule(bucket: str) -> ResponseReturnValue:
+        call, body = begin("s3:PutBucketNotification"), await read_body(RuleEntry, limits)
+        filters = tuple((name, value) for name, value in (("prefix", body.prefix), ("suffix", body.suffix)) if value)
+        new = Rule(body.id, body.target, queue_arn(body.target), body.events, filters)
+
+        def edit(rules: list[Rule]) -> list[Rule]:
+            return [*({rule.id: rule for rule in rules} | {new.id: new}).values()]
+
+        return _listed(await notifications.change(bucket, edit, call))
+
+    @blueprint.delete("/<name:bucket>")
+    async def remove_rule(bucket: str) -> ResponseReturnValue:
+        call, rule_id = begin("s3:PutBucketNotification", "id"), request.parameters("id").get("id", "")
+
+        def edit(rules: list[Rule]) -> list[Rule]:
+            if all(rule.id != rule_id for rule in rules):
+                raise Refused("NoSuchRule", f"the bucket {bucket!r} has no notification rule {rule_id[:255]!r}")
+            return [rule for rule in rules if rule.id != rule_id]
+
+        return _listed(await notifications.change(bucket, edit, call))
+
+    return blueprint
+
+
+def _listed(rules: list[Rule]) -> ResponseReturnValue:
+    entries = [RuleEntry(rule.id, rule.target, rule.events, rule.prefix, rule.suffix) for rule in rules]
+    return jsonify(RuleList(entries)), NO_STORE

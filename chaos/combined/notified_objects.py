@@ -1,0 +1,103 @@
+"""Objects whose changes go to a webhook. Each acknowledged write must arrive, and nothing that was not written. The
+first deliveries of each key must be in the order of its writes.
+
+Each write has a content of its own, so the ETag in an event identifies the write.
+"""
+
+import hashlib
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from random import Random
+
+import trio
+
+from api.client.endpoint import Access
+from api.client.names import Name
+from api.client.paths import bucket_path, object_path
+from chaos.harness.http_client import Connection, ConnectionFailed
+from chaos.harness.webhook import Posted, Webhook, subscribe
+
+_BUCKET = "notified"
+_KEYS = 4
+"""Of each writer: so few that most keys have several events waiting."""
+
+_RETRY_S = 0.2
+
+
+class NotifiedObjects:
+    """The objects of one cluster. The webhook, which must be running, rejects the share `rejected` of all requests."""
+
+    def __init__(self, access: Access, seed: int, rejected: float = 0.01) -> None:
+        self.webhook = Webhook(self._respond)
+        self.acknowledged = 0
+        self._access = access
+        self._random = Random(seed)
+        self._rejected = rejected
+        self._sent: set[str] = set()
+        self._awaited: set[str] = set()
+        self._written: dict[str, list[str]] = defaultdict(list)  # the ETags of acknowledged writes, by key
+        self._arrived: dict[str, dict[str, str]] = defaultdict(dict)  # the sequencer by ETag in order of arrival
+
+    @property
+    def arrived(self) -> int:
+        """How many different events the webhook has taken."""
+        return sum(map(len, self._arrived.values()))
+
+    async def prepare(self, operator: Access) -> None:
+        """Create the bucket, the target and the rule."""
+        connection = Connection(self._access)
+        response = await connection.request("PUT", bucket_path(_BUCKET))
+        connection.close_nowait()
+        assert response.status < 300, response.body
+        await subscribe(Connection(operator), _BUCKET, self.webhook)
+
+    async def write(self, writer: int, interval_s: float = 0.0) -> None:
+        """Write the keys of one writer until cancelled."""
+        connection = Connection(self._access)
+        try:
+            while True:
+                is_stored = await self._put(connection, f"{writer}/{self._random.randrange(_KEYS)}")
+                await trio.sleep(interval_s if is_stored else _RETRY_S)
+        finally:
+            connection.close_nowait()
+
+    async def check(self, timeout_s: float) -> list[str]:
+        """Wait for the events of all acknowledged writes, and return the violations."""
+        with trio.move_on_after(timeout_s):
+            while self._awaited:  # noqa: ASYNC110 - only the end of a run waits for this
+                await trio.sleep(_RETRY_S)
+        return list(self._violations())
+
+    def _violations(self) -> Iterator[str]:
+        if self._awaited:
+            yield f"the events of {len(self._awaited)} acknowledged writes in {_BUCKET} have not arrived"
+        for key, arrived in self._arrived.items():
+            if not self._sent.issuperset(arrived):
+                yield f"{_BUCKET}/{key} has an event of no write"
+            written = [etag for etag in self._written[key] if etag in arrived]
+            known, sequencers = set(written), list(arrived.values())
+            if [etag for etag in arrived if etag in known] != written or sequencers != sorted(sequencers):
+                yield f"the first deliveries of {_BUCKET}/{key} are not in the order of its writes"
+
+    async def _put(self, connection: Connection, key: str) -> bool:
+        body = b"%d" % len(self._sent)
+        etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
+        self._sent.add(etag)
+        with suppress(ConnectionFailed):
+            if (await connection.request("PUT", object_path(Name(_BUCKET, key)), body=body)).status < 300:
+                self.acknowledged += 1
+                self._written[key].append(etag)
+                if etag not in self._arrived[key]:
+                    self._awaited.add(etag)
+                return True
+        return False
+
+    def _respond(self, posted: Posted) -> int:
+        if self._random.random() < self._rejected:
+            return 503
+        for record in posted.json.get("Records", ()):
+            changed = record["s3"]["object"]
+            self._arrived[changed["key"]].setdefault(changed["eTag"], changed["sequencer"])
+            self._awaited.discard(changed["eTag"])
+        return 200

@@ -1,0 +1,84 @@
+"""A webhook on loopback that needs little CPU, and that can be down or refuse events."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+import httptools
+import msgspec
+import trio
+
+from chaos.harness.http_client import Connection
+
+
+@dataclass(slots=True)
+class Posted:
+    """A request, with lower-case names of headers."""
+
+    path: str = ""
+    headers: dict[str, str] = field(default_factory=dict)
+    body: bytes = b""
+
+    @property
+    def json(self) -> Any:
+        return msgspec.json.decode(self.body)
+
+
+class Webhook:
+    """Responds with the status that `respond` returns for a request. While `is_down`, it breaks each connection."""
+
+    def __init__(self, respond: Callable[[Posted], int]) -> None:
+        self.respond = respond
+        self.is_down = False
+        self.connections = 0
+        self.url = ""
+
+    async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Serve at a free port until cancelled. Started when `url` is set."""
+        listeners = await trio.open_tcp_listeners(0, host="127.0.0.1")
+        self.url = f"http://127.0.0.1:{listeners[0].socket.getsockname()[1]}/events"
+        task_status.started()
+        await trio.serve_listeners(self._serve, listeners)
+
+    async def _serve(self, stream: trio.SocketStream) -> None:
+        self.connections += 1
+        requests = _Requests()
+        parser = httptools.HttpRequestParser(requests)
+        with suppress(trio.BrokenResourceError):
+            while (data := await stream.receive_some()) and not self.is_down:
+                parser.feed_data(data)
+                while requests.complete:
+                    status = self.respond(requests.complete.pop(0))
+                    await stream.send_all(b"HTTP/1.1 %d -\r\nContent-Length: 0\r\n\r\n" % status)
+
+
+class _Requests:
+    """Callbacks of httptools."""
+
+    def __init__(self) -> None:
+        self.complete: list[Posted] = []
+        self._present = Posted()
+
+    def on_url(self, url: bytes) -> None:
+        self._present.path += url.decode()
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        self._present.headers[name.decode().lower()] = value.decode()
+
+    def on_body(self, body: bytes) -> None:
+        self._present.body += body
+
+    def on_message_complete(self) -> None:
+        self.complete.append(self._present)
+        self._present = Posted()
+
+
+async def subscribe(operator: Connection, bucket: str, webhook: Webhook) -> None:
+    """Let a bucket send the events of new objects to a webhook, as a target with the bucket's name."""
+    rule = {"id": "new", "target": bucket, "events": ["s3:ObjectCreated:*"]}
+    for path, body in (("/targets", {"name": bucket, "url": webhook.url}), (f"/notifications/{bucket}", rule)):
+        response = await operator.request("POST", path, body=msgspec.json.encode(body))
+        if response.status >= 300:
+            raise RuntimeError(f"POST {path} returned {response.status}: {response.body!r}")
+    operator.close_nowait()

@@ -1,0 +1,160 @@
+"""What targets get from a cluster in one process, and what the operator sees and does when one fails."""
+
+import base64
+import hashlib
+import hmac
+import re
+
+from aws_lambda_powertools.utilities.data_classes import S3Event
+
+from api.cli.users.cluster_key import encrypt_again
+from cluster.identity import write_cluster_keys
+from cluster.limits import Limits
+from cluster.sealing import ClusterKeys
+from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY
+
+ALL = "s3:ObjectCreated:* s3:ObjectRemoved:* s3:ObjectTagging:* s3:ObjectAcl:Put s3:LifecycleExpiration:*"
+VERSIONING = "<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+TAGS = "<Tagging><TagSet><Tag><Key>a</Key><Value>b</Value></Tag></TagSet></Tagging>"
+EXPIRY = '{"Filter": {"Prefix": "old"}, "Status": "Enabled", "Expiration": {"Date": "2020-01-01"}}'
+
+
+def is_signed(posted, secret):
+    headers = posted.headers
+    text = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + posted.body
+    signature = hmac.digest(base64.b64decode(secret.removeprefix("whsec_")), text, "sha256")
+    return headers["webhook-signature"] == f"v1,{base64.b64encode(signature).decode()}"
+
+
+async def test_each_kind_of_change_arrives_signed_as_a_record_that_aws_parses():
+    async with running_site() as site:
+        s3, inbox, path = site.s3, site.inbox, "/default/a/b%20%C3%BC%2B"
+        secret = (await site.json("target", "add", "hook", inbox.url))["signing_secret"]
+        await s3("PUT", "/default?versioning", VERSIONING)
+        assert (await s3("PUT", "/default?notification", configuration(rule(events=ALL, name="all")))).status == 200
+        assert [(one.json["Event"], one.json["Bucket"]) for one in inbox.taken] == [("s3:TestEvent", "default")]
+
+        put = await s3("PUT", path, "hello")
+        await s3("PUT", f"{path}?tagging", TAGS)
+        await s3("DELETE", f"{path}?tagging")
+        upload = re.search(rb"<UploadId>(.*?)</", (await s3("POST", f"{path}?uploads")).body)[1].decode()
+        etag = (await s3("PUT", f"{path}?partNumber=1&uploadId={upload}", "part")).headers["etag"]
+        parts = f"<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>{etag}</ETag></Part>"
+        await s3("POST", f"{path}?uploadId={upload}", f"{parts}</CompleteMultipartUpload>")
+        marker = await s3("DELETE", path)
+        await s3("DELETE", f"{path}?versionId={put.headers['x-amz-version-id']}")
+        await site.until(lambda: len(inbox.records) == 6)
+        await s3("PUT", "/default/old")
+        await site.cluster.put("/v1/buckets/default/lifecycle", EXPIRY.encode())
+        await site.until(lambda: len(inbox.records) == 8)
+
+    assert all(is_signed(posted, secret) for posted in inbox.taken)
+    assert len({posted.headers["webhook-id"] for posted in inbox.taken}) == 9
+    events = [S3Event(posted.json) for posted in inbox.taken[1:]]
+    assert [event.record.event_name for event in events] == [
+        "ObjectCreated:Put",
+        "ObjectTagging:Put",
+        "ObjectTagging:Delete",
+        "ObjectCreated:CompleteMultipartUpload",
+        "ObjectRemoved:DeleteMarkerCreated",
+        "ObjectRemoved:Delete",
+        "ObjectCreated:Put",
+        "LifecycleExpiration:DeleteMarkerCreated",
+    ]
+    assert [(event.bucket_name, event.object_key) for event in events[:6]] == [("default", "a/b ü+")] * 6
+    first = events[0].record
+    created = first.s3.get_object
+    assert (created.key, created.size, created.etag) == ("a/b+%C3%BC%2B", 5, hashlib.md5(b"hello").hexdigest())
+    assert created.version_id == events[5].record.s3.get_object.version_id == put.headers["x-amz-version-id"]
+    assert events[4].record.s3.get_object.version_id == marker.headers["x-amz-version-id"]
+    assert first.response_elements["x-amz-request-id"] == put.headers["x-amz-request-id"]
+    assert (first.request_parameters.source_ip_address, first.aws_region) == ("127.0.0.1", "us-east-1")
+    assert (first.s3.configuration_id, first.s3.bucket.owner_identity.principal_id) == ("all", ACCESS)
+    assert events[-1].record.user_identity.principal_id == "s3.amazonaws.com"
+    sequencers = [event.record.s3.get_object.sequencer for event in events]
+    assert sequencers == sorted(set(sequencers))
+
+
+async def test_a_failing_target_delays_no_other_and_loses_nothing_when_it_moves():
+    async with running_site() as site:
+        dead, healthy, moved = site.inbox, await site.another_inbox(), await site.another_inbox()
+        dead.is_down = True
+        await site.trilith("target", "add", "a-dead", dead.url)
+        warned = await site.trilith("notify", "default", "a-dead")
+        assert "warning: the test event failed" in warned.stderr
+        await site.trilith("notify", "default", healthy.url, "--prefix", "in/", "--suffix", ".jpg")
+        for key in ("in/1.jpg", "in/2.png", "out/3.jpg", "in/4.jpg"):
+            await site.s3("PUT", f"/default/{key}")
+        await site.until(lambda: sorted(healthy.keys) == ["in/1.jpg", "in/4.jpg"])
+        await site.delivery(lambda one: one["lag"] == 4 and one["failing"], target=1)
+
+        app = site.cluster.apps.operator
+        notes = (await site.cluster.call("GET", "/status", app=app)).json["notes"]
+        assert any(re.match(r"the target a-dead is 4 changes and .* behind; last error: 127", one) for one in notes)
+        metrics = (await site.cluster.call("GET", "/metrics", app=app)).body.decode()
+        assert 'trilith_notification_lag_changes{target="a-dead"} 4.0' in metrics
+        assert "4 waiting" in (await site.trilith("target", "list")).stdout
+
+        await site.trilith("target", "set", "a-dead", "--url", moved.url)
+        await site.delivery(lambda one: (one["lag"], one["failing"]) == (0, 0), target=1)
+        assert sorted(moved.keys) == ["in/1.jpg", "in/2.png", "in/4.jpg", "out/3.jpg"]
+        assert len(healthy.keys) == 2
+
+
+async def test_a_rejected_event_holds_back_only_its_key_until_it_is_skipped_and_a_replay_repeats_it():
+    async with running_site() as site:
+        inbox = site.inbox
+        inbox.rejects.append(hashlib.md5(b"poison").hexdigest())
+        await site.trilith("target", "add", "hook", inbox.url)
+        await site.trilith("notify", "default", "hook")
+        assert "nothing was skipped" in (await site.trilith("target", "skip", "hook")).stdout
+        for key, body in (("bad", "poison"), ("bad", "next"), ("good", "")):
+            await site.s3("PUT", f"/default/{key}", body)
+        failing = await site.delivery(lambda one: one["failing"] and one["delivered"])
+        assert (inbox.keys, failing["lag"]) == (["good"], 2)
+        assert failing["error"].endswith("responded with the status 422")
+
+        assert await site.json("target", "skip", "hook") == {
+            "buckets": [{"bucket": "default", "changes": 1, "key": "bad"}]
+        }
+        assert (await site.delivery(lambda one: not one["lag"]))["missed"] == 1
+        assert inbox.keys == ["good", "bad"]
+
+        ids = {posted.headers["webhook-id"] for posted in inbox.taken[1:]}
+        inbox.rejects.clear()
+        inbox.taken.clear()
+        assert "where its feed begins" in (await site.trilith("target", "replay", "hook", "--since", "1h")).stdout
+        await site.until(lambda: len(inbox.keys) == 3)
+        assert [one["s3"]["object"]["size"] for one in inbox.records if one["s3"]["object"]["key"] == "bad"] == [6, 4]
+        assert ids < {posted.headers["webhook-id"] for posted in inbox.taken}
+
+
+async def test_at_the_cap_a_target_is_told_what_it_has_missed():
+    limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, feed_bytes_max=1000)
+    async with running_site(limits=limits) as site:
+        site.inbox.is_down = True
+        await site.trilith("notify", "default", site.inbox.url)
+        for number in range(20):
+            await site.s3("PUT", f"/default/{number:02}")
+        await site.delivery(lambda one: one["missed"] and one["lag"] < 10)
+        site.inbox.is_down = False
+        await site.delivery(lambda one: not one["lag"])
+        gap = site.inbox.taken[0].json
+        assert (gap["Event"], gap["Bucket"], gap["Reason"]) == ("trilith:Gap", "default", "trimmed")
+        assert sorted(site.inbox.keys) == [f"{number:02}" for number in range(gap["Changes"], 20)]
+
+
+async def test_the_steward_names_a_wrong_cluster_key_and_follows_a_rotation():
+    async with running_site() as site:
+        config, new = site.cluster.config, bytes(32)
+        file = config.path(config.identity.cluster_key)
+        write_cluster_keys(file, ClusterKeys(new))
+        secret = (await site.json("notify", "default", site.inbox.url))["signing_secret"]
+        await site.s3("PUT", "/default/key")
+        assert "cluster key does not decrypt" in (await site.delivery(lambda one: one["failing"]))["error"]
+
+        rotation = ClusterKeys(new, next=CLUSTER_KEY)
+        assert [await encrypt_again(site.cluster.apps.meta, rotation, config) for _ in range(2)] == [1, 0]
+        await site.until(lambda: site.inbox.keys == ["key"])
+        assert is_signed(site.inbox.taken[-1], secret)
