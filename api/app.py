@@ -179,7 +179,10 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 
     connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
     port = new_port(
-        router.handle, router.error, stalled=connections.stalls.__len__, requests_max=lambda: limit.requests_max
+        router.handle,
+        router.error,
+        stalled=lambda: len(connections.stalls) + operations.feeds.waiting,
+        requests_max=lambda: limit.requests_max,
     )
     process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
     health = health_blueprint(Health(meta, data.nodes, process, Replicated(config.copies)), ids)

@@ -123,6 +123,7 @@ async def run_api(
             services.start_soon(task.run)
         services.start_soon(apps.keys.run)
         services.start_soon(apps.request_limit.run, apps.read_revision, lambda: apps.object.port.in_flight)
+        services.start_soon(apps.operations.feeds.end_waits, stopping)
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)
         async with trio.open_nursery() as serving:
             start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)

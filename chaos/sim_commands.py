@@ -4,12 +4,13 @@ import copy
 import functools
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
 import click
 import msgspec
 
-from chaos.sim import campaign, mutation_test, report, simulate_chunks, simulate_lifecycle
+from chaos.sim import campaign, mutation_test, report, simulate_chunks, simulate_feeds, simulate_lifecycle
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
@@ -104,11 +105,22 @@ def lifecycle(seeds: str, as_json: bool) -> None:
 
     A seed always produces the same history. Exits with 1 on a violation.
     """
+    _run_seeds(seeds, lambda seed, lines: simulate_lifecycle.simulate(seed, transcript=lines), as_json=as_json)
+
+
+@click.command()
+@click.option("--seeds", default="0-49", show_default=True, metavar="A-B", help="The seeds.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
+def feeds(seeds: str, as_json: bool) -> None:
+    """Simulate change feeds, their delivery and their cap, while stewards and targets fail.
+
+    A seed always produces the same history. Exits with 1 on a violation.
+    """
+    _run_seeds(seeds, lambda seed, lines: simulate_feeds.simulate(seed, transcript=lines), as_json=as_json)
+
+
+def _run_seeds(seeds: str, simulate_one: Callable[[int, Transcript], Outcome], *, as_json: bool) -> None:
     first, last = first_and_last(seeds)
-
-    def simulate_one(seed: int, transcript: Transcript) -> Outcome:
-        return simulate_lifecycle.simulate(seed, transcript=transcript)
-
     tally = campaign.run_each(range(first, last + 1), simulate_one, echo=functools.partial(click.echo, err=True))
     click.echo(campaign.encoded(tally).decode() if as_json else campaign.report(tally), nl=not as_json)
     sys.exit(1 if tally.broken else 0)
@@ -138,4 +150,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, lifecycle, mutants, unguarded, bare)
+COMMANDS = (chunks, feeds, lifecycle, mutants, unguarded, bare)

@@ -52,6 +52,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     connections_per_address_max: int = 2048  # so one client cannot use all connections
     # Per API process, not counting stalled clients; further requests get 503 SlowDown.
     requests_in_flight_max: int = 512
+    watchers_max: int = 1024  # per API process: requests that wait for changes in a feed; they are not counted above
     body_idle_s: float = 30.0  # a request ends when its body makes no progress for this long
     body_rate_bytes_per_s_min: int = KIB  # measured over 60 s
     keep_alive_s: float = 75.0  # idle connections are closed then; common proxies and client pools close after 60 s

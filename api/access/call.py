@@ -105,7 +105,7 @@ class Call:
         if self.recorded_client is None:
             return None
         name = self.principal.display_name or self.principal.kind
-        return Origin(name, self.recorded_client, self.trace_id, self.post, self.replica is not None)
+        return Origin(name, self.recorded_client, self.trace_id, self.post)
 
     def owner_in(self, bucket: str) -> str:
         """Canonical id of the account that owns an object written by this call."""

@@ -25,6 +25,7 @@ _MODULES = {
     "target": ".events.targets",
     "sync": ".objects.sync",
     "uploads": ".objects.uploads",
+    "watch": ".objects.watch",
     "user": ".users.users",
     "key": ".users.keys",
     "kms": ".users.kms",

@@ -5,9 +5,9 @@ import math
 import trio
 
 from cluster.errors import TrilithError
-from cluster.limits import Timings
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.feeds import AwaitNews, FeedState, ListFeeds
+from metaraft.protocol.retry import ATTEMPT_S
 
 PAUSE_S = 0.02
 """The least time between two queries, so that a busy feed is read in batches (chosen)."""
@@ -15,15 +15,18 @@ PAUSE_S = 0.02
 SUBSCRIPTIONS = 0
 """In place of a bucket's id: any subscription was added, changed or removed."""
 
+_RETRY_S = 0.2
+
 _REMEMBERED_MAX = 10_000
 
 
 class News:
     """What a process knows of the latest changes. It has no task of its own: one of the waiting tasks asks."""
 
-    def __init__(self, meta: Metadata, timings: Timings) -> None:
+    def __init__(self, meta: Metadata, read_s: float) -> None:
+        """`read_s` is the time that one query gets."""
         self._meta = meta
-        self._timings = timings
+        self._read_s = read_s
         self._revision = 0
         self._floor = 0  # any feed may have changed up to this revision
         self._changed: dict[int, int] = {}  # by bucket: its feed has no change between this revision and `_revision`
@@ -53,10 +56,10 @@ class News:
         self._is_asking = True
         try:
             await trio.sleep_until(self._next_at)
-            deadline = trio.current_time() + self._timings.metadata_deadline_s
+            deadline = trio.current_time() + max(self._read_s, ATTEMPT_S)
             found = await self._meta.read(AwaitNews(self._revision), deadline=deadline)
         except TrilithError:
-            self._next_at = trio.current_time() + self._timings.reconnect_s
+            self._next_at = trio.current_time() + _RETRY_S
             return
         finally:
             self._is_asking = False

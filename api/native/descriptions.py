@@ -129,7 +129,13 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
     """A bucket without its usage."""
     locked = msgspec.UNSET if bucket.lock is None else True
     return BucketEntry(
-        bucket.name, iso_time(bucket.created_ms), bucket.owner, _copies(bucket.scheme), bucket.versioning, locked
+        bucket.name,
+        iso_time(bucket.created_ms),
+        bucket.owner,
+        _copies(bucket.scheme),
+        bucket.versioning,
+        locked,
+        bucket.feed or msgspec.UNSET,
     )
 
 

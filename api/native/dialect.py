@@ -14,6 +14,7 @@ from api.http.messages import Request, Response, parse_query
 from api.native.buckets import BucketHandlers
 from api.native.cursors import Cursors
 from api.native.errors import error_response, no_route
+from api.native.feeds import FeedHandlers
 from api.native.headers import (
     COPY_SOURCE,
     METADATA_DIRECTIVE,
@@ -189,6 +190,7 @@ def compose_native(
     lifecycle = LifecycleHandlers(operations.lifecycles, access.authorizer, cursors)
     replication = ReplicationHandlers(operations.replications)
     locks = LockHandlers(operations, access.authorizer, limits)
+    feeds = FeedHandlers(operations.feeds, access.authorizer, config.cluster_id, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,
@@ -240,6 +242,11 @@ def compose_native(
                 "DELETE": ("s3:PutObjectRetention", locks.delete_retention, ("key", "version", "bypass")),
             },
             "hold": dict.fromkeys(("PUT", "DELETE"), ("s3:PutObjectLegalHold", locks.set_hold, ("key", "version"))),
+            "feed": {
+                "GET": ("s3:GetBucketNotification", feeds.get, ()),
+                "PUT": ("s3:PutBucketNotification", feeds.put, ()),
+            },
+            "changes": {"GET": ("s3:ListBucket", feeds.changes, ("since", "prefix", "limit", "wait"))},
             "listing": {"GET": ("s3:ListBucket", listings.objects, (*page, "after"))},
             "versions": {"GET": ("s3:ListBucketVersions", listings.versions, page)},
             "object": {

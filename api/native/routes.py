@@ -21,6 +21,8 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/lock                          its object lock
     /buckets/{bucket}/retention?key=                the retention of an object
     /buckets/{bucket}/hold?key=                     the legal hold of an object
+    /buckets/{bucket}/feed                          whether its change feed is on
+    /buckets/{bucket}/changes                       the changes in that feed
     /buckets/{bucket}/uploads                       list its multipart uploads, create one
     /buckets/{bucket}/uploads/{id}?key=             an upload
     /buckets/{bucket}/uploads/{id}/parts/{n}?key=   a part of it
@@ -34,7 +36,9 @@ type Target = Literal[
     "access",
     "buckets",
     "bucket",
+    "changes",
     "copies",
+    "feed",
     "hold",
     "lifecycle",
     "listing",
@@ -65,6 +69,8 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"policy": "policy",
     b"access": "access",
     b"copies": "copies",
+    b"feed": "feed",
+    b"changes": "changes",
     b"quota": "quota",
     b"lifecycle": "lifecycle",
     b"lifecycle/plan": "plan",

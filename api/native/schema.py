@@ -105,7 +105,7 @@ class ObjectStored(msgspec.Struct):
 
 
 class BucketEntry(msgspec.Struct):
-    """A bucket in a listing, and after it was created. It has `object_lock` only if that is enabled."""
+    """A bucket in a listing, and after it was created. It has `object_lock` and `feed` only if they are enabled."""
 
     name: str
     created: str
@@ -113,6 +113,7 @@ class BucketEntry(msgspec.Struct):
     copies: int | None = None
     versioning: str = "off"
     object_lock: bool | msgspec.UnsetType = msgspec.UNSET
+    feed: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class BucketMetadata(BucketEntry, kw_only=True):
@@ -227,3 +228,40 @@ class UploadMetadata(UploadEntry):
     headers: dict[str, str]
     parts: list[PartEntry]
     cursor: str | None
+
+
+class BucketFeed(msgspec.Struct):
+    """The change feed of a bucket. It is on while it is `switched` on or has `targets`. It has all changes from the
+    time `since` on, in `bytes`. While it is `full`, the bucket's objects cannot be changed."""
+
+    feed: bool
+    switched: bool = False
+    targets: list[str] = []
+    since: str | None = None
+    bytes: int = 0
+    full: bool = False
+
+
+class ChangeEntry(msgspec.Struct, omit_defaults=True):
+    """One change of an object; `cursor` continues after it. `version_id` is None while versioning is off. The last
+    three fields are left out for the cluster's own work, and for a caller who may not see them."""
+
+    cursor: str
+    time: str
+    kind: str
+    key: str
+    version_id: str | None
+    delete_marker: bool
+    size: int
+    etag: str
+    user: str = ""
+    address: str = ""
+    request_id: str = ""
+
+
+class ChangePage(msgspec.Struct):
+    """Changes in order. `cursor` continues after them, and `more` says that the feed has later ones already."""
+
+    changes: list[ChangeEntry]
+    cursor: str
+    more: bool

@@ -7,6 +7,7 @@ from api.data.reader import Reader
 from api.data.writer import Writer
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
+from api.operations.feeds import Feeds
 from api.operations.lifecycles import Lifecycles
 from api.operations.listings import Listing
 from api.operations.objects import Objects
@@ -33,6 +34,7 @@ class Operations:
     quotas: Quotas
     lifecycles: Lifecycles
     replications: Replications
+    feeds: Feeds
 
     @classmethod
     def over(
@@ -59,4 +61,5 @@ class Operations:
         parts = UploadParts(meta, reads, objects, writer, commits, limits)
         uploads, listing = Uploads(reads, commits, limits), Listing(meta, clock)
         quotas, lifecycles = Quotas(meta, buckets), Lifecycles(meta, buckets, day_s)
-        return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles, Replications(meta, buckets))
+        replications, feeds = Replications(meta, buckets), Feeds(meta, limits, clock, commit_s)
+        return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles, replications, feeds)

@@ -145,6 +145,17 @@ class RepairFacts(msgspec.Struct):
     garbage_bytes: int
 
 
+class FeedFacts(msgspec.Struct):
+    """The change feeds of `buckets` store `bytes`, of which targets still need `backlog_bytes`; the cap is `bytes_max`.
+    The buckets in `full` refuse changes."""
+
+    buckets: int
+    bytes: int
+    backlog_bytes: int
+    bytes_max: int
+    full: list[str]
+
+
 class LifecycleFacts(msgspec.Struct):
     """Of the `buckets` with lifecycle rules, `backlog` have a scan that is due or in progress. The oldest of these has
     been due for `backlog_s`, and none has advanced for `stalled_s`. The other numbers are sums over all scans."""
@@ -233,6 +244,7 @@ class StatusFacts(msgspec.Struct):
     clock_unconfirmed_s: int = 0
     lifecycle: LifecycleFacts | None = None
     encryption: EncryptionFacts | None = None
+    feeds: FeedFacts | None = None
     copies: int = 0
     usable_bytes: int | None = None
     notifications: list[NotificationFacts] = []

@@ -14,6 +14,7 @@ from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
 from api.s3.buckets.lifecycle import LifecycleHandlers
+from api.s3.buckets.listening import Listening
 from api.s3.buckets.listings import ListingHandlers
 from api.s3.buckets.notifications import NotificationHandlers
 from api.s3.buckets.replication import ReplicationHandlers
@@ -92,12 +93,14 @@ def s3_components(
         section.domains,
         now,
     )
+    authentication = SignatureAuthentication(keyring, v2=section.sigv2, now=now)
     return Components(
-        authentication=SignatureAuthentication(keyring, v2=section.sigv2, now=now),
+        authentication=authentication,
         authorizer=authorizer,
         buckets=buckets,
         cors=CorsHandlers(buckets),
         posts=posts,
+        listening=Listening(authentication, authorizer, operations.feeds, regions, now),
         handlers={
             **BucketHandlers(buckets, NewBuckets(acls), regions).table(),
             **BucketRuleHandlers(acls).table(),

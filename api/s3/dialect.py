@@ -22,6 +22,7 @@ from api.operations.buckets import Buckets
 from api.operations.names import decode_key
 from api.operations.values import maybe_upload_id
 from api.s3.auth.authentication import SignatureAuthentication
+from api.s3.buckets.listening import Listening, is_listening
 from api.s3.control import ControlApi, is_control_call
 from api.s3.cross_origin import CorsHandlers
 from api.s3.formats.headers import without_empty
@@ -59,6 +60,7 @@ class Components:
     buckets: Buckets
     cors: CorsHandlers
     posts: FormPosts
+    listening: Listening
     handlers: Mapping[str, Handler]
     domains: tuple[str, ...]
     host_id: str
@@ -118,6 +120,8 @@ class S3Dialect:
         if request.method == "POST" and target == "bucket" and is_form(request.headers.get("content-type", "")):
             request.notes.operation = "PostObject"
             return await self._components.posts.handle(request, bucket)
+        if target == "bucket" and is_listening(request):
+            return await self._components.listening.handle(request, bucket)
         sender = await self._components.authentication.authenticate(request, bucket if address.virtual else None)
         request = sender.request
         if "" in request.headers.values():

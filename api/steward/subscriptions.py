@@ -27,7 +27,7 @@ class Subscriptions:
         self._meta = meta
         self._timings = timings
         self._handlers = handlers
-        self._news = News(meta, timings)
+        self._news = News(meta, timings.metadata_deadline_s)
 
     def job(self, epoch: int) -> Job:
         """The job for the steward of that epoch. Its one step lasts as long as the lease."""
@@ -62,7 +62,7 @@ class Subscriptions:
                     else:
                         scope.cancel()
                         del running[name]
-                for name in wanted.keys() - running.keys():
+                for name in [name for name in wanted if name not in running]:
                     if name in stopped:  # the attempts of two generations must not overlap
                         await stopped[name].wait()
                     running[name] = (

@@ -22,6 +22,7 @@ from chaos.combined.nodes import change_nodes
 from chaos.combined.permanent_objects import PermanentObjects
 from chaos.combined.shared_contents import SharedContents
 from chaos.combined.site import Site
+from chaos.combined.watched_objects import WatchedObjects
 from chaos.faults.schedule import RunOptions, check_history
 from chaos.load import run_log
 from chaos.load.run_log import Run
@@ -75,6 +76,8 @@ async def run(
         context = site.context
         permanent, shared = PermanentObjects(site), SharedContents(site)
         expiring, locked = ExpiringObjects(site), LockedObjects(site)
+        watched = WatchedObjects(site)
+        await watched.switch_on()
         await permanent.store()
         await expiring.set_rule()
         await locked.store()
@@ -85,6 +88,7 @@ async def run(
                 loading.start_soon(shared.run, interval_s)
                 loading.start_soon(expiring.run)
                 loading.start_soon(locked.run)
+                loading.start_soon(watched.run)
                 with trio.move_on_after(FIRST_WRITES_S_MAX):
                     while context.load.progress.acknowledged < FIRST_WRITES:
                         await context.load.progress.acknowledged_since(trio.current_time())
@@ -100,6 +104,7 @@ async def run(
             await shared.check()
             await expiring.check()
             await locked.check()
+            await watched.check()
             await check_history(context)
             nursery.cancel_scope.cancel()
         found = context.run

@@ -1,6 +1,7 @@
 """Simulates lifecycle for one seed: two stewards race clients, while processes die and clocks go wrong."""
 
 import traceback
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Any, cast
 from unittest.mock import patch
@@ -37,23 +38,30 @@ SETTLE_DAYS = 60
 _DAY_S = DAY_MS / 1000
 _TIMINGS = replace(TIMINGS, lifecycle_day_s=_DAY_S)
 
+type Play = Callable[[ClockedWorld, trio.Nursery], Awaitable[None]]
+
 
 def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
     """Run one seed. A violation is part of the outcome, not an exception."""
+    return simulate_with(_play, seed, operations, transcript)
+
+
+def simulate_with(play: Play, seed: int, operations: int, transcript: Transcript | None) -> Outcome:
+    """Run one seed of a simulation in a world with clocks."""
     transcript = transcript or Transcript()
     clock = VirtualClock()
     short_steps = patch.object(scan, "STEP_ROWS", (50, 12, 5)[seed % 3])  # so that steps end within a key
     with deterministic(seed), logging_to(transcript), clock.used_for_sleep(), short_steps:
-        return trio.run(_run, seed, operations, transcript, clock, clock=clock)
+        return trio.run(_run, play, seed, operations, transcript, clock, clock=clock)
 
 
-async def _run(seed: int, operations: int, transcript: Transcript, clock: VirtualClock) -> Outcome:
+async def _run(play: Play, seed: int, operations: int, transcript: Transcript, clock: VirtualClock) -> Outcome:
     world = ClockedWorld(seed, transcript, clock)
     world.operations = operations
     try:
         async with trio.open_nursery() as nursery:
             world.start(nursery)
-            await _play(world, nursery)
+            await play(world, nursery)
             nursery.cancel_scope.cancel()
     except* Exception as errors:  # noqa: BLE001 - an assertion of the product has failed, or one of ours
         world.trace("!!", "{}", "".join(traceback.format_exception(errors)))

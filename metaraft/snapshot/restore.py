@@ -11,6 +11,7 @@
   seen at that revision. So the daemon deletes a chunk only after the horizon has passed the moment of the restore.
 * State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
   clock, if that clock is ahead.
+* Each subscription of a change feed keeps its cursor, and gets a gap.
 * The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
   lease to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
 """
@@ -26,8 +27,9 @@ from cluster.config import Config, MemberConfig
 from cluster.errors import Refused
 from metaraft.journal.journal import Journal
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import LEASE_KEY, Kind, Rows, Space, prefix, successor
+from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, prefix, successor
 from metaraft.snapshot.backup_file import check_bytes, read_manifest
+from metaraft.snapshot.feeds import note_restored
 from metaraft.storage.database import ORIGIN_INDEX, Origin
 from metaraft.storage.member_folder import journal_directory, prepare
 
@@ -35,6 +37,7 @@ REVISIONS_AHEAD = 1 << 40
 """How far revisions jump: at 30,000 mutations a second the old cluster would need a year to reach that (chosen)."""
 
 _decode_space = msgspec.msgpack.Decoder(Space).decode
+_decode_state = msgspec.msgpack.Decoder(State).decode
 
 
 def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
@@ -66,10 +69,11 @@ def prepare_from(file: Path, config: Config, node: MemberConfig) -> None:
 
 def reset(rows: Rows) -> None:
     """Turn the rows of an old cluster into those that a new one starts with."""
-    start = prefix(Kind.SPACE)
+    start, state = prefix(Kind.SPACE), rows.get(STATE_KEY)
     for key, value in list(rows.scan(start, successor(start))):
         space = _decode_space(value)
         space.revision += REVISIONS_AHEAD
         rows.put(key, encode_row(space))
+        note_restored(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
     if rows.get(LEASE_KEY) is not None:
         rows.delete(LEASE_KEY)

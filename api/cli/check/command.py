@@ -197,6 +197,7 @@ def _summary(report: Report) -> str:
         (len(report.counters.named_keys.wrong), "wrong count of a key's uses", "wrong counts of keys' uses"),
         (report.counters.named_keys.keyless_count, "object without its key", "objects without their keys"),
         (len(report.counters.quotas), "wrong count of a quota", "wrong counts of quotas"),
+        (len(report.counters.feeds), "fault in a change feed", "faults in change feeds"),
         (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
     )
     found = [f"{count} {what}" for what, count in counts.items() if count]
@@ -268,6 +269,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.named_keys.wrong[:_SHOWN_MAX]
     yield from map(_keyless, counters.named_keys.keyless[:_SHOWN_MAX])
     yield from counters.quotas[:_SHOWN_MAX]
+    yield from counters.feeds[:_SHOWN_MAX]
     yield from counters.lifecycle[:_SHOWN_MAX]
 
 

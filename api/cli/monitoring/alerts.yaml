@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: Lifecycle scans do not advance, or take more than a day, so data expires late. Check that a steward runs, and read its log.
           runbook_url: docs/lifecycle.md#watch-it
+      - alert: TrilithFeedBacklog
+        expr: max without (instance) (trilith_feed_backlog_bytes / trilith_feed_cap_bytes) >= 0.5
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Undelivered changes take half of the change feeds' cap. At the cap, a target misses changes or its bucket refuses them. Repair or remove the target that lags.
+          runbook_url: docs/events.md#retention-and-the-cap
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
         for: 5m

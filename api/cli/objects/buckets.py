@@ -6,6 +6,7 @@ from typing import Any
 import click
 import msgspec
 
+from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, command, human_bytes, print_json
 from api.cli.quotas import describe_quota, quota_body, takes_quota
@@ -15,7 +16,7 @@ from api.client import objects as store
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.schema import ObjectEntry, QuotaEntry, VersionEntry
+from api.native.schema import BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
 from cluster.errors import Refused
 from cluster.text import plural
 
@@ -191,6 +192,8 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
             if error.code != "NoSuchPath":  # an older release has no quotas
                 raise
         found |= _if_allowed(client, f"{bucket_path(name)}/access")
+        if found.get("feed"):
+            found["feed"] = _if_allowed(client, f"{bucket_path(name)}/feed") or {"feed": True, "switched": True}
         if found.get("object_lock"):
             found["lock"] = {"enabled": True} | _if_allowed(client, f"{bucket_path(name)}/lock")
     if as_json:
@@ -200,6 +203,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     _print_quotas(found)
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
+    _print_feed(found)
     if "lock" in found:
         click.echo(f"  {describe_lock(found['lock'])}")
     if "access" in found:
@@ -232,6 +236,7 @@ def describe_lock(found: dict[str, Any]) -> str:
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
+@click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
 @takes_quota
 @reaches_cluster
 @command
@@ -239,6 +244,7 @@ def set_bucket(
     name: str,
     copies: int | None,
     access: str | None,
+    feed: bool | None,
     quota: int | None,
     quota_objects: int | None,
     directory: str | None,
@@ -251,14 +257,16 @@ def set_bucket(
     stay; the output names those that keep the bucket public.
     """
     limits = quota_body(quota, quota_objects)
-    if copies is None and access is None and not limits:
-        raise click.UsageError("nothing to change; give --copies, --access, --quota or --quota-objects")
+    if copies is None and access is None and feed is None and not limits:
+        raise click.UsageError("nothing to change; give --copies, --access, --feed, --quota or --quota-objects")
     found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
         if limits:
             found |= decode(put_json(client, f"{bucket_path(name)}/quota", **limits), dict[str, Any])
         if access is not None:
             found |= decode(put_json(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
+        if feed is not None:
+            found["feed"] = msgspec.to_builtins(switch_feed(client, name, on=feed))
         if copies is not None:
             found |= decode(put_json(client, f"{bucket_path(name)}/copies", copies=copies), dict[str, Any])
     if as_json:
@@ -268,10 +276,16 @@ def set_bucket(
     if limits and not found["quotas"]:
         click.echo("  no quota")
     _print_quotas(found)
+    _print_feed(found)
     if access is not None:
         _print_access(found)
     if copies is not None:
         _print_copies(found)
+
+
+def _print_feed(found: dict[str, Any]) -> None:
+    if "feed" in found:
+        click.echo(f"  {describe_feed(msgspec.convert(found['feed'], BucketFeed))}")
 
 
 def _print_quotas(found: dict[str, Any]) -> None:

@@ -2,6 +2,7 @@
 
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
+import { Changes } from "./pages/changes.js";
 import { Objects } from "./pages/objects.js";
 import { Overview } from "./pages/overview.js";
 import { Policies } from "./pages/policies.js";
@@ -21,6 +22,7 @@ const STATUS_MS = 10000;
 const PAGES = {
   overview: { title: "Overview", icon: "overview", view: Overview, root: true },
   buckets: { title: "Buckets", icon: "bucket", view: (given) => (given.route.name ? html`<${Objects} ...${given} />` : html`<${Buckets} ...${given} />`) },
+  changes: { title: "Changes", view: Changes },
   settings: { title: "Settings", view: Settings },
   users: { title: "Users", icon: "users", view: Users, root: true },
   policies: { title: "Policies", icon: "policy", view: Policies, root: true },
@@ -50,7 +52,7 @@ function Frame({ session, onSignOut }) {
 
   const shown = Object.entries(PAGES).filter(([, { icon, root }]) => icon && (!root || session.root));
   const View = page && (!page.root || session.root) ? page.view : NoPage;
-  const isCurrent = (name) => name === current || (name === "buckets" && current === "settings");
+  const isCurrent = (name) => name === current || (name === "buckets" && ["settings", "changes"].includes(current));
   return html`
     <div class="frame">
       <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to the content</a>

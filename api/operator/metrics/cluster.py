@@ -9,6 +9,7 @@ from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import (
     ChunkdFacts,
     EncryptionFacts,
+    FeedFacts,
     LifecycleFacts,
     MemberFacts,
     NotificationFacts,
@@ -130,6 +131,14 @@ _REPAIR: tuple[Row[RepairFacts], ...] = (
     ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
 )
 
+_FEEDS: tuple[Row[FeedFacts], ...] = (
+    ("trilith_feed_buckets", "Buckets whose change feed is on.", lambda one: one.buckets),
+    ("trilith_feed_full_buckets", "Of these, those that refuse changes at the cap.", lambda one: len(one.full)),
+    ("trilith_feed_bytes", "Size of all change feeds.", lambda one: one.bytes),
+    ("trilith_feed_backlog_bytes", "Of that, the changes that a target still needs.", lambda one: one.backlog_bytes),
+    ("trilith_feed_cap_bytes", "The size at which the largest feeds are trimmed.", lambda one: one.bytes_max),
+)
+
 _LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
     ("trilith_lifecycle_buckets", "Buckets with lifecycle rules.", lambda one: one.buckets),
     ("trilith_lifecycle_backlog_buckets", "Of these, those whose scan is due or in progress.", lambda one: one.backlog),
@@ -203,6 +212,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges(("disk",), _RUNNING_DISKS, [one for one in disks if one[1].bytes_total])
     yield from gauges(("disk",), _VERIFIER, [(name, disk.verifier) for name, disk in disks if disk.verifier])
     yield from gauges((), _ENCRYPTION, [] if facts.encryption is None else [((), facts.encryption)])
+    yield from gauges((), _FEEDS, [] if facts.feeds is None else [((), facts.feeds)])
     yield from gauges((), _LIFECYCLE, [] if facts.lifecycle is None else [((), facts.lifecycle)])
     yield from gauges(("target",), _NOTIFICATIONS, [((one.target,), one) for one in facts.notifications])
     yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])

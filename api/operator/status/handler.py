@@ -18,6 +18,7 @@ from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
+from api.operator.status.feeds import feed_notes, read_feed_facts
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.notifications import notification_notes, read_notifications
 from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
@@ -91,6 +92,7 @@ class Status:
             await self._add_lifecycle(facts)
             degraded += await self._add_encryption(facts, space)
             await self._add_notifications(facts)
+            await self._add_feeds(facts)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
@@ -153,6 +155,11 @@ class Status:
             return []
         facts.notes += encryption_notes(facts.encryption)
         return [*encryption_reasons(facts.encryption)]
+
+    async def _add_feeds(self, facts: StatusFacts) -> None:
+        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
+        facts.feeds = await read_feed_facts(self._meta, self._config.limits.feed_bytes_max, deadline)
+        facts.notes += [] if facts.feeds is None else feed_notes(facts.feeds)
 
     async def _add_lifecycle(self, facts: StatusFacts) -> None:
         timings = self._config.timings

@@ -33,7 +33,7 @@ def _subresources(*, served: bool) -> frozenset[str]:
 
 _SERVED = _subresources(served=True)
 _UNSERVED = (_subresources(served=False) - _SERVED) | {"events", "replication-metrics"}
-"""Includes two of MinIO's: its client subscribes to events and reads replication metrics by a GET of the bucket."""
+"""Includes two of MinIO's. `api.s3.buckets.listening` serves `events` only for a GET of a bucket."""
 
 _PARAMETERS = frozenset(name for operation in OPERATIONS for name in operation.parameters)
 

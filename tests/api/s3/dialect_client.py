@@ -97,6 +97,7 @@ class Dialect:
             buckets,
             cors,
             NoPosts(),
+            None,  # nobody listens for events
             self.handlers,
             ("s3.test",),
             "host-1",

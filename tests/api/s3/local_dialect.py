@@ -54,7 +54,16 @@ class Caller:
         }
         self._authentication = FixedPrincipal()
         parts = Components(
-            self._authentication, access.authorizer, buckets, cors, NoPosts(), handlers, DOMAINS, "host-1", Regions()
+            self._authentication,
+            access.authorizer,
+            buckets,
+            cors,
+            NoPosts(),
+            None,
+            handlers,
+            DOMAINS,
+            "host-1",
+            Regions(),
         )
         self.dialect = S3Dialect(parts)
 

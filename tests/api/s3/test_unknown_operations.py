@@ -50,7 +50,7 @@ async def test_parameters_that_s3_ignores_are_ignored(query: str) -> None:
         ("1712345678", 200),
         ("fetch-owner", 200),
         ("new", 501),
-        ("events=s3:*", 501),
+        ("replication-metrics=2", 501),
         ("acl&cors", 405),
     ],
 )

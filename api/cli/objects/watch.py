@@ -1,0 +1,118 @@
+"""`trilith watch`: prints the changes of a bucket as they happen."""
+
+import time
+from collections.abc import Iterator
+
+import click
+import msgspec
+
+from api.cli.options import Duration, client_of, reaches_cluster
+from api.cli.output import command, say
+from api.cli.shell.names import complete_name
+from api.client import names
+from api.client.http import Client, decode
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.http.timestamps import iso_time
+from api.native.schema import BucketFeed, ChangeEntry, ChangePage
+from cluster.errors import Refused, Unavailable
+from cluster.text import printable_json
+
+_RETRY_S = 1.0
+
+
+@click.command()
+@click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
+@click.option(
+    "--since",
+    metavar="WHEN",
+    help="Begin in the past: 10m, 2026-01-31T12:00:00Z, the cursor of a change, or start (all that the feed has).",
+)
+@click.option("--no-wait", is_flag=True, help="End after the changes that have happened so far.")
+@reaches_cluster
+@command
+def watch(
+    name: str, since: str | None, no_wait: bool, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
+    """Print the changes of a bucket's objects as they happen.
+
+    It switches the bucket's change feed on if necessary, and misses no change while the cluster is unreachable. With
+    --json, each change is one line, and has the cursor for --since.
+    """
+    where = names.parse(name)
+    with client_of(directory, endpoint) as client:
+        for change in _changes(client, where, _first_page(client, where, since), waits=not no_wait):
+            click.echo(printable_json(msgspec.json.encode(change)) if as_json else _describe(change))
+
+
+def switch_feed(client: Client, bucket: str, *, on: bool) -> BucketFeed:
+    """Switch the feed of a bucket on or off."""
+    return decode(client.send_json("PUT", f"{bucket_path(bucket)}/feed", msgspec.json.encode({"feed": on})), BucketFeed)
+
+
+def describe_feed(found: BucketFeed) -> str:
+    """One line for the feed of a bucket."""
+    if not found.feed:
+        return "change feed off"
+    reason = "" if found.switched else f" for {', '.join(found.targets)}"
+    full = "; it is full, so the objects cannot be changed" if found.full else ""
+    since = "" if found.since is None else f", with all changes since {found.since}"
+    return shown(f"change feed on{reason}{since}{full}")
+
+
+def _first_page(client: Client, where: names.Name, since: str | None) -> ChangePage:
+    try:
+        return _page(client, where, None if since is None else _absolute(since), waits=False)
+    except Refused as error:
+        if error.code != "FeedOff" or since is not None:
+            raise
+    try:
+        switch_feed(client, where.bucket, on=True)
+    except Refused as error:
+        if error.code != "AccessDenied":
+            raise
+        message = (
+            f"the change feed of the bucket {where.bucket!r} is off, and switching it on needs the right "
+            f"s3:PutBucketNotification; its owner can run `trilith bucket set {where.bucket} --feed`"
+        )
+        raise Refused("AccessDenied", message) from None
+    say(f"switched the change feed on; `trilith bucket set {shown(where.bucket)} --no-feed` switches it off")
+    return _page(client, where, "start", waits=False)
+
+
+def _absolute(since: str) -> str:
+    """An age such as `10m` as a time; anything else is for the server."""
+    try:
+        seconds = Duration().convert(since, None, None)
+    except click.BadParameter:
+        return since
+    return iso_time(max(0, int(time.time() - seconds) * 1000))
+
+
+def _changes(client: Client, where: names.Name, page: ChangePage, *, waits: bool) -> Iterator[ChangeEntry]:
+    yield from page.changes
+    logged = False
+    while waits or page.more:
+        try:
+            page, logged = _page(client, where, page.cursor, waits=waits), False
+        except Unavailable as error:
+            if not waits:
+                raise
+            if not logged:
+                say(f"{shown(error.message)}; trying again")
+            logged = True
+            time.sleep(_RETRY_S)
+        else:
+            yield from page.changes
+
+
+def _page(client: Client, where: names.Name, since: str | None, *, waits: bool) -> ChangePage:
+    query = {"prefix": where.key} | ({} if since is None else {"since": since}) | ({} if waits else {"wait": "0"})
+    return decode(client.call("GET", f"{bucket_path(where.bucket)}/changes", query=query), ChangePage)
+
+
+def _describe(change: ChangeEntry) -> str:
+    size = "" if change.delete_marker else change.size
+    version = "" if change.version_id is None else f"  version {change.version_id}"
+    user = f"  by {change.user}" if change.user else ""
+    return shown(f"{change.time}  {change.kind:<13}  {size:>12}  {change.key}{version}{user}")

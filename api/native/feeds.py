@@ -1,0 +1,131 @@
+"""Handlers for the change feed of a bucket, and their documents.
+
+A cursor names the cluster, the bucket and a revision. It is not signed, because it grants nothing and must outlive a
+change of the cluster key. A cluster that was restored from a backup has a new id, and so accepts no earlier cursor.
+"""
+
+import re
+
+import msgspec
+from blake3 import blake3
+
+from api.access.authorizer import Authorizer
+from api.http.messages import Response
+from api.http.timestamps import iso_time, parse_iso_ms
+from api.http.version_ids import version_id
+from api.native.bodies import json_response, read_json
+from api.native.request import NativeRequest
+from api.native.schema import BucketFeed, ChangeEntry, ChangePage
+from api.operations.feeds import ORIGIN_ACTION, Feeds
+from cluster.errors import Refused
+from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX, Limits
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.feed import Change
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.feeds import OLDEST, ReadChanges
+
+WAIT_S, WAIT_S_MAX = 20, 50
+"""How long a request waits for a change, by default and at most: proxies give up after a minute (chosen)."""
+
+_CURSOR = re.compile(r"([0-9a-f]{8}\.[0-9a-f]{1,15})\.([1-9a-f][0-9a-f]{0,14})")
+
+
+class NewFeed(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that switches a feed on or off."""
+
+    feed: bool
+
+
+class FeedHandlers:
+    """Requests on the feeds of the cluster `cluster_id`."""
+
+    def __init__(self, feeds: Feeds, authorizer: Authorizer, cluster_id: str, limits: Limits) -> None:
+        self._feeds = feeds
+        self._authorizer = authorizer
+        self._cluster = blake3(cluster_id.encode()).hexdigest(4)
+        self._limits = limits
+
+    async def get(self, request: NativeRequest) -> Response:
+        """Whether the feed is on, why, and what it stores."""
+        state = await self._feeds.state(request.bucket, request.call)
+        if state is None:
+            return json_response(200, BucketFeed(feed=False))
+        feed, targets = state.feed, sorted({one.subscription.name for one in state.subscriptions})
+        found = BucketFeed(True, feed.switched, targets, iso_time(feed.floor_ms), state.stored.bytes, feed.full)
+        return json_response(200, found)
+
+    async def put(self, request: NativeRequest) -> Response:
+        """Switch the feed on or off."""
+        bytes_max = self._limits.json_body_bytes_max
+        body = await read_json(request.http, NewFeed, bytes_max, what="a feed, whose only field is feed")
+        if body is None:
+            raise Refused("MalformedJSON", 'the body is empty; it must be {"feed": true} or false')
+        await self._feeds.switch(request.bucket, request.call, on=body.feed)
+        return await self.get(request)
+
+    async def changes(self, request: NativeRequest) -> Response:
+        """The next changes. The response waits for one, and has none if `wait` seconds have passed."""
+        call, since = request.call, request.query.get("since")
+        limit, wait_s = _number(request, "limit", 1, LIST_LIMIT_MAX), _number(request, "wait", 0, WAIT_S_MAX, WAIT_S)
+        prefix = request.query.get("prefix", "")
+        if len(prefix.encode()) > KEY_BYTES_MAX:
+            raise Refused("InvalidArgument", f"a prefix has at most {KEY_BYTES_MAX} bytes")
+        bucket = await self._feeds.bucket(request.bucket, call)
+        query = ReadChanges(bucket.bucket_id, *self._start(bucket, since), prefix, limit)
+        try:
+            found = await self._feeds.changes(bucket, query, wait_s, call)
+        except Refused as error:
+            if error.code == "FeedOff" and query.after not in (None, OLDEST):
+                raise Refused("CursorExpired", f"{error.message}, so it lacks the changes after the cursor") from None
+            raise
+        name = ObjectName(request.bucket, "")
+        with_origin = bool(found.changes) and await self._authorizer.allows(ORIGIN_ACTION, name, call, request.context)
+        entries = [self._entry(bucket, change, with_origin=with_origin) for change in found.changes]
+        page = ChangePage(entries, self._cursor(bucket, found.cursor), found.more)
+        return json_response(200, page, ("cache-control", "no-store"))
+
+    def _start(self, bucket: Bucket, since: str | None) -> tuple[int | None, int | None]:
+        """The revision or the time that `since` names. Raises Refused (InvalidCursor, CursorExpired)."""
+        if since is None:
+            return None, None
+        if since == "start":
+            return OLDEST, None
+        if (cursor := _CURSOR.fullmatch(since)) is not None:
+            if cursor[1] != self._feed_id(bucket):
+                message = "the cursor is of another bucket, of a deleted one, or from before a backup was restored"
+                raise Refused("CursorExpired", message)
+            return int(cursor[2], 16), None
+        if (since_ms := parse_iso_ms(since)) is None:
+            raise Refused("InvalidCursor", f"since must be a cursor, a time in ISO 8601 or `start`, not {since[:60]!r}")
+        return None, since_ms
+
+    def _feed_id(self, bucket: Bucket) -> str:
+        return f"{self._cluster}.{bucket.bucket_id:x}"
+
+    def _cursor(self, bucket: Bucket, revision: int) -> str:
+        return f"{self._feed_id(bucket)}.{revision:x}"
+
+    def _entry(self, bucket: Bucket, change: Change, *, with_origin: bool) -> ChangeEntry:
+        entry = ChangeEntry(
+            cursor=self._cursor(bucket, change.revision),
+            time=iso_time(change.time_ms),
+            kind=change.kind,
+            key=change.key,
+            version_id=version_id(change.version, change.null) if change.versioned else None,
+            delete_marker=change.is_marker,
+            size=change.size,
+            etag=change.etag,
+        )
+        if with_origin:
+            origin = change.origin
+            entry.user, entry.address, entry.request_id = origin.principal, origin.address, origin.request_id
+        return entry
+
+
+def _number(request: NativeRequest, name: str, least: int, most: int, default: int | None = None) -> int:
+    text = request.query.get(name)
+    if text is None:
+        return most if default is None else default
+    if not (text.isascii() and text.isdigit() and len(text) < 10 and least <= int(text) <= most):
+        raise Refused("InvalidArgument", f"{name} must be a number from {least} to {most}, not {text[:40]!r}")
+    return int(text)

@@ -1,0 +1,121 @@
+"""MinIO's ListenBucketNotification, which `mc watch`, `mc mirror --watch` and MinIO's SDKs call.
+
+It is a GET of a bucket with one or more `events`. The response never ends, and has one JSON document a line: S3's event
+records with `s3:` before their names, or no records as a sign of life. It begins at the present. A client that connects
+again cannot name a cursor, so the response outlasts outages of the metadata.
+"""
+
+import time
+from collections.abc import AsyncGenerator, Callable
+from contextlib import aclosing
+from functools import partial
+from urllib.parse import parse_qsl
+
+import msgspec
+import trio
+from msgspec.structs import replace
+
+from api.access.authorizer import Authorizer
+from api.access.call import Call
+from api.access.principal import Context
+from api.events.records import Source, event_record, kinds_of
+from api.http.messages import Request, Response
+from api.operations.feeds import ORIGIN_ACTION, SWITCH_ACTION, Feeds
+from api.s3.auth.authentication import SignatureAuthentication
+from api.s3.formats.regions import Regions
+from api.s3.permissions.condition_keys import request_facts
+from cluster.errors import Refused, Unavailable
+from cluster.limits import KEY_BYTES_MAX
+from metaraft.protocol.envelope import ObjectName
+from metaraft.protocol.feed import Change, Origin
+from metaraft.protocol.model import Bucket
+from metaraft.protocol.queries.feeds import ReadChanges
+
+OPERATION = "ListenBucketNotification"
+
+PING_S = 10.0
+"""The longest silence, as in MinIO. A write to a closed connection also ends the request."""
+
+_RETRY_S = 1.0
+_PING = b'{"Records":null}\n'
+_HEADERS = (("content-type", "text/event-stream"), ("cache-control", "no-cache"), ("x-accel-buffering", "no"))
+
+
+def is_listening(request: Request) -> bool:
+    """Whether a request to a bucket is this call."""
+    return request.method == "GET" and b"&events=" in b"&" + request.query
+
+
+class Listening:
+    """The handler of the call. It is authorized as a listing with its prefix."""
+
+    def __init__(
+        self,
+        authentication: SignatureAuthentication,
+        authorizer: Authorizer,
+        feeds: Feeds,
+        regions: Regions,
+        now: Callable[[], float] = time.time,
+    ) -> None:
+        self._authentication = authentication
+        self._authorizer = authorizer
+        self._feeds = feeds
+        self._regions = regions
+        self._now = now
+
+    async def handle(self, request: Request, name: str) -> Response:
+        """The endless response. Switches the feed on if the caller may. Raises Refused, Unavailable."""
+        request.notes.operation = OPERATION
+        sender = await self._authentication.authenticate_control(request)  # the query repeats `events`
+        pairs = parse_qsl(request.query.decode("latin-1"))
+        kinds = kinds_of(value for key, value in pairs if key == "events")
+        prefix, suffix = dict(pairs).get("prefix", ""), dict(pairs).get("suffix", "")
+        call = Call(sender.principal, request.deadline, request.request_id, notes=request.notes)
+        facts = partial(request_facts, request, OPERATION, {"prefix": prefix}, sender.signature, self._now())
+        context = Context(request.client, facts)
+        await self._authorizer.require("s3:ListBucket", name, "", call, context)
+        if not kinds or len(prefix.encode()) > KEY_BYTES_MAX:
+            message = f"`events` must select changes of objects, and a prefix has at most {KEY_BYTES_MAX} bytes"
+            raise Refused("InvalidArgument", message)
+        bucket = await self._with_feed(name, call, context)
+        with_origin = await self._authorizer.allows(ORIGIN_ACTION, ObjectName(name, ""), call, context)
+        source = Source(name, bucket.owner, self._regions.of(bucket))
+
+        def line(change: Change) -> bytes:
+            if change.kind not in kinds or not change.key.endswith(suffix):
+                return b""
+            record = event_record(change if with_origin else replace(change, origin=Origin()), source, "")
+            return msgspec.json.encode({"Records": [record | {"eventName": f"s3:{record['eventName']}"}]}) + b"\n"
+
+        now = await self._feeds.changes(bucket, ReadChanges(bucket.bucket_id), 0, call)
+        query = ReadChanges(bucket.bucket_id, now.cursor, prefix=prefix)
+        return Response(200, _HEADERS, stream=lambda: aclosing(self._lines(bucket, query, line, call)))
+
+    async def _with_feed(self, name: str, call: Call, context: Context) -> Bucket:
+        bucket = await self._feeds.bucket(name, call)
+        if bucket.feed:
+            return bucket
+        if not await self._authorizer.allows(SWITCH_ACTION, ObjectName(name, ""), call, context):
+            message = (
+                f"The change feed of this bucket is off, and switching it on needs the right {SWITCH_ACTION}. "
+                f"Its owner can run `trilith bucket set {name} --feed`."
+            )
+            raise Refused("AccessDenied", message)
+        await self._feeds.switch(name, call, on=True)
+        return await self._feeds.bucket(name, call)
+
+    async def _lines(
+        self, bucket: Bucket, query: ReadChanges, line: Callable[[Change], bytes], call: Call
+    ) -> AsyncGenerator[bytes]:
+        """Raises Refused, which breaks the connection, if the caller has lost the right or the feed has ended."""
+        yield _PING
+        while not self._feeds.is_stopping:
+            try:
+                found = await self._feeds.changes(bucket, query, PING_S, call)
+                await call.authority.renew(call)  # a key or a session may have expired
+            except Unavailable:
+                await trio.sleep(_RETRY_S)
+                yield _PING
+                continue
+            query = replace(query, after=found.cursor)
+            yield b"".join(map(line, found.changes)) or _PING

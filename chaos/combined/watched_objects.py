@@ -1,0 +1,111 @@
+"""Objects in a bucket whose change feed a client follows throughout. The feed must have each acknowledged write once
+and in order, nothing that was not sent, and must end in the objects that the bucket has."""
+
+import hashlib
+import itertools
+from collections import Counter
+from contextlib import suppress
+from random import Random
+
+import msgspec
+import trio
+
+from api.client.names import Name
+from api.client.paths import bucket_path, object_path
+from api.native.schema import ChangeEntry, ChangePage
+from chaos.combined.checks import RECOVERED_S_MAX
+from chaos.combined.site import APIS, Site
+from chaos.harness.http_client import Connection, ConnectionFailed, Response
+
+KEYS = 20
+
+_BUCKET = "watched"
+_PAUSE_S = 0.2
+
+
+class WatchedObjects:
+    """The objects of one site. Each write has other bytes, so that its ETag names it."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._random = Random(site.context.run.seed)
+        self._writing = Connection(site.roles.access())
+        self._watching = [Connection(site.roles.access(api=number)) for number in range(APIS)]
+        self._sent: set[str] = set()
+        self._acknowledged: list[str] = []
+        self._changes: list[ChangeEntry] = []
+        self._cursor = "start"
+
+    async def switch_on(self) -> None:
+        """Create the bucket with its feed."""
+        for path, body in (("", b""), ("/feed", b'{"feed": true}')):
+            response = await self._writing.request("PUT", bucket_path(_BUCKET) + path, body=body)
+            assert response.status < 300, response.body
+
+    async def run(self) -> None:
+        """Write and watch until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._write)
+            while True:
+                await self._read_page(wait_s=2)
+
+    async def check(self) -> None:
+        """Read the rest of the feed, and compare it. Differences are violations."""
+        stored: dict[str, str] = {}
+        with trio.move_on_after(RECOVERED_S_MAX) as waited:
+            while await self._read_page(wait_s=0) is not False:
+                pass
+            for key in map(str, range(KEYS)):
+                while (found := await self._send(self._writing, "HEAD", _path(key))).status not in (200, 404):  # noqa: ASYNC110 - the cluster
+                    await trio.sleep(_PAUSE_S)
+                stored |= {key: found.headers["etag"].strip('"')} if found.status == 200 else {}
+        for connection in (self._writing, *self._watching):
+            connection.close_nowait()
+        fault = "cannot be read" if waited.cancelled_caught else self._fault(stored)
+        if fault is not None:
+            self._site.violation(f"the feed of the bucket {_BUCKET} {fault}")
+
+    def _fault(self, stored: dict[str, str]) -> str | None:
+        written = [change.etag for change in self._changes if change.kind == "put"]
+        acknowledged = set(self._acknowledged)
+        if wrong := [etag for etag, count in Counter(written).items() if count > 1 or etag not in self._sent]:
+            return f"has the write {wrong[0]} twice, or it was never sent"
+        if [etag for etag in written if etag in acknowledged] != self._acknowledged:
+            return f"lacks {len(acknowledged - set(written))} acknowledged writes, or has them in another order"
+        last = {change.key: change for change in self._changes}
+        expected = {key: change.etag for key, change in last.items() if change.kind == "put"}
+        return None if expected == stored else f"ends in {expected}, but the bucket has {stored}"
+
+    async def _write(self) -> None:
+        for number in itertools.count():
+            await trio.sleep(_PAUSE_S * self._random.random())
+            path, body = _path(str(self._random.randrange(KEYS))), b"%d" % number
+            if self._random.random() < 0.2:
+                await self._send(self._writing, "DELETE", path)
+                continue
+            etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
+            self._sent.add(etag)
+            if (await self._send(self._writing, "PUT", path, body)).status in (200, 201):
+                self._acknowledged.append(etag)
+
+    async def _read_page(self, wait_s: int) -> bool | None:
+        """Read from any API process. Returns whether the feed has more, or None after a failure."""
+        path = f"{bucket_path(_BUCKET)}/changes?since={self._cursor}&wait={wait_s}"
+        response = await self._send(self._random.choice(self._watching), "GET", path)
+        if response.status != 200:
+            await trio.sleep(_PAUSE_S)
+            return None
+        page = msgspec.json.decode(response.body, type=ChangePage)
+        self._changes += page.changes
+        self._cursor = page.cursor
+        return page.more
+
+    async def _send(self, connection: Connection, method: str, path: str, body: bytes = b"") -> Response:
+        """The response; its status is 0 if there was none."""
+        with suppress(ConnectionFailed):
+            return await connection.request(method, path, body=body)
+        return Response()
+
+
+def _path(key: str) -> str:
+    return object_path(Name(_BUCKET, key))

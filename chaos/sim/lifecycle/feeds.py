@@ -1,0 +1,169 @@
+"""The invariants of change feeds, and targets that fail.
+
+* feed: after each command, the changes that it has recorded lead from the bucket's versions before to those after.
+* order: when a target gets a change, it has all earlier changes of that key, unless the cap has trimmed them.
+* delivery: a target finally has every change, or a gap that covers it. A target that blocks never has a gap.
+"""
+
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
+
+import trio
+
+from chaos.sim.chunks.world import Process
+from chaos.sim.lifecycle.invariants import Contents
+from chaos.sim.lifecycle.metadata import ClockedWorld
+from cluster.errors import Unavailable
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.commands.lifecycle import Expire
+from metaraft.protocol.feed import ADDING, Change, Feed, Gap, Subscription
+from metaraft.protocol.model import Bucket, DeleteMarker, Version
+from metaraft.rows.feeds import changes_after, decode_change, feed_of
+from metaraft.rows.lookups import find_bucket
+from metaraft.rows.schema import Reader
+
+_MARKING, _REMOVING = ("marker", "expire_marker"), ("delete", "expire")
+
+type _Described = tuple[int, bool, bool, int, str]
+
+
+class FeedChecker:
+    """Watches each command, and keeps all changes that were ever recorded."""
+
+    def __init__(self, world: ClockedWorld, rows: Reader) -> None:
+        self._world = world
+        self._rows = rows
+        self._last: dict[str, Contents] = {}
+        self.changes: dict[str, list[Change]] = {}
+
+    def floor(self, bucket: str) -> int:
+        """The revision up to which a feed is trimmed."""
+        found = find_bucket(self._rows, bucket)
+        feed = feed_of(self._rows, found.space, found.bucket_id) if isinstance(found, Bucket) else None
+        return 0 if feed is None else feed.floor
+
+    @contextmanager
+    def watch(self, command: AnyCommand) -> Iterator[None]:
+        """The context in which a command is applied."""
+        yield
+        bucket = find_bucket(self._rows, getattr(command, "bucket", ""))
+        if not isinstance(bucket, Bucket) or not bucket.feed:
+            return
+        after = Contents(self._rows, bucket.name)
+        before, self._last[bucket.name] = self._last.get(bucket.name, after), after
+        known = self.changes.setdefault(bucket.name, [])
+        rows = changes_after(self._rows, bucket.space, bucket.bucket_id, known[-1].revision if known else 0)
+        new = [decode_change(value) for _, value in rows]
+        known += new
+        for change in new:
+            self._world.counts[f"change: {change.kind}"] += 1
+            if change.kind.startswith("expire") != isinstance(command, Expire):
+                self._world.fail("feed", f"{command} has recorded {change}")
+        for key in sorted(before.versions.keys() | after.versions.keys() | {change.key for change in new}):
+            old, now = before.versions.get(key, []), after.versions.get(key, [])
+            if not _explains([change for change in new if change.key == key], old, now):
+                self._world.fail("feed", f"{command} has recorded {new}, and has turned {old} into {now}")
+
+
+def _explains(changes: list[Change], before: list[Version], after: list[Version]) -> bool:
+    """Whether these changes of a key turn its versions `before` into those `after`."""
+    versions = [_described(version) for version in before]
+    for change in changes:
+        named = change.version, change.null, change.is_marker, change.size, change.etag
+        if change.kind in ADDING or change.kind in _MARKING:
+            if change.is_marker != (change.kind in _MARKING):
+                return False
+            versions = [named, *(one for one in versions if not (one[1] and change.null))]
+        elif named not in versions:
+            return False
+        elif change.kind in _REMOVING:
+            versions.remove(named)
+    old = {version.revision: version for version in before}
+    changed = {version.revision for version in after if old.get(version.revision, version) != version}
+    return versions == [*map(_described, after)] and changed <= {change.version for change in changes}
+
+
+def _described(version: Version) -> _Described:
+    return version.revision, version.null, isinstance(version.body, DeleteMarker), version.size, version.etag
+
+
+class Target:
+    """What one subscription has delivered. It rejects everything while it is down, and the keys in `rejected`."""
+
+    def __init__(self, world: ClockedWorld, checker: FeedChecker, bucket: str, *, blocks: bool) -> None:
+        self._world = world
+        self._checker = checker
+        self._bucket = bucket
+        self._blocks = blocks
+        self._got: set[int] = set()
+        self._gaps: list[Gap] = []
+        self.down_until = 0.0
+        self.rejected = ""
+
+    async def receive(self, what: Change | Gap, sender: Process) -> None:
+        """Take a change or a gap. A failure may come before or after it has arrived."""
+        world = self._world
+        await world.clock.sleep(world.delay())
+        await sender.resumed()
+        is_rejected = trio.current_time() < self.down_until or getattr(what, "key", None) == self.rejected
+        if (world.is_faulty and is_rejected) or world.disturbed(0.05):
+            raise Unavailable("TargetDown", "the target is down")
+        if isinstance(what, Gap):
+            self._note_gap(what)
+        else:
+            self._note_change(what)
+        await world.clock.sleep(world.delay())
+        if world.disturbed(0.05):
+            raise Unavailable("TargetDown", "the acknowledgement was lost")
+
+    def _note_gap(self, gap: Gap) -> None:
+        self._world.counts["gaps"] += 1
+        self._gaps.append(gap)
+        if self._blocks:
+            self._world.fail("delivery", f"a target of {self._bucket} that blocks has got {gap}")
+
+    def _note_change(self, change: Change) -> None:
+        self._world.counts["repeated deliveries" if change.revision in self._got else "first deliveries"] += 1
+        self._got.add(change.revision)
+        floor = self._checker.floor(self._bucket)
+        for earlier in reversed(self._checker.changes[self._bucket]):
+            if earlier.key == change.key and earlier.revision < change.revision:
+                if earlier.revision > floor and earlier.revision not in self._got:
+                    self._world.fail("order", f"{change} has arrived before {earlier}")
+                return
+
+    def missing(self) -> Change | None:
+        """A change that has neither arrived nor is in a gap that has."""
+        for change in self._checker.changes.get(self._bucket, ()):
+            if change.revision not in self._got and not any(
+                gap.from_ms <= change.time_ms <= gap.to_ms for gap in self._gaps
+            ):
+                return change
+        return None
+
+
+class Delivery:
+    """The handler of a subscription in one steward: `api.feed.follower.Handler`."""
+
+    parallel = 4
+
+    def __init__(self, target: Target, sender: Process) -> None:
+        self._target = target
+        self._sender = sender
+
+    def wants(self, _change: Change) -> bool:
+        return True
+
+    async def handle(self, change: Change) -> None:
+        await self._target.receive(change, self._sender)
+
+    async def handle_gap(self, gap: Gap) -> None:
+        await self._target.receive(gap, self._sender)
+
+
+@asynccontextmanager
+async def open_delivery(
+    targets: dict[tuple[str, str], Target], sender: Process, feed: Feed, subscription: Subscription
+) -> AsyncIterator[Delivery]:
+    """The handler for the target of a subscription. `targets` are by bucket and name."""
+    yield Delivery(targets[feed.bucket, subscription.name], sender)

@@ -1,0 +1,129 @@
+"""Simulates change feeds for one seed: clients and lifecycle change objects, and two stewards deliver the changes,
+while stewards die or pause, and targets fail."""
+
+from contextlib import suppress
+from functools import partial
+
+import trio
+from msgspec.structs import replace
+
+from api.steward.feed_trimming import FeedTrimming
+from api.steward.jobs import run_jobs
+from api.steward.lease import StewardLease
+from api.steward.lifecycle import Expiration
+from api.steward.subscriptions import Subscriptions
+from chaos.sim.chunks.metadata import MetadataClient
+from chaos.sim.chunks.world import TIMINGS, Process
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.lifecycle.feeds import FeedChecker, Target, open_delivery
+from chaos.sim.lifecycle.invariants import DAY_MS
+from chaos.sim.lifecycle.metadata import ClockedState, ClockedWorld
+from chaos.sim.lifecycle.workload import BUCKETS, KEYS, Workload
+from chaos.sim.simulate import Outcome
+from chaos.sim.simulate_lifecycle import CLIENTS, simulate_with
+from cluster.errors import TrilithError
+from cluster.limits import GIB, KIB, Limits
+from metaraft.protocol import targets as stored
+from metaraft.protocol.commands.feeds import ReplayChanges, SetSubscriptions
+from metaraft.protocol.feed import Subscriber
+from metaraft.protocol.model import DEFAULT_SPACE
+from metaraft.protocol.queries.feeds import GetFeed
+from metaraft.snapshot.feeds import wrong_feed_rows
+
+OPERATIONS = 1500
+"""Operations of clients in one seed (chosen: about a simulated minute)."""
+
+SETTLE_S = 90
+"""How long the targets may take to catch up (chosen: far more than a pause and a lease)."""
+
+_TIMINGS = replace(TIMINGS, lifecycle_day_s=DAY_MS / 1000, feed_retention_s=5.0)
+_SUBSCRIBERS = {bucket: (Subscriber("one"), Subscriber("two", blocks=bucket == "plain")) for bucket in BUCKETS}
+
+type _Targets = dict[tuple[str, str], Target]
+
+
+def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
+    """Run one seed. A violation is part of the outcome, not an exception."""
+    return simulate_with(partial(_play, Limits(feed_bytes_max=(4 * KIB, GIB)[seed % 2])), seed, operations, transcript)
+
+
+async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> None:
+    state = ClockedState(world)
+    checker = FeedChecker(world, state.rows)
+    state.watchers.append(checker.watch)
+    meta = MetadataClient(world, Process(world, "api"), state)
+    workload = Workload(world, meta)
+    await workload.create_buckets()
+    targets = await _subscribe(world, meta, checker)
+    stewards = [Process(world, f"steward{number}") for number in (1, 2)]
+    for steward in stewards:
+        nursery.start_soon(steward.run, partial(_maintain, world, state, limits, targets))
+    world.is_faulty = True
+    async with trio.open_nursery() as faults:
+        faults.start_soon(_inject, world, state, meta, stewards, targets)
+        async with trio.open_nursery() as clients:
+            for _ in range(CLIENTS):
+                clients.start_soon(workload.run_client)
+        faults.cancel_scope.cancel()
+    world.is_faulty = False
+    for seconds_left in reversed(range(SETTLE_S)):
+        await trio.sleep(1)
+        missing = [(name, change) for name, target in targets.items() if (change := target.missing())]
+        if not missing:
+            break
+        if not seconds_left:
+            world.fail("delivery", f"{missing[0]} never arrives")
+    for fault in wrong_feed_rows(state.rows, DEFAULT_SPACE):
+        world.fail("feed", fault)
+
+
+async def _subscribe(world: ClockedWorld, meta: MetadataClient, checker: FeedChecker) -> _Targets:
+    for name in ("one", "two"):
+        await meta.commit(stored.SetTarget(stored.Target(name, "webhook", "http://target")), deadline=_deadline())
+    targets = {}
+    for bucket, subscribers in _SUBSCRIBERS.items():
+        await meta.commit(SetSubscriptions(bucket, "notification", subscribers), deadline=_deadline())
+        targets |= {(bucket, one.name): Target(world, checker, bucket, blocks=one.blocks) for one in subscribers}
+    return targets
+
+
+async def _maintain(
+    world: ClockedWorld, state: ClockedState, limits: Limits, targets: _Targets, process: Process
+) -> None:
+    meta = MetadataClient(world, process, state)
+    subscriptions = Subscriptions(meta, _TIMINGS, {"notification": partial(open_delivery, targets, process)})
+    parts = (Expiration(meta, _TIMINGS), subscriptions, FeedTrimming(meta, limits, _TIMINGS))
+    lease = StewardLease(process.name, meta, _TIMINGS)
+    await lease.hold(lambda epoch: run_jobs([part.job(epoch) for part in parts], _TIMINGS))
+
+
+async def _inject(
+    world: ClockedWorld, state: ClockedState, meta: MetadataClient, stewards: list[Process], targets: _Targets
+) -> None:
+    random = world.random
+    while True:
+        await trio.sleep(random.uniform(0, 6))
+        kind = random.choice(("kill", "pause", "no leader", "target down", "key rejected", "replay"))
+        world.counts[f"fault: {kind}"] += 1
+        world.trace("faults", "{}", kind)
+        now, (bucket, name) = trio.current_time(), random.choice(list(targets))
+        if kind == "kill":
+            random.choice(stewards).kill()
+        elif kind == "pause":
+            random.choice(stewards).paused_until = now + random.uniform(0, 15)
+        elif kind == "no leader":
+            state.available_from = now + random.uniform(0, 6)
+        elif kind == "target down":
+            targets[bucket, name].down_until = now + random.uniform(0, 20)
+        elif kind == "key rejected":
+            targets[bucket, name].rejected = random.choice(KEYS)
+        else:
+            with suppress(TrilithError):
+                found = (await meta.read(GetFeed(bucket), deadline=_deadline())).state
+                assert found is not None, "the feed has subscriptions"
+                subscription = random.choice(found.subscriptions).subscription
+                await meta.commit(ReplayChanges(subscription.id, found.feed.floor), deadline=_deadline())
+
+
+def _deadline() -> float:
+    return trio.current_time() + _TIMINGS.metadata_deadline_s

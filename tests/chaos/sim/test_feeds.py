@@ -1,0 +1,35 @@
+"""The simulator of change feeds: no seed loses or reorders a change, and each planted fault is found."""
+
+import os
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from chaos.__main__ import main
+from chaos.sim import mutation_test
+from chaos.sim.campaign import run_each
+from chaos.sim.feed_mutants import FEED_MUTANTS
+from chaos.sim.simulate_feeds import simulate
+from tests.conftest import SIM_SEED
+
+
+def test_feed_and_state_agree_and_all_changes_arrive_in_fresh_seeds():
+    first = int(os.environ[SIM_SEED])
+    tally = run_each(range(first, first + 2), lambda seed, lines: simulate(seed, transcript=lines), echo=click.echo)
+    assert tally.broken == {}
+    assert tally.counts["first deliveries"] > 100
+
+
+@pytest.mark.exhaustive
+def test_feed_and_state_agree_and_all_changes_arrive_in_many_fresh_seeds():
+    first = int(os.environ[SIM_SEED]) + 2
+    ended = CliRunner().invoke(main, ["feeds", "--seeds", f"{first}-{first + 29}"])
+    assert ended.exit_code == 0, ended.output
+    assert "gaps" in ended.output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", FEED_MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_planted_fault_of_a_feed_is_found(mutant):
+    assert mutation_test.run(mutant, range(20)).invariant in ("feed", "order", "delivery")
