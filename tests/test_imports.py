@@ -183,7 +183,9 @@ def folder(root: Path, module: str) -> str:
         return module
     if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries", "metaraft.protocol.replication")):
         return "metaraft.protocol"  # they import its model, and its client imports them
-    if within(module, ("metaraft.state.replication",)):
+    if within(module, ("metaraft.protocol.rewriting",)):
+        return "metaraft.protocol"
+    if within(module, ("metaraft.state.replication", "metaraft.state.rewriting")):
         return "metaraft.state"  # it changes versions, and the commands on versions call it
     return module if root.joinpath(*module.split(".")).is_dir() else module.rpartition(".")[0]
 

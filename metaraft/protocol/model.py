@@ -276,6 +276,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     """Whether its change feed is on."""
     replication: tuple[int, ...] = ()
     """The ids of its links to the targets that it is replicated to."""
+    encrypts_existing: bool = False
+    """Whether the steward encrypts its plain versions as `encryption` says."""
 
     added: ClassVar = {
         "region": 2,
@@ -285,6 +287,7 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
         "encryption": 3,
         "feed": 3,
         "replication": 3,
+        "encrypts_existing": 3,
     }
 
 

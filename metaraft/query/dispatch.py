@@ -18,6 +18,7 @@ from metaraft.protocol.queries.feeds import AwaitNews, NewsFound
 from metaraft.protocol.quotas import CheckRoom, GetQuotas, ListQuotas
 from metaraft.protocol.replication.queries import GetReplication, ListBacklog, ListLinks
 from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.rewriting.queries import ListQueued, ListRewrites, SurveyBucket
 from metaraft.protocol.targets import GetTarget, ListTargets
 from metaraft.query import (
     chunks,
@@ -30,6 +31,7 @@ from metaraft.query import (
     objects,
     quotas,
     replication,
+    rewrites,
     targets,
     users,
 )
@@ -48,6 +50,7 @@ from metaraft.rows.lookups import (
     find_bucket,
     is_converting,
 )
+from metaraft.rows.rewrites import find_progress
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
     STATE_KEY,
@@ -115,7 +118,8 @@ def _get_bucket(rows: Reader, _space: int, query: queries.buckets.GetBucket, _ro
     bucket = find_bucket(rows, query.name)
     if isinstance(bucket, Failed):
         return bucket
-    return queries.buckets.BucketFound(bucket, _usage(rows, bucket), is_converting(rows, bucket))
+    converting, rewriting = is_converting(rows, bucket), find_progress(rows, bucket)
+    return queries.buckets.BucketFound(bucket, _usage(rows, bucket), converting, rewriting)
 
 
 def _get_usage(rows: Reader, space: int, query: queries.buckets.GetUsage, rows_max: int) -> QueryResult:
@@ -269,6 +273,9 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     GetQuotas: _in_bucket(quotas.get_quotas),
     CheckRoom: _in_bucket(quotas.check_room),
     ListQuotas: quotas.list_quotas,
+    ListRewrites: rewrites.list_rewrites,
+    ListQueued: _in_bucket(rewrites.list_queued),
+    SurveyBucket: _in_bucket(rewrites.survey_bucket),
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
     GetReplication: _in_bucket(replication.get_replication),

@@ -137,9 +137,9 @@ def listed_stripe(
 
 
 def is_converting(rows: Reader, bucket: Bucket) -> bool:
-    """Whether versions or uploads of a bucket may have another scheme than the bucket."""
-    start = bucket_key(bucket.space, bucket.bucket_id, Kind.CONVERSION)
-    return rows.first(start, successor(start)) is not None
+    """Whether versions or uploads of a bucket may be stored otherwise than they should be."""
+    starts = (bucket_key(bucket.space, bucket.bucket_id, kind) for kind in (Kind.CONVERSION, Kind.REWRITE))
+    return any(rows.first(start, successor(start)) is not None for start in starts)
 
 
 def lifecycle_scan(rows: Reader, bucket: Bucket) -> LifecycleScan:

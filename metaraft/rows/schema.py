@@ -40,6 +40,8 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | PART_CHUNKS | space, upload id, number | that part's `ChunkRef`s, which a completion need not read |
 | ASSEMBLY | space, upload id | `Assembly`: how many versions reference these parts, and what the first one was |
 | CONVERSION | space, bucket id, number | `Conversion`: rows that may have another scheme than their bucket |
+| REWRITE | as VERSION | `Queued`: a version that must be stored anew, with its draft |
+| REWRITE_PROGRESS | space, bucket id | `RewriteProgress`, unless it is empty |
 | LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
@@ -145,6 +147,8 @@ class Kind(enum.IntEnum):
     REPLICATION = 0x46
     BACKLOG = 0x47
     NAMED_KEY = 0x48
+    REWRITE = 0x4C
+    REWRITE_PROGRESS = 0x4D
 
 
 class State(msgspec.Struct, array_like=True):
@@ -214,7 +218,8 @@ class Trash(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Assembly(msgspec.Struct, frozen=True, array_like=True):
-    """Counts the versions that reference the parts of a completed upload. `count` is never 0.
+    """Counts the versions that reference the parts of a completed upload. `count` is never 0. The draft of a
+    rewrite has such a row too, with a count of 1.
 
     `revision`, `existed` and `versioning` describe how the first of these versions was created. `bucket_id` is the
     bucket that has all the versions. It is 0 if there is only one version, or if the versions are in several buckets.

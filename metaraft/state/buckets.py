@@ -16,9 +16,10 @@ from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.iam.model import ACCESS_SETTINGS
 from metaraft.protocol.model import COPIES_MAX, Bucket, Replicated, Scheme, invalid_coding
 from metaraft.protocol.results import BucketDone, Failed, Result, refused
-from metaraft.rows.encoding import encode_row
+from metaraft.protocol.rewriting.commands import EncryptExisting
 from metaraft.rows.quotas import account_quota_key
-from metaraft.rows.schema import REVISION_MAX, Conversion, Kind, bucket_key, conversion_key, setting_key, successor
+from metaraft.rows.schema import Kind, bucket_key, setting_key, successor
+from metaraft.state.conversion import convert_bucket
 from metaraft.state.counters import Counters
 from metaraft.state.feed.subscriptions import end_feed
 from metaraft.state.lifecycle import drop_lifecycle
@@ -26,6 +27,7 @@ from metaraft.state.locks import fixed_versioning, invalid_default
 from metaraft.state.parts import open_uploads
 from metaraft.state.replication.backlog import needs_versioning
 from metaraft.state.replication.links import drop_replication
+from metaraft.state.rewriting.queue import forget_done
 from metaraft.state.uploads import end_upload
 from metaraft.state.versions import invalid_owner
 
@@ -121,6 +123,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
     drop_lifecycle(counters, bucket)
     drop_replication(counters, bucket)
     end_feed(counters, bucket)
+    forget_done(counters, bucket)
     counters.drop_bucket(bucket)
     return Done(counters.revise(space))
 
@@ -153,7 +156,21 @@ def set_bucket_encryption(counters: Counters, bucket: Bucket, command: SetBucket
     """Replace or remove the encryption of new objects."""
     if bucket.encryption == command.encryption:
         return Done(counters.revision(bucket.space))
-    counters.put_bucket(msgspec.structs.replace(bucket, encryption=command.encryption))
+    goes_on = bucket.encrypts_existing and command.encryption is not None and command.encryption.mode is not None
+    counters.put_bucket(msgspec.structs.replace(bucket, encryption=command.encryption, encrypts_existing=goes_on))
+    if goes_on != bucket.encrypts_existing:
+        convert_bucket(counters, bucket)
+    return Done(counters.revise(bucket.space))
+
+
+def encrypt_existing(counters: Counters, bucket: Bucket, _command: EncryptExisting) -> Result:
+    """Start to encrypt the plain versions of a bucket."""
+    if bucket.encryption is None or bucket.encryption.mode is None:
+        return refused("InvalidBucketState", f"the bucket {bucket.name!r} does not encrypt new objects; set that first")
+    if bucket.encrypts_existing:
+        return Done(counters.revision(bucket.space))
+    counters.put_bucket(msgspec.structs.replace(bucket, encrypts_existing=True))
+    convert_bucket(counters, bucket)
     return Done(counters.revise(bucket.space))
 
 
@@ -169,10 +186,7 @@ def set_scheme(counters: Counters, bucket: Bucket, command: SetScheme) -> Result
             "InvalidBucketState", f"the bucket {bucket.name!r} has object lock, so it keeps 2 copies or more"
         )
     counters.put_bucket(msgspec.structs.replace(bucket, scheme=command.scheme))
-    for number, kind in ((REVISION_MAX - 1, Kind.VERSION), (REVISION_MAX, Kind.UPLOAD)):
-        start = bucket_key(bucket.space, bucket.bucket_id, kind)
-        row_key = conversion_key(bucket.space, bucket.bucket_id, number)
-        counters.rows.put(row_key, encode_row(Conversion(start, successor(start))))  # restarts a conversion in progress
+    convert_bucket(counters, bucket)
     return Done(counters.revise(bucket.space))
 
 

@@ -1,4 +1,4 @@
-"""Converts stored objects after a bucket has changed its scheme. Pure: see `metaraft.state.machine`.
+"""Converts stored objects to their goal, after that has changed. Pure: see `metaraft.state.machine`.
 
 Rules:
 * New chunks get the new scheme at once. CONVERSION rows name the versions and uploads that may have another scheme.
@@ -8,7 +8,8 @@ Rules:
   with their upload, or when the upload is completed.
 * Versions in several buckets may share the parts of a completed upload. Shared parts keep the scheme with the most
   replicas, until only one bucket has the parts and that bucket is converted.
-* Only replicas are converted here. A part that is coded, or should be, needs new files and is left as it is.
+* Only the number of replicas changes here. A version that needs new files, because it must be encrypted or has a part
+  that is or should be coded, is queued for `metaraft.state.rewriting`. An upload is queued once it is completed.
 """
 
 from collections import Counter
@@ -23,21 +24,28 @@ from metaraft.protocol.model import (
     Bucket,
     ChunkRef,
     Part,
-    PartHead,
     Parts,
     Replicated,
     Scheme,
+    Upload,
     Version,
-    scheme_for,
 )
 from metaraft.protocol.results import Converted, Result
+from metaraft.protocol.rewriting.goals import Goal, goal_of
+from metaraft.protocol.rewriting.model import Queued
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_bucket, decode_part_chunks, decode_part_head
+from metaraft.rows.rewrites import find_queued
 from metaraft.rows.schema import (
+    REVISION_MAX,
     UPLOAD_ID_BYTES,
     Conversion,
     Kind,
+    PartRows,
+    Trash,
+    bucket_key,
     conversion_bucket,
+    conversion_key,
     part_key,
     part_number,
     parts_key,
@@ -49,10 +57,27 @@ from metaraft.state.chunks import ROWS_MAX
 from metaraft.state.counters import Counters
 from metaraft.state.disks import note_grown
 from metaraft.state.references import count_references, move_references
-from metaraft.state.trash import find_assembly
+from metaraft.state.rewriting.queue import forget_done, set_queued, unqueue
+from metaraft.state.trash import add_trash, find_assembly
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
+_decode_upload = msgspec.msgpack.Decoder(Upload).decode
 _decode_conversion = msgspec.msgpack.Decoder(Conversion).decode
+
+
+def convert_bucket(counters: Counters, bucket: Bucket) -> None:
+    """Start the conversion of all versions and uploads of a bucket, or start it again."""
+    forget_done(counters, bucket)
+    for number, kind in ((REVISION_MAX - 1, Kind.VERSION), (REVISION_MAX, Kind.UPLOAD)):
+        start = bucket_key(bucket.space, bucket.bucket_id, kind)
+        row_key = conversion_key(bucket.space, bucket.bucket_id, number)
+        counters.rows.put(row_key, encode_row(Conversion(start, successor(start))))
+
+
+def convert_version(counters: Counters, bucket: Bucket, row_key: bytes, revision: int) -> None:
+    """Start the conversion of one version, or start it again."""
+    conversion = Conversion(row_key, row_key + b"\x00")
+    counters.rows.put(conversion_key(bucket.space, bucket.bucket_id, revision), encode_row(conversion))
 
 
 def convert(counters: Counters, space: int, command: Convert) -> Result:
@@ -73,6 +98,7 @@ def convert(counters: Counters, space: int, command: Convert) -> Result:
         else:
             counters.rows.put(key, encode_row(rest))
         row = counters.rows.first(start, stop)
+    add_trash(counters, space, step.revision, Trash(0, "", 0, (), tuple(step.drafts)))
     if step.lacking:
         note_grown(counters, space, step.revision)
     return Converted(step.moved, more=row is not None)
@@ -84,10 +110,12 @@ class _ConversionStep:
     def __init__(self, counters: Counters, space: int, limit: int) -> None:
         self._counters = counters
         self._space = space
+        self._needs_rewrite = False  # about the present row
         self.revision = counters.revise(space)
         self.left = limit
         self.moved = 0
         self.lacking = False
+        self.drafts: list[PartRows] = []  # of goals that have changed
 
     def convert(self, bucket: Bucket, conversion: Conversion) -> Conversion | None:
         """Convert rows until the limit is used up. Returns the remaining conversion, or None if it is complete."""
@@ -111,30 +139,43 @@ class _ConversionStep:
             stop = successor(parts_key(self._space, upload_id))
             heads = self._counters.rows.scan(part_key(self._space, upload_id, done + 1), stop)
             numbers = [part_number(part) for part, _ in islice(heads, self.left + 1)]
-            return self._convert_parts(bucket, upload_id, numbers, shared=False)
+            return self._convert_parts(goal_of(bucket, _decode_upload(value)), upload_id, numbers, shared=False)
         version = _decode_version(value)
+        goal, queued = goal_of(bucket, version), find_queued(self._counters.rows, key)
+        if queued is not None and queued.goal != goal:
+            self.drafts += unqueue(self._counters, bucket, key)
+        self._needs_rewrite = goal.encrypt
+        rest = self._convert_body(bucket, goal, key, version, done)
+        if self._needs_rewrite and (queued is None or queued.goal != goal):
+            set_queued(self._counters, bucket, key, None, Queued(goal, version.size))
+        return rest
+
+    def _convert_body(self, bucket: Bucket, goal: Goal, key: bytes, version: Version, done: int) -> int | None:
         match version.body:
             case Parts(parts):
-                self._convert_stored(bucket, key, version, parts)
+                self._convert_stored(goal, key, version, parts)
             case Assembled(upload_id, parts):
                 assembly = find_assembly(self._counters, self._space, upload_id)
                 assert assembly is not None, "a version has its parts"
                 shared = assembly.count > 1 and assembly.bucket_id != bucket.bucket_id
                 numbers = [number for number, _ in parts if number > done]
-                return self._convert_parts(bucket, upload_id, numbers, shared=shared)
+                return self._convert_parts(goal, upload_id, numbers, shared=shared)
             case _:
                 pass
         return None
 
-    def _convert_stored(self, bucket: Bucket, key: bytes, version: Version, parts: tuple[Part, ...]) -> None:
+    def _convert_stored(self, goal: Goal, key: bytes, version: Version, parts: tuple[Part, ...]) -> None:
         """Convert the parts in a version's row."""
-        scheme = _replicas_for(bucket, parts[0]) if parts else None
-        if scheme is not None:  # a command gives all parts of a row the same scheme
-            self._move(count_references(parts), scheme)
-            converted = tuple(msgspec.structs.replace(part, scheme=scheme) for part in parts)
-            self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=Parts(converted))))
+        converted = []
+        for part in parts:
+            self._needs_rewrite |= goal.needs_rewrite(part)
+            if (scheme := goal.move_to(part)) is not None:
+                self._move(count_references((part,)), scheme)
+            converted.append(msgspec.structs.replace(part, scheme=scheme or part.scheme))
+        if (body := Parts(tuple(converted))) != version.body:
+            self._counters.rows.put(key, encode_row(msgspec.structs.replace(version, body=body)))
 
-    def _convert_parts(self, bucket: Bucket, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
+    def _convert_parts(self, goal: Goal, upload_id: bytes, numbers: Iterable[int], *, shared: bool) -> int | None:
         """Convert parts that have rows of their own. Parts that are `shared` with another bucket are only converted to
         a scheme with more replicas. Returns the same as `_convert_row`."""
         rows, last = self._counters.rows, 0
@@ -147,7 +188,8 @@ class _ConversionStep:
             row = rows.get(row_key)
             assert row is not None, "a version or upload has its parts"
             head = decode_part_head(row)
-            scheme = _replicas_for(bucket, head)
+            self._needs_rewrite |= goal.needs_rewrite(head)
+            scheme = goal.move_to(head)
             if scheme is None or (shared and head.scheme.disks > scheme.disks):
                 continue
             refs = rows.get(part_key(self._space, upload_id, number, Kind.PART_CHUNKS))
@@ -160,13 +202,6 @@ class _ConversionStep:
         self.lacking |= move_references(self._counters, self._space, self.revision, counts, scheme)
         self.moved += counts.total()
         self.left -= counts.total()
-
-
-def _replicas_for(bucket: Bucket, part: Part | PartHead) -> Replicated | None:
-    """The scheme that a part's references move to, or None if they stay."""
-    scheme = scheme_for(bucket.scheme, part.size)
-    is_movable = isinstance(part.scheme, Replicated) and part.scheme != scheme
-    return scheme if is_movable and isinstance(scheme, Replicated) else None
 
 
 def _count(scheme: Scheme, refs: Iterable[ChunkRef]) -> Counter[tuple[bytes, bytes]]:

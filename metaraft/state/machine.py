@@ -36,6 +36,7 @@ from metaraft.protocol.model import DEFAULT_SPACE, Bucket
 from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.replication import commands as replication
 from metaraft.protocol.results import Failed, Result, refused
+from metaraft.protocol.rewriting import commands as rewriting
 from metaraft.protocol.targets import RemoveTarget, SetTarget
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
@@ -76,6 +77,7 @@ from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.lease import fenced
 from metaraft.state.replication import links
+from metaraft.state.rewriting import drafts
 
 RESULT_KEPT_MS = 60_000
 """How long a command's result is kept after its `not_after`."""
@@ -220,6 +222,10 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.chunks.DropHolder: fenced(chunks.drop_holder),
     commands.chunks.Dereference: fenced(trash.dereference),
     commands.chunks.Convert: fenced(conversion.convert),
+    rewriting.EncryptExisting: _in_bucket(buckets.encrypt_existing),
+    rewriting.StagePart: fenced(_in_bucket(drafts.stage_part)),
+    rewriting.Rewrite: fenced(_in_bucket(drafts.rewrite)),
+    rewriting.NoteRewriteError: fenced(_in_bucket(drafts.note_rewrite_error)),
     commands.chunks.MarkGarbage: fenced(chunks.mark_garbage),
     commands.steward.AcquireLease: lease.acquire_lease,
     commands.steward.RaiseLevel: _raise_level,

@@ -154,7 +154,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         return failed
     newest = newest_version(counters, place)
     failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, source.size)
-    failed = failed or check_shared(counters, place.bucket, _parts_of(counters, space, source.body))
+    failed = failed or check_shared(counters, place.bucket, parts_of(counters, space, source.body))
     if failed is not None:
         return failed
     changes = check_copy(counters, space, source.body.parts) if isinstance(source.body, Parts) else []
@@ -185,7 +185,8 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
     return add_version(counters, place, newest, version, converted=converted)
 
 
-def _parts_of(counters: Counters, space: int, body: Body) -> Iterator[Part]:
+def parts_of(counters: Counters, space: int, body: Body) -> Iterator[Part]:
+    """The parts of a body in order, with their references."""
     if isinstance(body, Parts):
         yield from body.parts
     elif isinstance(body, Assembled):

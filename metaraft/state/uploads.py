@@ -18,8 +18,9 @@ from metaraft.protocol.base import Done
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
 from metaraft.protocol.conditions import unmet
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.model import Assembled, Bucket, Upload, Version, scheme_for
+from metaraft.protocol.model import Assembled, Bucket, Upload, Version
 from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, refused
+from metaraft.protocol.rewriting.goals import goal_of
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
 from metaraft.state.counters import Counters
@@ -129,7 +130,7 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
     counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
     unlisted = tuple(sorted(heads.keys() - command.parts))
     rows = (PartRows(upload.upload_id, unlisted),) if unlisted else ()
-    converted = all(heads[one].scheme == scheme_for(bucket.scheme, heads[one].size) for one in command.parts)
+    converted = all(map(goal_of(bucket, version).has, (heads[number] for number in command.parts)))
     return add_version(counters, place, newest, version, rows, converted=converted)
 
 
@@ -143,14 +144,25 @@ def _encryption_of(upload: Upload, command: CompleteUpload) -> Encryption | None
 
 def _completed_before(counters: Counters, bucket: Bucket, command: CompleteUpload) -> ObjectDone | None:
     """The result with which this upload was completed, as long as its version exists."""
-    assembly = find_assembly(counters, bucket.space, command.upload_id)
     place = place_of(bucket, command.key)
-    if assembly is None or isinstance(place, Failed):
+    if isinstance(place, Failed):
+        return None
+    assembly = find_assembly(counters, bucket.space, _rewritten_id(counters, place, command.upload_id))
+    if assembly is None:
         return None
     found = version_at(counters, place, assembly.revision)  # no other key has a version of that revision
     if found is None or found.version.etag != command.etag:
         return None
     return version_added(bucket, found.version, assembly.versioning, existed=assembly.existed)
+
+
+def _rewritten_id(counters: Counters, place: Place, upload_id: bytes) -> bytes:
+    """The id under which the parts of an upload are stored. A rewrite gives them a later id with the same nonce."""
+    if counters.state.level < 3 or find_assembly(counters, place.bucket.space, upload_id) is not None:
+        return upload_id
+    newest = newest_version(counters, place)
+    stored = newest.version.body.upload_id if newest and isinstance(newest.version.body, Assembled) else upload_id
+    return stored if stored > upload_id and stored[_REVISION.size :] == upload_id[_REVISION.size :] else upload_id
 
 
 def abort_upload(counters: Counters, bucket: Bucket, command: AbortUpload) -> Result:

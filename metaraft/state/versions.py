@@ -9,7 +9,7 @@ Rules (S3 User Guide: 'Retaining multiple versions of objects with S3 Versioning
 * A new null version replaces the key's null version, even if that is not the newest version. Any other new version is
   added to the existing versions. Versioning cannot be turned off again, so in a bucket with versioning off a key has
   only a null version.
-* A new version whose chunks have another scheme than its bucket gets a CONVERSION row (`metaraft.state.conversion`).
+* A new version that is stored otherwise than it should be gets a CONVERSION row (`metaraft.state.conversion`).
 * A version is never removed while object lock protects it (`metaraft.state.locks`).
 * Each version that is added or removed is recorded in the bucket's feed, if that is on (`metaraft.state.feed`).
 * Each version adds its bytes and one object to the usage of its bucket and owner; a delete marker adds nothing.
@@ -23,27 +23,28 @@ from metaraft.protocol.commands.objects import CopyObject, PutObject
 from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.conditions import Present
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
-from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which, scheme_for
+from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.results import Failed, ObjectDone, refused
+from metaraft.protocol.rewriting.goals import goal_of
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.quotas import over_quota
 from metaraft.rows.schema import (
     REVISION_MAX,
-    Conversion,
     PartRows,
     Trash,
-    conversion_key,
     invalid_key,
     null_key,
     version_key,
     versions_key,
     versions_stop,
 )
+from metaraft.state.conversion import convert_version
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.feed.changes import feed_full, record_added, record_removed
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import invalid_lock, protection
 from metaraft.state.replication.backlog import note_added, note_removed
+from metaraft.state.rewriting.queue import unqueue
 from metaraft.state.trash import Released, add_trash, release_body
 
 _decode_version = msgspec.msgpack.Decoder(Version).decode
@@ -210,7 +211,7 @@ def add_version(
     send: bool = True,
 ) -> ObjectDone:
     """Add `version` as the newest version of its key, after `newest`. The replaced version and the `unlisted` parts go
-    to the trash. `converted` says whether the part rows of `version` have the bucket's scheme. Without
+    to the trash. `converted` says whether the part rows of `version` have the right schemes. Without
     `send`, the version is not replicated.
 
     The caller must add the references of `version` first. Then a chunk that `version` shares with the replaced version
@@ -230,11 +231,11 @@ def add_version(
     version = note_added(counters, place.bucket, place.key, version, newest and newest.version, send=send)
     row_key = version_key(place.versions, version.revision)
     rows.insert(row_key, encode_row(version))
-    if isinstance(version.body, Parts):
-        converted = all(part.scheme == scheme_for(place.bucket.scheme, part.size) for part in version.body.parts)
-    if isinstance(version.body, Parts | Assembled) and not converted and counters.state.level >= 2:
-        number = conversion_key(place.bucket.space, place.bucket.bucket_id, version.revision)
-        rows.insert(number, encode_row(Conversion(row_key, row_key + b"\x00")))
+    goal = goal_of(place.bucket, version)
+    if not isinstance(version.body, Assembled):
+        converted = not isinstance(version.body, Parts) or all(map(goal.has, version.body.parts))
+    if (goal.encrypt or not converted) and counters.state.level >= 2:
+        convert_version(counters, place.bucket, row_key, version.revision)
     _add_usage(counters, place.bucket, version, 1)
     recount(counters, None, version)
     revision = 0 if replaced is None else replaced.version.revision
@@ -272,7 +273,8 @@ def _remove(counters: Counters, place: Place, found: Found) -> Released:
     note_removed(counters, place.bucket, place.key, found.version)
     _add_usage(counters, place.bucket, found.version, -1)
     recount(counters, found.version, None)
-    return release_body(counters, place.bucket.space, found.version.body)
+    parts, rows = release_body(counters, place.bucket.space, found.version.body)
+    return Released(parts, rows + unqueue(counters, place.bucket, found.row_key))
 
 
 def _add_usage(counters: Counters, bucket: Bucket, version: Version, sign: int) -> None:

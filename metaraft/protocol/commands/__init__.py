@@ -25,6 +25,7 @@ from metaraft.protocol.commands.uploads import UploadCommand
 from metaraft.protocol.iam.commands import AccessCommand
 from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.replication.commands import ReplicationCommand
+from metaraft.protocol.rewriting.commands import RewriteCommand
 from metaraft.protocol.targets import TargetCommand
 
 type AnyCommand = (
@@ -40,6 +41,7 @@ type AnyCommand = (
     | LockCommand
     | ReplicationCommand
     | NamedKeyCommand
+    | RewriteCommand
     | SetQuota
     | TargetCommand
 )

@@ -19,6 +19,7 @@ from metaraft.protocol.queries.users import UserQuery, UserResult
 from metaraft.protocol.quotas import QuotaQuery, QuotasFound
 from metaraft.protocol.replication.queries import ReplicationQuery, ReplicationResult
 from metaraft.protocol.results import Failed
+from metaraft.protocol.rewriting.queries import RewriteQuery, RewriteResult
 from metaraft.protocol.targets import TargetQuery, TargetsFound
 
 type AnyQuery = (
@@ -33,6 +34,7 @@ type AnyQuery = (
     | AccessQuery
     | TargetQuery
     | QuotaQuery
+    | RewriteQuery
     | LifecycleQuery
     | ReplicationQuery
 )
@@ -50,6 +52,7 @@ type QueryResult = (
     | ReplicationResult
     | TargetsFound
     | QuotasFound
+    | RewriteResult
     | Failed
 )
 

@@ -4,14 +4,16 @@ import msgspec
 
 from metaraft.protocol.base import Query
 from metaraft.protocol.model import Bucket, Usage
+from metaraft.protocol.rewriting.model import RewriteProgress
 
 
 class BucketFound(msgspec.Struct, frozen=True, tag="bucket_found"):
-    """`converting`: some of its objects may still be stored under another scheme."""
+    """`converting`: some of its objects may still be stored under another scheme, or wait for encryption."""
 
     bucket: Bucket
     usage: Usage
     converting: bool = False
+    rewriting: RewriteProgress | None = None
 
 
 class BucketAccessFound(msgspec.Struct, frozen=True, tag="bucket_access_found"):

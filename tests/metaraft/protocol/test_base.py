@@ -61,6 +61,10 @@ AdvanceLink           3  heavy  always     all
 NoteDelivery          3  light  never      one
 NoteLinkError         3  light  never      none
 RecheckKey            3  heavy  never      one
+EncryptExisting       3  light  never      all
+StagePart             3  heavy  always     none
+Rewrite               3  heavy  never      one
+NoteRewriteError      3  light  never      none
 ConfirmClock          3  light  never      all
 Touch                 1  light  never      all
 AddNamedKey           3  light  always     all

@@ -156,6 +156,13 @@ FIELDS_OF_3 = {
     "Lock": ["retention", "hold"],
     "Retention": ["mode", "until_ms"],
     "SetBucketSetting": ["replaces"],
+    "EncryptExisting": ["bucket"],
+    "StagePart": [
+        *("bucket", "key", "revision", "attempt", "number", "scheme", "start", "references", "chunks"),
+        *("seal", "encryption", "epoch"),
+    ],
+    "Rewrite": ["bucket", "key", "revision", "attempt", "encryption", "inline", "epoch"],
+    "NoteRewriteError": ["bucket", "key", "revision", "code", "message", "epoch"],
     "CreateProfile": ["profile"],
     "SetProfileRole": ["profile", "role", "member"],
     "InstanceProfile": ["profile_id", "account", "name", "path", "created_ms", "role", "tags"],

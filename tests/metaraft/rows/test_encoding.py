@@ -30,6 +30,7 @@ from metaraft.protocol.model import (
 from metaraft.protocol.quotas import Quota
 from metaraft.protocol.replication.model import Link, Rules, Waiting
 from metaraft.protocol.results import BucketDone, ObjectDone, Result, UploadDone
+from metaraft.protocol.rewriting.model import Queued, RewriteProgress
 from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership
 from metaraft.rows.access import AccountCounts
@@ -40,6 +41,7 @@ from tests.metaraft.structs import drawn, structs_in
 STORED = (
     *(Change, Feed, FeedNews, Subscription),
     *(Link, Rules, Waiting),
+    *(Queued, RewriteProgress),
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
@@ -57,6 +59,8 @@ Change=13 Feed=11 FeedNews=3 Gap=4 Origin=4 Progress=7 Subscriber=3 Subscription
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
 Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=3 VersionOrigin=3
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
+Queued=4 Goal=2 Draft=5 RewriteProgress=8
+Stripe=3 Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Encryption=7 WrappedKey=4 BucketEncryption=4
 """
 """How many fields each stored struct had when it was first released."""

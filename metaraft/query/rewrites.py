@@ -1,0 +1,102 @@
+"""Reads of the versions that wait for a rewrite, and of what a change of their bucket would rewrite. Pure reads."""
+
+from itertools import islice
+
+import msgspec
+
+from metaraft.protocol.model import Bucket, Coded, Scheme, Version, Which, is_storable
+from metaraft.protocol.results import Failed, refused
+from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewriting.model import RewriteProgress
+from metaraft.protocol.rewriting.queries import (
+    ListedQueued,
+    ListQueued,
+    ListRewrites,
+    QueuedFound,
+    RewritesFound,
+    Survey,
+    SurveyBucket,
+)
+from metaraft.query.key_ranges import scan_after
+from metaraft.rows.lookups import decode_bucket
+from metaraft.rows.rewrites import decode_queued, find_progress, heads_of, queued_version_key
+from metaraft.rows.schema import (
+    VERSION_HEAD_BYTES,
+    Kind,
+    Reader,
+    bucket_key,
+    object_key_of,
+    prefix,
+    space_key,
+    successor,
+)
+
+QUEUED_MAX = 100
+"""Queued versions that one query reads (chosen)."""
+
+SURVEYED_MAX = 2000
+"""Versions and parts that one query reads, apart from the parts of its last version (chosen: about 10 ms)."""
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+
+
+def list_rewrites(rows: Reader, space: int, _query: ListRewrites, _rows_max: int) -> RewritesFound:
+    """Costs one seek for each bucket in the result."""
+    position = space_key(space, Kind.REWRITE)
+    stop = successor(position)
+    buckets: dict[str, RewriteProgress] = {}
+    while (row := rows.first(position, stop)) is not None:
+        stored = rows.get(prefix(Kind.BUCKET) + row[0][1:VERSION_HEAD_BYTES])
+        assert stored is not None, "a bucket with versions is not deleted"
+        bucket = decode_bucket(stored)
+        progress = find_progress(rows, bucket)
+        assert progress is not None, "a bucket with queued versions has their sums"
+        buckets[bucket.name] = progress
+        position = successor(row[0][:VERSION_HEAD_BYTES])
+    return RewritesFound(buckets)
+
+
+def list_queued(rows: Reader, bucket: Bucket, query: ListQueued, rows_max: int) -> QueuedFound:
+    """A page of queued versions, in the order of their keys."""
+    limit = min(max(query.limit, 1), QUEUED_MAX, rows_max)
+    page = list(islice(scan_after(rows, bucket_key(bucket.space, bucket.bucket_id, Kind.REWRITE), query.cursor), limit))
+    found = []
+    for key, value in page:
+        row = rows.get(queued_version_key(key))
+        assert row is not None, "a version leaves the queue when it is removed"
+        version, queued = _decode_version(row), decode_queued(value)
+        if queued.goal == goal_of(bucket, version):
+            which = Which(None if version.null else version.revision)
+            found.append(ListedQueued(object_key_of(key), version.revision, which, queued))
+    return QueuedFound(tuple(found), page[-1][0][VERSION_HEAD_BYTES:] if len(page) == limit else None)
+
+
+def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: int) -> Survey | Failed:
+    """The sums over a page of versions."""
+    if not is_storable(query.scheme):
+        return refused("InvalidScheme", f"there are no chunks of {query.scheme}")
+    planned = msgspec.structs.replace(
+        bucket, scheme=query.scheme, encrypts_existing=bucket.encrypts_existing or query.encrypt
+    )
+    survey, left = Survey(), min(rows_max, SURVEYED_MAX)
+    for key, value in scan_after(rows, bucket_key(bucket.space, bucket.bucket_id, Kind.VERSION), query.cursor):
+        version = _decode_version(value)
+        goal, parts = goal_of(planned, version), list(heads_of(rows, bucket.space, version.body))
+        survey.content_bytes += version.size
+        if goal.encrypt or any(map(goal.needs_rewrite, parts)):
+            survey.rewritten += 1
+            survey.rewritten_bytes += version.size
+        for part in parts:
+            before, after = _file_bytes(part.scheme, part.size), _file_bytes(goal.scheme_of(part.size), part.size)
+            survey.stored_bytes += before
+            survey.planned_bytes += after
+            survey.written_bytes += after if goal.encrypt or goal.needs_rewrite(part) else max(0, after - before)
+        left -= 1 + len(parts)
+        if left <= 0:
+            survey.cursor = key[VERSION_HEAD_BYTES:]
+            break
+    return survey
+
+
+def _file_bytes(scheme: Scheme, size: int) -> int:
+    return size * scheme.disks // (scheme.k if isinstance(scheme, Coded) else 1)
