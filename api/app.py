@@ -32,6 +32,8 @@ from api.http.messages import Handler, Request, Response
 from api.iam.composition import compose_iam
 from api.key_files import KeyUpdates
 from api.kms.administration import KeyAdministration
+from api.kms.names import key_name
+from api.kms.object_keys import ObjectKeys
 from api.kms.problems import KeyProblems
 from api.kms.service import KeyService
 from api.native.cursors import Cursors
@@ -148,6 +150,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         meta,
         writer,
         reader,
+        ObjectKeys(meta, keys),
         scheme=scheme,
         limits=limits,
         clock=clock,
@@ -162,7 +165,9 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     sealer, keyring = data.sealer, data.keyring
     cursors = Cursors(cluster_key, root.secret_key.encode())
     key_updates = KeyUpdates(config, name, keyring, sealer, cursors)
-    authorizer = Authorizer(meta, keyring, may_exist, Regions(config.s3.region).of)
+    authorizer = Authorizer(
+        meta, keyring, may_exist, Regions(config.s3.region).of, lambda key_id: data.keys.arn(key_name(key_id))
+    )
     access = BucketAccess(operations.buckets, authorizer, Accounts(meta, keyring.root), config.s3.new_buckets == "acls")
     native = compose_native(config, operations, access, Authenticator(keyring), cursors)
     s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))

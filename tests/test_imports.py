@@ -38,7 +38,8 @@ metaraft.journal, metaraft.state, metaraft.query < metaraft.storage < metaraft.s
 metaraft.query < metaraft.direct < metaraft.storage
 metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
-api.http < api.access, api.data, api.server
+api.http < api.encryption < api.access, api.data
+api.http < api.server
 api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations

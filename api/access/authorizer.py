@@ -14,6 +14,7 @@ from dataclasses import replace
 from functools import partial
 
 from api.access.call import Call
+from api.access.encryption import ENCRYPTION_KEYS, upload_facts, with_key_arn
 from api.access.identities import BUCKET_TAGS, bucket_rules, tags_in
 from api.access.keyring import Keyring
 from api.access.policies.acl import DELETIONS, owner_of_new_object
@@ -32,7 +33,7 @@ from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.changes import bucket_subject
 from metaraft.protocol.iam.model import ALL_USERS, AUTHENTICATED_USERS, Acl, Grant
-from metaraft.protocol.model import Bucket, DeleteMarker, Version, Which
+from metaraft.protocol.model import Bucket, DeleteMarker, Upload, Version, Which
 from metaraft.protocol.queries.buckets import GetBucket, GetBucketAccess, GetBucketSetting
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import GetUpload
@@ -94,9 +95,11 @@ class Authorizer:
         keyring: Keyring,
         may_exist: Callable[[str], bool],
         region_of: Callable[[Bucket | None], str] | None = None,
+        key_arn: Callable[[str], str] = str,
     ) -> None:
         """`may_exist`: whether a bucket can have that name; others are not looked up. `region_of`: the region of a
-        bucket, or of requests to none, for policies."""
+        bucket, or of requests to none, for policies. `key_arn`: the ARN for a client's key id."""
+        self._key_arn = key_arn
         self._region_of = region_of
         self._meta = meta
         self._keyring = keyring
@@ -274,6 +277,11 @@ class Authorizer:
         if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
             tags = await self._bucket_tags(row.name, call)
             facts |= tag_keys("aws:resourcetag", tags) | tag_keys("s3:buckettag", tags)
+        if keys and not ENCRYPTION_KEYS.isdisjoint(keys):
+            if check.upload is not None and check.action == "s3:PutObject":
+                upload = await self._read_upload(GetUpload(check.bucket, check.key, check.upload), call)
+                facts = facts if upload is None else upload_facts(facts, upload.encryption)
+            facts = with_key_arn(facts, self._key_arn)
         if check.listed:
             return decide_listing(caller, check.action, check.arn, facts, rules, check.listed)
         stored = None
@@ -289,7 +297,8 @@ class Authorizer:
                     facts |= tag_keys("s3:existingobjecttag", version.tags)
         decision = decide(caller, check.action, check.arn, facts, rules, stored)
         if decision.by == "nothing" and check.upload is not None and check.action in OF_INITIATOR and caller.account:
-            initiator = await self._read_initiator(GetUpload(check.bucket, check.key, check.upload), call)
+            upload = await self._read_upload(GetUpload(check.bucket, check.key, check.upload), call)
+            initiator = "" if upload is None else upload.initiator
             return decide(caller, check.action, check.arn, facts, rules, stored, initiator)
         return decision
 
@@ -369,12 +378,12 @@ class Authorizer:
         except Refused:
             return None
 
-    async def _read_initiator(self, query: GetUpload, call: Call) -> str:
-        """The initiator of an upload, which never changes; empty if there is no such upload."""
+    async def _read_upload(self, query: GetUpload, call: Call) -> Upload | None:
+        """An upload, for its initiator and its encryption, which never change."""
         try:
-            return (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).upload.initiator
+            return (await self._meta.read(query, deadline=call.deadline, trace_id=call.trace_id)).upload
         except Refused:
-            return ""
+            return None
 
     def owner_of(self, version: Version, bucket: Bucket) -> str:
         """Canonical id of the account that owns an object, if the bucket's owner does not own all."""

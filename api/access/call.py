@@ -64,6 +64,8 @@ class Call:
     """The client's address, if an admitted bucket has its change feed on."""
     post: bool = False
     """Whether the request is an upload by a browser form."""
+    copy: bool = False
+    """Whether the request is a copy that stores its bytes anew."""
     replica: VersionOrigin | None = None
     """The origin of the version that it writes, if the request comes from the replication of another cluster."""
 
@@ -105,7 +107,7 @@ class Call:
         if self.recorded_client is None:
             return None
         name = self.principal.display_name or self.principal.kind
-        return Origin(name, self.recorded_client, self.trace_id, self.post)
+        return Origin(name, self.recorded_client, self.trace_id, self.post, self.copy)
 
     def owner_in(self, bucket: str) -> str:
         """Canonical id of the account that owns an object written by this call."""

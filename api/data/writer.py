@@ -169,7 +169,11 @@ class Writer:
         inline_max = self._config.limits.inline_bytes if inline else -1
         attempt = None if key is None else PartAttempt(key, number)
         upload = BodyReceiver(
-            self._shared, chunks, inline_max=inline_max, algorithms=expected.needed(), key=attempt and attempt.key
+            self._shared,
+            chunks,
+            inline_max=inline_max,
+            algorithms=expected.needed(),
+            key=None if attempt is None else attempt.key,
         )
         stored: Stored | None = None
         is_refused = False

@@ -9,7 +9,7 @@
 import hmac
 import os
 import struct
-from collections.abc import Buffer, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from cryptography.hazmat.primitives.ciphers import Cipher, CipherContext
@@ -45,7 +45,7 @@ class PartKey:
     def __init__(self, secret: bytes | None = None) -> None:
         self.secret = secret or os.urandom(KEY_BYTES)
 
-    def apply(self, offset: int, data: Buffer) -> bytes:
+    def apply(self, offset: int, data: bytes) -> bytes:
         """Encrypt or decrypt the bytes that begin at `offset` in the part."""
         return self._stream_at(offset).update(data)
 

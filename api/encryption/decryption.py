@@ -5,9 +5,12 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from api.encryption.cipher import ObjectKey, PartKey, parts_of
+from msgspec.structs import replace
+
+from api.encryption.cipher import ObjectKey, PartKey, has_sealed, parts_of, with_values
 from api.encryption.sealing import bad_seal
-from metaraft.protocol.model import ChunkRef, Inline, Version
+from metaraft.protocol.model import ChunkRef, Inline, PartHead, UploadedPart, Version
+from metaraft.protocol.queries.uploads import PartsListed
 
 
 class _OpenPart(NamedTuple):
@@ -57,3 +60,19 @@ def inline_content(version: Version, body: Inline, key: ObjectKey | None) -> byt
         return body.data
     ((number, size),) = parts_of(body)
     return key.open_part(number, size, body.data, body.seal).key.apply(0, body.data)
+
+
+def opened_head(part: UploadedPart, key: ObjectKey | None) -> PartHead:
+    """The head of a part. With a `key` its checksums have their values. Raises Corrupt."""
+    head = part.head
+    if key is None or not has_sealed(head.checksums):
+        return head
+    secret = key.open_part(head.number, head.size, part.chunks, head.seal)
+    return replace(head, checksums=with_values(head.checksums, secret.checksums))
+
+
+def opened_heads(listed: PartsListed, key: ObjectKey | None) -> tuple[PartHead, ...]:
+    """`opened_head` for a page of the parts of an upload."""
+    if key is None:
+        return listed.parts
+    return tuple(opened_head(UploadedPart(head, listed.chunks.get(head.number, ())), key) for head in listed.parts)

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from cluster.errors import Corrupt
-from metaraft.protocol.encryption import EncryptionMode
+from metaraft.protocol.encryption import MODE_NAMES, EncryptionMode
 
 KEY_BYTES = 32
 
@@ -22,7 +22,6 @@ _FORMAT = b"\x01"
 _NONCE = bytes(12)
 _SHA256 = SHA256()
 _SEAL_BYTES_MIN = 81
-_MODES: dict[EncryptionMode, bytes] = {"s3": b"SSE-S3", "kms": b"SSE-KMS", "customer": b"SSE-C"}
 
 
 def seal(key: bytes, purpose: str, plain: bytes, associated: bytes) -> bytes:
@@ -53,7 +52,7 @@ def derive(key: bytes, purpose: str) -> bytes:
 def binding(mode: EncryptionMode, key_id: str, context: Mapping[str, str]) -> bytes:
     """The associated data of a wrapped object key."""
     entries = {name: value.encode() for name, value in context.items()}
-    return _field(_MODES[mode]) + _field(key_id.encode()) + len(entries).to_bytes(4) + pairs(entries)
+    return _field(MODE_NAMES[mode].encode()) + _field(key_id.encode()) + len(entries).to_bytes(4) + pairs(entries)
 
 
 def pairs(entries: Mapping[str, bytes]) -> bytes:

@@ -2,6 +2,9 @@
 
 import msgspec
 
+from api.encryption.headers import (
+    encryption_headers,
+)
 from api.http.messages import Request, Response
 from api.native.descriptions import stored
 from api.operations.values import Written
@@ -57,7 +60,7 @@ def json_response(status: int, value: object, *headers: tuple[str, str]) -> Resp
 
 def written_response(written: Written) -> Response:
     """The response to a request that wrote an object: 201 if the key had none, else 200."""
-    headers = version_headers(written.version_id)
+    headers = version_headers(written.version_id) + encryption_headers(written.encryption)
     return json_response(200 if written.existed else 201, stored(written), ("etag", f'"{written.etag}"'), *headers)
 
 

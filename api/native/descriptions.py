@@ -13,6 +13,7 @@ from api.native.schema import (
     BucketEntry,
     BucketMetadata,
     DefaultRetention,
+    ObjectEncryption,
     ObjectEntry,
     ObjectLock,
     ObjectMetadata,
@@ -25,6 +26,7 @@ from api.native.schema import (
     VersionEntry,
 )
 from api.operations.values import PartStored, Written, shown_version, upload_id
+from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import (
     Bucket,
@@ -43,15 +45,15 @@ from metaraft.protocol.quotas import Quota
 
 
 def hex_of(checksums: Mapping[ChecksumAlgorithm, Checksum], algorithm: ChecksumAlgorithm) -> str | None:
-    """A full-object checksum in hex."""
+    """A full-object checksum in hex, unless it is sealed."""
     found = checksums.get(algorithm)
-    return None if found is None or found.type != "FULL_OBJECT" else found.value.hex()
+    return None if found is None or found.type != "FULL_OBJECT" else found.value.hex() or None
 
 
 def repr_digest(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> str | None:
     """The SHA-256 as the value of Repr-Digest (RFC 9530)."""
     found = checksums.get("SHA256")
-    if found is None or found.type != "FULL_OBJECT":
+    if found is None or found.type != "FULL_OBJECT" or not found.value:
         return None
     return f"sha-256=:{base64.b64encode(found.value).decode()}:"
 
@@ -79,7 +81,12 @@ def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool
         retention=ObjectRetention(retention.mode, iso_time(retention.until_ms)) if retention else msgspec.UNSET,
         legal_hold=msgspec.UNSET if lock.hold is None else lock.hold,
         lock_hidden=is_hidden or msgspec.UNSET,
+        encryption=msgspec.UNSET if version.encryption is None else _encryption(version.encryption),
     )
+
+
+def _encryption(encryption: Encryption) -> ObjectEncryption:
+    return ObjectEncryption(MODE_NAMES[encryption.mode], encryption.key.name if encryption.mode == "kms" else "")
 
 
 def stored(written: Written) -> ObjectStored:

@@ -9,10 +9,12 @@ from urllib.parse import unquote_to_bytes
 from api.access.authorizer import Authorizer
 from api.access.bearer import Authenticator
 from api.access.call import Call
+from api.access.encryption import ENCRYPTION_KEYS
 from api.access.principal import Context, Facts, common_facts, denied
 from api.http.messages import Request, Response, parse_query
 from api.native.buckets import BucketHandlers
 from api.native.cursors import Cursors
+from api.native.encryption import EncryptionHandlers
 from api.native.errors import error_response, no_route
 from api.native.feeds import FeedHandlers
 from api.native.headers import (
@@ -156,6 +158,7 @@ def _facts(request: Request, target: Target, action: str, query: Mapping[str, st
     facts = {_BY_PARAMETER[name]: value for name, value in query.items() if name in _BY_PARAMETER}
     if action == "s3:PutObject":
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[target]
+        facts |= {key: value for key in ENCRYPTION_KEYS if (value := request.headers.get(key.removeprefix("s3:")))}
     if COPY_SOURCE in request.headers:
         with suppress(Refused):  # the handler refuses it
             facts["s3:x-amz-copy-source"] = "/".join(copy_source(request.headers[COPY_SOURCE]))
@@ -191,6 +194,7 @@ def compose_native(
     replication = ReplicationHandlers(operations.replications)
     locks = LockHandlers(operations, access.authorizer, limits)
     feeds = FeedHandlers(operations.feeds, access.authorizer, config.cluster_id, limits)
+    encryption = EncryptionHandlers(operations.buckets, limits)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,
@@ -216,6 +220,11 @@ def compose_native(
             "copies": {
                 "GET": ("s3:ListBucket", buckets.get_copies, ()),
                 "PUT": ("s3:PutReplicationConfiguration", buckets.put_copies, ()),
+            },
+            "encryption": {
+                "GET": ("s3:GetEncryptionConfiguration", encryption.get, ()),
+                "PUT": ("s3:PutEncryptionConfiguration", encryption.put, ()),
+                "DELETE": ("s3:PutEncryptionConfiguration", encryption.delete, ()),
             },
             "versioning": {
                 "GET": ("s3:GetBucketVersioning", buckets.get_versioning, ()),

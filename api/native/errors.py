@@ -57,6 +57,7 @@ STATUS: dict[str, int] = {
     "TooManyHeaders": 431,
     "Unauthorized": 401,
     "UserExists": 409,
+    "WrongCustomerKey": 403,
 }
 """Codes whose status is not that of their kind."""
 

@@ -4,6 +4,12 @@ from functools import partial
 
 from api.access.authorizer import Authorizer
 from api.access.locks import may_bypass, sees_whole_lock, visible_lock
+from api.encryption.headers import (
+    SOURCE_CUSTOMER,
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
 from api.http.conditions import (
     CONDITION_HEADERS,
     decide_read,
@@ -30,7 +36,7 @@ from api.native.headers import (
 )
 from api.native.request import NativeRequest
 from api.operations.objects import Objects
-from api.operations.values import Changes, NewObject, shown_version
+from api.operations.values import Changes, NewObject, Unlocked, shown_version
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.envelope import ObjectName
@@ -58,7 +64,7 @@ class ObjectHandlers:
         written = await self._objects.put(
             request.bucket,
             request.key,
-            NewObject(description(headers, self._limits)),
+            NewObject(description(headers, self._limits), encryption=parse_choice(request.http)),
             request.http.body,
             size=body_size(request.http.length, self._limits),
             expected=expected,
@@ -75,11 +81,15 @@ class ObjectHandlers:
         written = await self._objects.copy(
             source,
             (request.bucket, request.key),
-            NewObject(Changes(description(headers, self._limits) if replaces_metadata(headers) else None)),
+            NewObject(
+                Changes(description(headers, self._limits) if replaces_metadata(headers) else None),
+                encryption=parse_choice(request.http),
+            ),
             source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
             condition=parse_conditions(headers),
             call=request.call,
             require_tags=partial(self._authorizer.require_tags, *names, request.call, request.context),
+            source_key=parse_customer_key(request.http, SOURCE_CUSTOMER),
         )
         return written_response(written)
 
@@ -97,7 +107,8 @@ class ObjectHandlers:
             version=named_version(request.query),
             offset=begins_at(headers.get("range")),
         )
-        version = found.version
+        unlocked = await self._unlock(request, found)
+        found, version = unlocked.found, unlocked.found.version
         for name in CONDITION_HEADERS:
             if name in headers:
                 condition = parse_conditions(headers)
@@ -113,7 +124,7 @@ class ObjectHandlers:
         span: Span | None = None
         if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
             span = parse_range(headers["range"], version.size)
-        fields = _representation(found)
+        fields = _representation(found) + encryption_headers(unlocked.encryption)
         status = 200
         if span is None:
             span = Span(0, version.size)
@@ -123,10 +134,17 @@ class ObjectHandlers:
         length = span.stop - span.start
         if head:
             return Response(status, tuple(fields), length=length)
-        content = self._objects.content(found, span, request.call)
+        content = self._objects.content(found, span, request.call, unlocked.key)
         if isinstance(content, bytes):
             return Response(status, tuple(fields), content, length=length)
         return Response(status, tuple(fields), stream=content, length=length)
+
+    async def _unlock(self, request: NativeRequest, found: ObjectFound) -> Unlocked:
+        """The metadata needs no key, but has sealed checksums only with one."""
+        arguments = found, request.key, parse_customer_key(request.http), request.call
+        if "metadata" in request.query:
+            return await self._objects.maybe_unlock(*arguments)
+        return await self._objects.unlock(*arguments, "checksums" if request.http.method == "HEAD" else "content")
 
     async def _metadata(self, request: NativeRequest, found: ObjectFound) -> Response:
         name = ObjectName(request.bucket, request.key, named_version(request.query))

@@ -13,6 +13,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/policy                        its policy
     /buckets/{bucket}/access                        its access mode
     /buckets/{bucket}/copies                        its number of replicas
+    /buckets/{bucket}/encryption                    the encryption of its new objects
     /buckets/{bucket}/quota                         its quota
     /buckets/{bucket}/lifecycle                     its lifecycle rules
     /buckets/{bucket}/lifecycle/plan                what given rules would delete
@@ -39,6 +40,7 @@ type Target = Literal[
     "changes",
     "copies",
     "feed",
+    "encryption",
     "hold",
     "lifecycle",
     "listing",
@@ -71,6 +73,7 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"copies": "copies",
     b"feed": "feed",
     b"changes": "changes",
+    b"encryption": "encryption",
     b"quota": "quota",
     b"lifecycle": "lifecycle",
     b"lifecycle/plan": "plan",

@@ -4,7 +4,7 @@ Clients depend on the fields, so fields may be added but never changed. A new fi
 also decodes the responses of older servers. The command must start quickly, so this module imports only msgspec.
 """
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 import msgspec
 
@@ -45,6 +45,13 @@ class ObjectRetention(msgspec.Struct):
     until: str
 
 
+class ObjectEncryption(msgspec.Struct, omit_defaults=True):
+    """The encryption of an object: `SSE-S3`, `SSE-KMS` with the name of its `key`, or `SSE-C`."""
+
+    mode: str
+    key: str = ""
+
+
 class ObjectMetadata(msgspec.Struct):
     """All metadata of an object. It has `retention` and `legal_hold` if they are set and the caller may read them.
     `lock_hidden` says that the caller may not read both, so that their absence means nothing."""
@@ -66,6 +73,7 @@ class ObjectMetadata(msgspec.Struct):
     retention: ObjectRetention | msgspec.UnsetType = msgspec.UNSET
     legal_hold: bool | msgspec.UnsetType = msgspec.UNSET
     lock_hidden: bool | msgspec.UnsetType = msgspec.UNSET
+    encryption: ObjectEncryption | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionEntry(msgspec.Struct, kw_only=True):
@@ -167,6 +175,16 @@ class BucketVersioning(msgspec.Struct):
     """The versioning state of a bucket: `off`, `enabled` or `suspended`."""
 
     versioning: str
+
+
+class DefaultEncryption(msgspec.Struct, forbid_unknown_fields=True):
+    """The encryption of a bucket's new objects whose requests ask for none. With the `mode` None they stay plain. `key`
+    belongs to `SSE-KMS`. `block_customer_keys` refuses new objects with SSE-C."""
+
+    mode: Literal["SSE-S3", "SSE-KMS"] | None
+    key: str | None = None
+    bucket_key: bool = False
+    block_customer_keys: bool = False
 
 
 class DefaultRetention(msgspec.Struct, omit_defaults=True):

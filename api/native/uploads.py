@@ -7,6 +7,12 @@ body it means all parts.
 
 import msgspec
 
+from api.encryption.headers import (
+    SOURCE_CUSTOMER,
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.http.ranges import Span, parse_range
@@ -58,9 +64,11 @@ class UploadHandlers:
         """Create an upload of `key`, with the metadata in the headers: 201."""
         _refuse_copy(request)
         refuse_body(request.http, "a request that creates an upload")
-        new = NewObject(description(request.headers, self._limits))
+        new = NewObject(description(request.headers, self._limits), encryption=parse_choice(request.http))
         upload = await self._uploads.create(request.bucket, request.key, new, None, request.call)
-        return json_response(201, upload_entry(request.bucket, upload))
+        return json_response(
+            201, upload_entry(request.bucket, upload), *encryption_headers(self._uploads.shown(upload, new.encryption))
+        )
 
     async def put_part(self, request: NativeRequest) -> Response:
         """Store the body as a part, or copy it from X-Copy-Source. It replaces a part with the same number."""
@@ -80,8 +88,11 @@ class UploadHandlers:
                 size=body_size(request.http.length, self._limits),
                 expected=expected_digests(headers),
                 call=request.call,
+                encryption=parse_choice(request.http),
             )
-        return json_response(200, part_entry(number, stored), ("etag", f'"{stored.etag}"'))
+        return json_response(
+            200, part_entry(number, stored), ("etag", f'"{stored.etag}"'), *encryption_headers(stored.encryption)
+        )
 
     async def _copy(self, request: NativeRequest, upload: bytes, number: int) -> PartStored:
         headers = request.headers
@@ -100,6 +111,8 @@ class UploadHandlers:
             (request.bucket, request.key, upload, number),
             source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
             call=request.call,
+            encryption=parse_choice(request.http),
+            source_key=parse_customer_key(request.http, SOURCE_CUSTOMER),
         )
 
     async def get(self, request: NativeRequest) -> Response:
@@ -110,6 +123,7 @@ class UploadHandlers:
         scope = ("parts", request.bucket, request.key, request.upload)
         after = int(self._cursors.open(scope, query["cursor"])) if "cursor" in query else 0
         listed = await self._reads.parts(request.bucket, request.key, upload, after, limit, request.call)
+        listed = await self._reads.maybe_unlock(listed, parse_customer_key(request.http), request.call)
         cursor = self._cursors.seal(scope, str(listed.parts[-1].number)) if listed.more else None
         return json_response(200, upload_metadata(request.bucket, listed, cursor))
 
@@ -132,6 +146,7 @@ class UploadHandlers:
             None if body is None else [NamedPart(part.number, part.etag) for part in body.parts],
             condition=condition,
             call=request.call,
+            encryption=parse_choice(request.http),
         )
         return written_response(written)
 

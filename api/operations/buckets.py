@@ -7,6 +7,7 @@ from typing import Literal
 import trio
 
 from api.access.call import Call
+from api.kms.names import key_name
 from api.operations.commits import commit, read
 from api.operations.names import check_bucket, may_exist
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -43,6 +44,9 @@ CACHE_S = 0.5
 """Maximum age of a cached row, from the start of its read (chosen). Only writes use the cache, because their commit
 checks the bucket again. The commit comes too late for encryption, so `set_encryption` waits for this long."""
 _CACHE_MAX = 1024
+
+KEY_ID_CHARS_MAX = 2048
+"""AWS KMS API reference, `KeyId`."""
 
 ABORTS_S = 30.0
 """How long one request may abort uploads (chosen). Clients wait a minute, and their retry continues the work."""
@@ -139,9 +143,16 @@ class Buckets:
     async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
         """Replace or remove the encryption of new objects. It applies to every write that begins after this returns.
 
-        Raises Refused (NoSuchBucket, LevelTooLow).
+        As in S3, the key need not exist yet. Raises Refused (NoSuchBucket, NoSuchNamedKey for an invalid id,
+        LevelTooLow).
         """
         _check_may_exist(name)
+        if encryption is not None:
+            if len(encryption.key) > KEY_ID_CHARS_MAX:
+                raise Refused("InvalidArgument", f"the id of a key has at most {KEY_ID_CHARS_MAX} characters")
+            key_name(encryption.key)
+        elif (await self.find(name, call)).bucket.encryption is None:  # works below level 3 too
+            return
         commit_key = call.commit_key("SetBucketEncryption", name, "", encryption)
         await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
         await trio.sleep(CACHE_S)

@@ -94,11 +94,15 @@ def object_checksums(
     expected: WholeExpected,
     *,
     part_bytes_min: int,
+    is_locked: bool = False,
 ) -> dict[ChecksumAlgorithm, Checksum]:
-    """Compare the request with the uploaded parts, `heads`, and return the checksum of the object.
+    """Compare the request with the uploaded parts, `heads`, and return the checksum of the object. `is_locked`: the
+    checksums of the parts are sealed, so only ETags are compared, and the object gets no checksum.
 
     Raises Refused: InvalidPart, EntityTooSmall, InvalidRequest, BadDigest.
     """
+    if is_locked:
+        named = [NamedPart(part.number, part.etag) for part in named]
     parts = [_checked(heads.get(part.number), part) for part in named]
     for part in parts[:-1]:
         if part.size < part_bytes_min:
@@ -111,7 +115,7 @@ def object_checksums(
     size = sum(part.size for part in parts)
     if expected.size not in (None, size):
         raise Refused("InvalidRequest", f"the parts have {size} bytes, the request says {expected.size}")
-    return _checksums(upload, parts, expected)
+    return {} if is_locked else _checksums(upload, parts, expected)
 
 
 def _checked(head: PartHead | None, named: NamedPart) -> PartHead:

@@ -2,31 +2,41 @@
 
 import os
 from collections.abc import AsyncIterator, Iterable
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
+from typing import Literal
 
 import trio
+from msgspec.structs import replace
 
 from api.access.call import Call
+from api.data.pipe import filled
 from api.data.reader import Reader
+from api.encryption.cipher import ObjectKey, has_sealed
+from api.encryption.decryption import inline_content, opened_head
 from api.http.conditions import decide_read, decided_by, precondition_failed
 from api.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.http.messages import Buffer, Stream
 from api.http.ranges import Span
 from api.http.version_ids import version_id
+from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
-from api.operations.values import Source
-from cluster.errors import Refused
+from api.operations.values import Source, Unlocked
+from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, Inline, PartHead, Which
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 
+type Need = Literal["content", "checksums", "headers"]
+"""What a response has of a version."""
+
 
 class Reads:
     """Operations that read objects."""
 
-    def __init__(self, meta: Metadata, reader: Reader) -> None:
+    def __init__(self, meta: Metadata, reader: Reader, keys: ObjectKeys) -> None:
+        self._keys = keys
         self._meta = meta
         self._reader = reader
         self._threads = trio.CapacityLimiter(max(2, os.cpu_count() or 2))
@@ -55,21 +65,50 @@ class Reads:
             raise _is_deleted(key, found, named=version is not None)
         return found
 
-    def content(self, found: ObjectFound, span: Span, call: Call) -> bytes | Stream:
-        """The bytes of a span, if the metadata has them inline; else a stream that verifies each block."""
+    async def unlock(
+        self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call, need: Need = "content"
+    ) -> Unlocked:
+        """Open the key of the version of `key`, unless the response needs none. A client's key is always checked.
+
+        Raises the errors of `ObjectKeys.open_version`.
+        """
+        version, encryption = found.version, found.version.encryption
+        if encryption is None and customer_key is None:
+            return Unlocked(found)
+        shown = self._keys.shown(encryption, customer_key)
+        is_needed = need == "content" or (need == "checksums" and has_sealed(version.checksums))
+        if not is_needed and customer_key is None and encryption is not None and encryption.mode != "customer":
+            return Unlocked(found, None, shown)
+        object_key = await self._keys.open_version(version, (found.bucket.name, key), customer_key, call)
+        if object_key is not None and has_sealed(version.checksums):
+            found = replace(found, version=replace(version, checksums=object_key.open_checksums(version)))
+        return Unlocked(found, object_key, shown)
+
+    async def maybe_unlock(self, found: ObjectFound, key: str, customer_key: bytes | None, call: Call) -> Unlocked:
+        """As `unlock` for the checksums, which stay sealed if the request has no key that opens them."""
+        try:
+            return await self.unlock(found, key, customer_key, call, "checksums")
+        except (Refused, Unavailable):
+            if customer_key is not None:
+                raise
+            return Unlocked(found, None, self._keys.shown(found.version.encryption))
+
+    def content(self, found: ObjectFound, span: Span, call: Call, key: ObjectKey | None = None) -> bytes | Stream:
+        """The bytes of a span, if the metadata has them inline; else a stream that verifies each block. An encrypted
+        version needs the `key` from `unlock`."""
         body = found.version.body
         if isinstance(body, Inline):
-            return body.data if span == (0, len(body.data)) else body.data[span.start : span.stop]
+            return inline_content(found.version, body, key)[span.start : span.stop]
         if span.start == span.stop:
             return b""
 
         def stream() -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
-            return self._reader.open(found, span.start, span.stop, trace_id=call.trace_id)
+            return self._reader.open(found, span.start, span.stop, trace_id=call.trace_id, key=key)
 
         return stream
 
     async def part_heads(
-        self, found: ObjectFound, after: int, limit: int, call: Call
+        self, found: ObjectFound, after: int, limit: int, call: Call, key: ObjectKey | None = None
     ) -> tuple[tuple[PartHead, ...], bool]:
         """At most `limit` parts of an object with numbers above `after`, and whether more follow.
 
@@ -89,7 +128,7 @@ class Reads:
                     raise
                 raise Refused("NoSuchKey", "the object was deleted while its parts were read") from error
             assert answer.parts, "a response has at least one part"
-            heads += (part.head for part in answer.parts)
+            heads += (opened_head(part, key) for part in answer.parts)
         return tuple(heads), len(numbers) > len(heads)
 
     async def source(self, source: Source, condition: Condition, call: Call, *, with_holders: bool) -> ObjectFound:
@@ -124,6 +163,11 @@ class Reads:
                 else:
                     await trio.to_thread.run_sync(digester.update, piece, limiter=self._threads)
         return digester.digests()
+
+
+def opened(content: bytes | Stream) -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
+    """The pieces of what `Reads.content` returns."""
+    return nullcontext(filled(content)) if isinstance(content, bytes) else content()
 
 
 def _is_deleted(key: str, found: ObjectFound, *, named: bool) -> Refused:

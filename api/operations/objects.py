@@ -1,68 +1,51 @@
-"""Operations on objects: find, read, write, copy, delete, and set tags, an ACL or a lock.
+"""Operations on objects: find, read, write, delete, and set tags, an ACL or a lock.
 
 A write reads the bucket's row, stores the body and then commits once. Only the commit decides conditions. A request
 that is certain to fail is refused before its body is read. A request with a client's idempotency key is the exception,
 because the log may hold the result of its first attempt.
 """
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Sequence
+from dataclasses import replace
 from functools import partial
 
 import msgspec
 
 from api.access.call import Call
-from api.data.reader import Reader
-from api.data.writer import Stored, Writer
+from api.data.writer import Stored
+from api.encryption.choice import chosen
 from api.http.conditions import NO_CONDITION, precondition_failed, with_header, write_must_fail
 from api.http.digests import ExpectedDigests
 from api.http.messages import RequestBody
-from api.http.ranges import Span
 from api.http.version_ids import version_id, which_id
-from api.operations.buckets import Buckets
-from api.operations.commits import Commits
-from api.operations.object_reads import Reads
+from api.kms.object_keys import NewKey
+from api.operations.copies import Copies
+from api.operations.put_command import put_command
 from api.operations.quotas import check_room
-from api.operations.values import Changes, Deleted, Description, NewObject, Source, Written, done_version, shown_version
+from api.operations.values import Deleted, NewObject, Written, done_version
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
 from metaraft.protocol.commands.objects import (
     Condition,
-    CopyObject,
     DeleteObject,
     DeleteObjects,
     Deletion,
-    PutObject,
     SetAcl,
     SetTags,
 )
 from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Retention
-from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
-from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.model import Bucket, Version, Which
 from metaraft.protocol.results import ObjectDone
-
-UNREAD = 0
-"""A revision that no version has.
-
-A copy names it as the source's revision when the source was not found, so that the commit refuses a source that has
-appeared since.
-"""
 
 DELETIONS_BYTES_MAX = 768 * KIB
 """Size of the deletions in one command. Only long conditions, tags or ACLs reach it (chosen: below 1 MiB)."""
 
 
-class Objects(Reads):
+class Objects(Copies):
     """Operations on objects."""
-
-    def __init__(self, meta: Metadata, buckets: Buckets, writer: Writer, reader: Reader, commits: Commits) -> None:
-        super().__init__(meta, reader)
-        self._buckets = buckets
-        self._writer = writer
-        self._commits = commits
 
     async def put(
         self,
@@ -83,11 +66,21 @@ class Objects(Reads):
         """
         row = await self._admit(bucket, key, condition, call)
         await check_room(self._meta, row, key, size, call)
+        choice = chosen(new.encryption, row)
+        if choice is not new.encryption:
+            new = replace(new, encryption=choice)
+        new_key = None if choice is None else await self._keys.new(choice, (bucket, key), call)
         async with self._writer.store(
-            aiter(body), bucket=row, size=size, expected=expected, trace_id=call.trace_id
+            aiter(body),
+            bucket=row,
+            size=size,
+            expected=expected,
+            trace_id=call.trace_id,
+            key=None if new_key is None else new_key.key,
         ) as stored:
-            done = await self._commit(row, key, new, stored, condition, self._commits.renewed(call))
-            return Written.of((bucket, key), done)
+            done = await self._commit(row, key, new, stored, new_key, condition, self._commits.renewed(call))
+        written = Written.of((bucket, key), done, encryption=self._keys.shown_for(choice))
+        return written if choice is None else replace(written, checksums=stored.checksums)
 
     async def _admit(self, bucket: str, key: str, condition: Condition, call: Call) -> Bucket:
         """Return the bucket's row, or refuse a write that is certain to fail before its body is read."""
@@ -108,11 +101,19 @@ class Objects(Reads):
         return row
 
     async def _commit(
-        self, row: Bucket, key: str, new: NewObject, stored: Stored, condition: Condition, call: Call
+        self,
+        row: Bucket,
+        key: str,
+        new: NewObject,
+        stored: Stored,
+        new_key: NewKey | None,
+        condition: Condition,
+        call: Call,
     ) -> ObjectDone:
+        digest = self._keys.fingerprint(stored.digests.blake3, None if new_key is None else new_key.key)
         while True:
-            content = (row.bucket_id, stored.digests.blake3, new.description, condition, *new.key_suffix())
-            build = partial(_put_command, row, key, new, stored, condition, call)
+            content = (row.bucket_id, digest, new.description, condition, *new.key_suffix())
+            build = partial(put_command, row, key, new, stored, new_key, condition, call)
             commit_key = call.commit_key("PutObject", row.name, key, content)
             try:
                 done = await self._commits.commit_stored(stored, build, call, commit_key)
@@ -128,124 +129,13 @@ class Objects(Reads):
                 return done
 
     async def _same_place(self, row: Bucket, call: Call) -> Bucket:
-        """The bucket that has this name now. Raises Unavailable unless its owner, space and scheme are unchanged."""
+        """The bucket that has this name now. Raises Unavailable unless the stored body suits it too."""
         fresh = (await self._buckets.now(row.name, call)).bucket
-        if (fresh.space, fresh.scheme, fresh.owner) != (row.space, row.scheme, row.owner):
+        if any(getattr(fresh, name) != getattr(row, name) for name in ("space", "scheme", "owner", "encryption")):
             raise Unavailable("BucketReplaced", f"bucket {row.name!r} was created again during the upload; try again")
         if row.name in call.admitted:
             call.admit(fresh)  # the owner is the same, so the authorization still holds
         return fresh
-
-    async def copy(
-        self,
-        source: Source,
-        target: tuple[str, str],
-        new: NewObject[Changes],
-        *,
-        source_condition: Condition,
-        condition: Condition,
-        call: Call,
-        algorithm: ChecksumAlgorithm | None = None,
-        require_tags: Callable[[Mapping[str, str]], Awaitable[None]] | None = None,
-    ) -> Written:
-        """Write a new version of `target` (bucket, key) that references the chunks of `source`. If these chunks would
-        not survive the loss of a zone, and the target's bucket has several copies, the bytes are stored anew.
-
-        `algorithm` names a full-object checksum for the copy; the content is read if the source lacks that checksum.
-        `require_tags` authorizes the tags that are copied. Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion,
-        PreconditionFailed), Unavailable (SourceChanged if the source changed during each attempt).
-        """
-        metadata, tags, own = new.description.metadata, new.description.tags, new.description.headers
-        requested = None if metadata is None else (metadata.content_type, metadata.headers, metadata.user_metadata)
-        content = (source, requested, tags, source_condition, condition, algorithm, own, *new.key_suffix())
-        commit_key = call.commit_key("CopyObject", *target, content)
-        anew = False
-        while True:
-            renewed = self._commits.renewed(call)
-            found, refused = await self._source_of_copy(
-                source, source_condition, renewed, with_holders=anew or algorithm is not None
-            )
-            if found is not None and tags is None and require_tags is not None:
-                await require_tags(found.version.tags)
-            checksums = {} if found is None else await self._checksums(found, algorithm, renewed)
-            command = CopyObject(
-                source_bucket=source.bucket,
-                source_key=source.key,
-                bucket=target[0],
-                key=target[1],
-                owner=call.owner_in(target[0]),
-                source_condition=source_condition,
-                condition=condition,
-                replace=requested if found is None else _replaced(found.version, requested, own),
-                source_which=source.version,
-                source_revision=UNREAD if found is None else found.version.revision,
-                replace_tags=tags,
-                checksums=checksums,
-                acl=new.acl,
-                lock=new.lock,
-            )
-            try:
-                if anew and found is not None:
-                    done = await self._copy_bytes(found, command, call, call.commit_key("CopyBytes", *target, content))
-                else:
-                    done = await self._commits.commit(command, self._commits.renewed(renewed), commit_key)
-            except Unavailable as error:
-                if error.code != "SourceChanged" or self._commits.is_over(call):
-                    raise
-            except Refused as error:
-                if refused is not None and error.code in (refused.code, "NotDurable"):
-                    raise refused from error  # the lookup's message also names the condition and the source
-                if error.code != "NotDurable":
-                    raise
-                anew = True
-            else:
-                source_id = None if found is None else shown_version(found.bucket, found.version)
-                return Written.of(target, done, source_id)
-
-    async def _copy_bytes(
-        self, found: ObjectFound, copy: CopyObject, call: Call, commit_key: bytes | None
-    ) -> ObjectDone:
-        """Make the copy that a command describes, with chunks of its own. Raises the errors of `put`."""
-        source, call = found.version, self._commits.renewed(call)
-        row = await self._buckets.for_writing(copy.bucket, call)
-        described = copy.replace or (source.content_type, source.headers, source.user_metadata)
-        tags = source.tags if copy.replace_tags is None else copy.replace_tags
-        new = NewObject(Description(*described, tags), copy.acl, copy.lock)
-        expected = ExpectedDigests(algorithms=tuple(copy.checksums | source.checksums))
-        content = self.content(found, Span(0, source.size), call)
-        assert not isinstance(content, bytes), "only a body in chunks can lack replicas"
-        async with (
-            content() as pieces,
-            self._writer.store(
-                pieces, bucket=row, size=source.size, expected=expected, trace_id=call.trace_id
-            ) as stored,
-        ):
-            call = self._commits.renewed(call)
-            build = partial(_put_command, row, copy.key, new, stored, copy.condition, call)
-            return await self._commits.commit_stored(stored, build, call, commit_key)
-
-    async def _source_of_copy(
-        self, source: Source, condition: Condition, call: Call, *, with_holders: bool
-    ) -> tuple[ObjectFound | None, Refused | None]:
-        """Find the source. A refusal is returned instead of raised if an earlier attempt may have succeeded."""
-        try:
-            return await self.source(source, condition, call, with_holders=with_holders), None
-        except Refused as error:
-            if call.idempotency is None:
-                raise
-            return None, error
-
-    async def _checksums(
-        self, found: ObjectFound, algorithm: ChecksumAlgorithm | None, call: Call
-    ) -> dict[ChecksumAlgorithm, Checksum]:
-        """The requested checksum of the copy, if any. The copy lists it before the checksums of the source."""
-        if algorithm is None:
-            return {}
-        known = found.version.checksums.get(algorithm)
-        if known is not None and known.type == "FULL_OBJECT":
-            return {algorithm: known}
-        digests = await self.digest(found, Span(0, found.version.size), (algorithm,), call)
-        return {algorithm: Checksum(digests.values[algorithm])}
 
     async def delete(
         self,
@@ -343,36 +233,3 @@ class Objects(Reads):
             detail = {"delete_marker": "true"} | ({} if version is None else {"version_id": which_id(version)})
             raise Refused("MethodNotAllowed", "a delete marker has no tags, ACL or lock", detail=detail) from error
         return done_version(done)
-
-
-type _Replaced = tuple[str, dict[str, str], dict[str, str]] | None
-
-
-def _replaced(source: Version, requested: _Replaced, own: dict[str, str | None]) -> _Replaced:
-    """Content type, headers and user metadata of a copy; None if they are those of the source."""
-    content_type, headers, user_metadata = requested or (source.content_type, source.headers, source.user_metadata)
-    kept = {name: value for name, value in (headers | own).items() if value is not None}
-    return requested if kept == headers else (content_type, kept, user_metadata)
-
-
-def _put_command(row: Bucket, key: str, new: NewObject, stored: Stored, condition: Condition, call: Call) -> PutObject:
-    description = new.description
-    return PutObject(
-        bucket=row.name,
-        bucket_id=row.bucket_id,
-        key=key,
-        size=stored.size,
-        etag=stored.etag,
-        content_type=description.content_type,
-        body=stored.body,
-        chunks=stored.chunks(),
-        headers=description.headers,
-        user_metadata=description.user_metadata,
-        checksums=stored.checksums,
-        owner=call.owner_in(row.name),
-        condition=condition,
-        tags=description.tags,
-        acl=new.acl,
-        lock=new.lock,
-        origin=call.replica,
-    )

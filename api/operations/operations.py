@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from api.data.reader import Reader
 from api.data.writer import Writer
+from api.kms.object_keys import ObjectKeys
 from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.feeds import Feeds
@@ -42,6 +43,7 @@ class Operations:
         meta: Metadata,
         writer: Writer,
         reader: Reader,
+        keys: ObjectKeys,
         *,
         scheme: Scheme,
         limits: Limits,
@@ -56,10 +58,10 @@ class Operations:
         """
         buckets = Buckets(meta, scheme, clock)
         commits = Commits(meta, clock, commit_s)
-        objects = Objects(meta, buckets, writer, reader, commits)
-        reads = UploadReads(meta)
-        parts = UploadParts(meta, reads, objects, writer, commits, limits)
-        uploads, listing = Uploads(reads, commits, limits), Listing(meta, clock)
+        objects = Objects(meta, buckets, writer, reader, commits, keys)
+        reads = UploadReads(meta, keys)
+        parts = UploadParts(meta, reads, objects, writer, commits, keys, limits)
+        uploads, listing = Uploads(reads, objects, buckets, commits, keys, limits), Listing(meta, clock)
         quotas, lifecycles = Quotas(meta, buckets), Lifecycles(meta, buckets, day_s)
         replications, feeds = Replications(meta, buckets), Feeds(meta, limits, clock, commit_s)
         return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles, replications, feeds)

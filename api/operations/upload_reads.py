@@ -1,7 +1,13 @@
 """Reads one multipart upload in progress, and the list of its parts."""
 
+from msgspec.structs import replace
+
 from api.access.call import Call
+from api.encryption.choice import Choice
+from api.encryption.decryption import opened_heads
+from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
+from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.uploads import GetUpload, ListParts, PartsListed, UploadFound
 
@@ -9,7 +15,8 @@ from metaraft.protocol.queries.uploads import GetUpload, ListParts, PartsListed,
 class UploadReads:
     """Operations that read one upload."""
 
-    def __init__(self, meta: Metadata) -> None:
+    def __init__(self, meta: Metadata, keys: ObjectKeys) -> None:
+        self._keys = keys
         self._meta = meta
 
     async def upload(self, bucket: str, key: str, upload_id: bytes, call: Call) -> UploadFound:
@@ -23,3 +30,19 @@ class UploadReads:
         """
         query = ListParts(bucket=bucket, key=key, upload_id=upload_id, after=after, limit=limit)
         return await read(self._meta, query, call)
+
+    async def maybe_unlock(self, listed: PartsListed, customer_key: bytes | None, call: Call) -> PartsListed:
+        """The page with the values of sealed checksums, if the request has a key that opens them.
+
+        Raises Refused (InvalidRequest) for a client's key that is not that of the upload.
+        """
+        if customer_key is None and not listed.chunks:
+            return listed
+        try:
+            asked = Choice(None, customer_key=customer_key)
+            key = await self._keys.open_upload(listed.upload, listed.bucket.name, asked, call)
+        except (Refused, Unavailable):
+            if customer_key is not None:
+                raise
+            return listed
+        return replace(listed, parts=opened_heads(listed, key))

@@ -7,11 +7,17 @@ small.
 
 import os
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 import msgspec
 
 from api.access.call import Call
+from api.encryption.choice import Choice, chosen
+from api.encryption.cipher import ObjectKey, list_tag
+from api.encryption.decryption import opened_heads
+from api.kms.object_keys import NewKey, ObjectKeys
+from api.operations.buckets import Buckets
 from api.operations.commits import Commits
 from api.operations.multipart_completion import (
     WholeExpected,
@@ -20,13 +26,15 @@ from api.operations.multipart_completion import (
     object_checksums,
     object_etag,
 )
+from api.operations.object_reads import Reads
 from api.operations.upload_reads import UploadReads
 from api.operations.values import NamedPart, NewObject, Written
 from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX, UPLOAD_PARTS_MAX, Limits
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CreateUpload
-from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload, Which
 
 NO_GENERATION = 0
 """Stands for the generation of a missing upload.
@@ -41,12 +49,20 @@ class _Whole(NamedTuple):
     generation: int
     parts: Sequence[NamedPart]
     checksums: dict[ChecksumAlgorithm, Checksum]
+    encryption: Encryption | None = None
+    """With the tag and the sealed checksums of the object."""
+    key: ObjectKey | None = None
 
 
 class Uploads:
     """Operations that create, complete and abort multipart uploads."""
 
-    def __init__(self, reads: UploadReads, commits: Commits, limits: Limits) -> None:
+    def __init__(
+        self, reads: UploadReads, objects: Reads, buckets: Buckets, commits: Commits, keys: ObjectKeys, limits: Limits
+    ) -> None:
+        self._objects = objects
+        self._buckets = buckets
+        self._keys = keys
         self._reads = reads
         self._commits = commits
         self._limits = limits
@@ -56,7 +72,8 @@ class Uploads:
     ) -> Upload:
         """Create an upload. Raises Refused (NoSuchBucket, InvalidRequest for a checksum that uploads cannot have)."""
         check_checksum(checksum)
-        description = new.description
+        description, choice = new.description, chosen(new.encryption, await self._buckets.for_writing(bucket, call))
+        new = replace(new, encryption=choice)
         command = CreateUpload(
             bucket=bucket,
             key=key,
@@ -71,6 +88,7 @@ class Uploads:
             lock=new.lock,
             origin=call.replica,
             initiator=call.principal.caller.as_initiator if call.principal.kind == "user" else "",
+            encryption=None if choice is None else await self._keys.new_upload(choice, (bucket, key), call),
         )
         commit_key = call.commit_key("CreateUpload", bucket, key, (description, checksum, *new.key_suffix()))
         try:
@@ -80,6 +98,10 @@ class Uploads:
                 raise
             done = await self._commits.commit(msgspec.structs.replace(command, initiator=""), call, commit_key)
         return done.upload
+
+    def shown(self, upload: Upload, asked: Choice | None) -> Choice | None:
+        """The encryption of an upload, as the response to the request that asked for it shows it."""
+        return self._keys.shown(upload.encryption, None if asked is None else asked.customer_key)
 
     async def complete(
         self,
@@ -93,11 +115,15 @@ class Uploads:
         checksum_type: ChecksumType | None = None,
         condition: Condition,
         call: Call,
+        encryption: Choice | None = None,
     ) -> Written:
         """Write the object from `parts`, whose numbers must ascend, and discard the others. None means all parts.
 
         `size`, `checksum` and `checksum_type` are what the client expects of the whole object; a composite checksum
         comes without its `-N`. A retry with the same parts, or the same idempotency key, returns the same result.
+
+        `encryption` has the client's key. An upload with such a key can be completed without it, unless the upload or
+        the request has a checksum of the object. The parts are then matched by ETag, and the object gets no checksum.
 
         Raises Refused (NoSuchBucket, NoSuchUpload, BadPartNumber, InvalidPartOrder, InvalidPart, EntityTooSmall,
         InvalidRequest, BadDigest, PreconditionFailed), Unavailable (UploadChanged if the parts changed during each
@@ -111,7 +137,7 @@ class Uploads:
         commit_key = call.commit_key("CompleteUpload", bucket, key, content)
         while True:
             try:
-                whole = await self._whole(bucket, key, upload_id, parts, expected, call)
+                whole = await self._whole(bucket, key, upload_id, parts, expected, encryption, call)
                 command = CompleteUpload(
                     bucket=bucket,
                     key=key,
@@ -119,15 +145,34 @@ class Uploads:
                     generation=whole.generation,
                     parts=tuple(part.number for part in whole.parts),
                     etag=object_etag(whole.parts),
-                    checksums=whole.checksums,
+                    checksums=whole.checksums if whole.key is None else whole.key.shown_checksums(whole.checksums),
                     condition=condition,
+                    list_tag=b"" if whole.encryption is None else whole.encryption.list_tag,
+                    sealed_checksums=b"" if whole.encryption is None else whole.encryption.checksums,
                 )
                 done = await self._commits.commit(command, self._commits.renewed(call), commit_key)
             except Unavailable as error:
                 if error.code != "UploadChanged" or self._commits.is_over(call):
                     raise
             else:
-                return Written.of((bucket, key), done)
+                customer_key = None if encryption is None else encryption.customer_key
+                written = Written.of((bucket, key), done, encryption=self._keys.shown(whole.encryption, customer_key))
+                if whole.generation == NO_GENERATION:
+                    return await self._as_before(
+                        written, Which(None if done.null else done.revision), customer_key, call
+                    )
+                return written if whole.key is None else replace(written, checksums=whole.checksums)
+
+    async def _as_before(self, written: Written, which: Which, customer_key: bytes | None, call: Call) -> Written:
+        """The result of an earlier attempt, with the encryption and the sealed checksums of its version."""
+        try:
+            found = await self._objects.find(written.bucket, written.key, call, version=which)
+            if found.version.revision != written.revision:
+                return written
+            unlocked = await self._objects.maybe_unlock(found, written.key, customer_key, call)
+        except Refused:
+            return written
+        return replace(written, checksums=unlocked.found.version.checksums, encryption=unlocked.encryption)
 
     async def _whole(
         self,
@@ -136,6 +181,7 @@ class Uploads:
         upload_id: bytes,
         parts: Sequence[NamedPart] | None,
         expected: WholeExpected,
+        asked: Choice | None,
         call: Call,
     ) -> _Whole:
         """Read all parts and check the request against them.
@@ -146,7 +192,7 @@ class Uploads:
         heads: dict[int, PartHead] = {}
         generation: int | None = None
         last = UPLOAD_PARTS_MAX if parts is None else parts[-1].number
-        after = 0
+        after, object_key = 0, None
         while True:
             try:
                 page = await self._reads.parts(bucket, key, upload_id, after, LIST_LIMIT_MAX, call)
@@ -156,17 +202,36 @@ class Uploads:
                 return _Whole(NO_GENERATION, parts or (), {})
             if generation not in (None, page.upload.generation):
                 raise Unavailable("UploadChanged", "parts of the upload changed while they were read; try again")
+            if generation is None:
+                object_key = await self._key_to_complete(page.upload, bucket, expected, asked, call)
             generation = page.upload.generation
-            heads |= {head.number: head for head in page.parts}
+            heads |= {head.number: head for head in opened_heads(page, object_key)}
             after = page.parts[-1].number if page.parts else last
             if not page.more or after >= last:
                 break
         if parts is None:
             parts = [NamedPart(head.number, head.etag) for head in heads.values()]
             check_order(parts)
-        part_bytes_min = self._limits.part_bytes_min
-        checksums = object_checksums(page.upload, heads, parts, expected, part_bytes_min=part_bytes_min)
-        return _Whole(generation, parts, checksums)
+        encryption = page.upload.encryption
+        is_locked = encryption is not None and object_key is None
+        least = self._limits.part_bytes_min
+        checksums = object_checksums(page.upload, heads, parts, expected, part_bytes_min=least, is_locked=is_locked)
+        sizes = [(part.number, heads[part.number].size) for part in parts]
+        if encryption is not None and object_key is not None:
+            encryption = NewKey(object_key, encryption).of_object(sizes, checksums)
+        elif encryption is not None:
+            tag = list_tag(await self._keys.list_key(encryption, call), sizes)
+            encryption = msgspec.structs.replace(encryption, list_tag=tag)
+        return _Whole(generation, parts, checksums, encryption, object_key)
+
+    async def _key_to_complete(
+        self, upload: Upload, bucket: str, expected: WholeExpected, asked: Choice | None, call: Call
+    ) -> ObjectKey | None:
+        """The key of an upload; None if it is plain, or if the request may lack the client's key and does."""
+        lacks_key = upload.encryption is not None and upload.encryption.mode == "customer" and asked is None
+        if lacks_key and upload.checksum is None and expected.checksum is None:
+            return None
+        return await self._keys.open_upload(upload, bucket, asked, call)
 
     async def abort(self, bucket: str, key: str, upload_id: bytes, call: Call) -> None:
         """Abort an upload and discard its parts. Raises Refused (NoSuchBucket, NoSuchUpload)."""

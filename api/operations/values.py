@@ -7,12 +7,15 @@ digits.
 import re
 from dataclasses import dataclass, field
 
+from api.encryption.choice import Choice
+from api.encryption.cipher import ObjectKey
 from api.http.records import record
 from api.http.version_ids import version_id
 from cluster.errors import Refused
 from metaraft.protocol.iam.model import Acl
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, Version, Which
+from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.results import ObjectDone
 
 _UPLOAD = re.compile(r"[0-9a-f]{32}", re.ASCII)
@@ -48,12 +51,15 @@ class NewObject[D: (Description, Changes) = Description]:
     description: D
     acl: Acl | None = None
     lock: Lock | None = None
+    encryption: Choice | None = None
 
     def key_suffix(self) -> tuple[object, ...]:
         """What the fields after `description` add to an idempotency key.
 
         A field that is not set adds nothing, so that a release without that field computes the same key.
         """
+        if self.encryption is not None:
+            return self.acl, self.lock, self.encryption.fingerprint()
         if self.lock is not None:
             return self.acl, self.lock
         return () if self.acl is None else (self.acl,)
@@ -85,9 +91,10 @@ class Written:
     source_version_id: str | None = None
     lifecycle: int = 0
     tags: dict[str, str] = field(default_factory=dict)
+    encryption: Choice | None = None
 
     @classmethod
-    def of(cls, name: tuple[str, str], done: ObjectDone, source_version_id: str | None = None) -> "Written":
+    def of(cls, name: tuple[str, str], done: ObjectDone, *, encryption: Choice | None = None) -> "Written":
         """The result of a command on (bucket, key)."""
         return cls(
             *name,
@@ -98,9 +105,10 @@ class Written:
             done.size,
             done.checksums,
             done_version(done),
-            source_version_id,
+            None,
             done.lifecycle,
             done.tags,
+            encryption,
         )
 
 
@@ -135,6 +143,16 @@ class PartStored:
     created_ms: int
     checksums: dict[ChecksumAlgorithm, Checksum]
     source_version_id: str | None = None
+    encryption: Choice | None = None
+
+
+@record
+class Unlocked:
+    """A version with its encryption as responses show it. If it has a `key`, its checksums have their values."""
+
+    found: ObjectFound
+    key: ObjectKey | None = None
+    encryption: Choice | None = None
 
 
 def shown_version(bucket: Bucket, version: Version) -> str | None:

@@ -13,6 +13,7 @@ from api.operations.permissions.bucket_access import BucketAccess
 from api.s3.auth.authentication import SignatureAuthentication
 from api.s3.buckets.buckets import BucketHandlers
 from api.s3.buckets.configurations import ConfigurationHandlers
+from api.s3.buckets.encryption import EncryptionHandlers
 from api.s3.buckets.lifecycle import LifecycleHandlers
 from api.s3.buckets.listening import Listening
 from api.s3.buckets.listings import ListingHandlers
@@ -107,6 +108,7 @@ def s3_components(
             **ListingHandlers(buckets, operations.listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
             **NotificationHandlers(notifications).table(),
+            **EncryptionHandlers(buckets).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
             **ReplicationHandlers(operations.replications).table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),

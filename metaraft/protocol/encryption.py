@@ -9,7 +9,8 @@ import msgspec
 from metaraft.protocol.named_keys import WrappedKey
 
 type EncryptionMode = Literal["s3", "kms", "customer"]
-"""S3's SSE-S3, SSE-KMS and SSE-C."""
+
+MODE_NAMES: dict[EncryptionMode, str] = {"s3": "SSE-S3", "kms": "SSE-KMS", "customer": "SSE-C"}
 
 
 class Encryption(msgspec.Struct, frozen=True, array_like=True):

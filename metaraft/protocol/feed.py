@@ -45,13 +45,14 @@ class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """The request that caused a change; empty for the cluster's own work.
 
     `principal` is the caller's name, and `address` the IP address of the client. `post` marks an upload by a browser
-    form.
+    form, and `copy` a copy that stores its bytes anew.
     """
 
     principal: str = ""
     address: str = ""
     request_id: str = ""
     post: bool = False
+    copy: bool = False
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):

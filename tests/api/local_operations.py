@@ -12,9 +12,12 @@ from api.access.principal import Principal
 from api.http.conditions import NO_CONDITION
 from api.http.digests import Digester, ExpectedDigests
 from api.http.ranges import Span
+from api.kms.object_keys import ObjectKeys
+from api.kms.service import KeyService
 from api.operations.operations import Operations
 from api.operations.values import Description, NamedPart, NewObject, Written
 from cluster.limits import Limits
+from cluster.sealing import Sealer
 from metaraft.protocol.model import ChecksumAlgorithm, Replicated, Upload, Which
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.rows.schema import LEVEL
@@ -140,6 +143,7 @@ class LocalOperations(Caller):
                 meta,
                 disks.writer,
                 disks.reader,
+                ObjectKeys(meta, KeyService(meta, Sealer(bytes(32)))),
                 scheme=Replicated(3),
                 limits=disks.config.limits,
                 clock=trio.current_time,

@@ -1,5 +1,5 @@
-"""Headers of other stores change nothing (S22); those that ask for object lock (S23) or encryption (S29), which are not
-supported, are refused, and nothing is stored; and browsers can do no more with a response than it allows (S28)."""
+"""Headers of other stores change nothing (S22); a write gets the lock (S23) or encryption (S29) that it asks for, or
+stores nothing; and browsers can do no more with a response than it allows (S28)."""
 
 from collections.abc import AsyncIterator
 
@@ -100,8 +100,7 @@ EVENT_HOLD = {"x-amz-object-lock-event-hold": "ON", "x-amz-object-lock-event-hol
 ENCRYPTION = {
     "x-amz-server-side-encryption": "AES256",
     "x-amz-server-side-encryption-aws-kms-key-id": "key",
-    "x-amz-server-side-encryption-bucket-key-enabled": "true",
-    "x-amz-server-side-encryption-context": "e30=",
+    "x-amz-server-side-encryption-context": "eyJhIjoiYiJ9",
     "x-amz-server-side-encryption-customer-algorithm": "AES256",
     "x-amz-server-side-encryption-customer-key": "MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIzNDU2Nzg5MDE=",
     "x-amz-server-side-encryption-customer-key-md5": "x",
@@ -158,26 +157,18 @@ async def test_s23_a_bypass_of_a_lock_gives_no_right_to_delete() -> None:
         assert (await on.ann("GET", "/anns/k")).body == ANN_DATA
 
 
-async def test_s29_a_write_that_asks_for_encryption_stores_nothing() -> None:
+async def test_s29_a_write_that_asks_for_encryption_is_encrypted_or_stores_nothing() -> None:
     """Its plaintext is on no disk, neither in chunks nor in the metadata."""
     async with two_users() as on:
-        await refuse_all(on, ENCRYPTION, PLAINTEXT)
-        await refuse_all_of_a_chunk(on)
-        rule = b"<ServerSideEncryptionConfiguration/>"
-        answer = await on.ann("PUT", "/anns?encryption", rule, {"content-md5": md5(rule)})
-        assert (answer.status, code(answer)) == (501, "NotImplemented")
-        assert code(await on.ann("GET", "/anns?encryption")) == "ServerSideEncryptionConfigurationNotFoundError"
+        upload = await on.begin(on.ann, "/anns/new")
+        for name, value in ENCRYPTION.items():
+            for data in (PLAINTEXT, PLAINTEXT * 1000):
+                async for answer in writes_with(on, upload, data, {name: value}):
+                    assert answer.status == 400 or answer.headers[name] == value, name
         folder = on.cluster.config.path("")
         assert PLAINTEXT not in content(folder)
         assert (await on.ann("PUT", "/anns/new", PLAINTEXT * 1000)).status == 200
         assert PLAINTEXT in content(folder), "a search finds what is stored"
-
-
-async def refuse_all_of_a_chunk(on: TwoUsers) -> None:
-    """The same for an object that is too large for the metadata."""
-    for name, value in ENCRYPTION.items():
-        answer = await on.ann("PUT", "/anns/new", PLAINTEXT * 1000, {name: value})
-        assert (answer.status, code(answer)) == (501, "NotImplemented")
 
 
 # ---- S28

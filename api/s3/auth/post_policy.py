@@ -25,6 +25,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Literal, Never
 
+from api.encryption.headers import (
+    without_keys,
+)
 from cluster.errors import Refused
 from cluster.limits import KIB
 
@@ -255,7 +258,7 @@ def _text(condition: list[Any]) -> str:
 
 
 def _failed(text: str) -> Refused:
-    return Refused("AccessDenied", f"Invalid according to Policy: Policy Condition failed: {text[:2000]}")
+    return Refused("AccessDenied", f"Invalid according to Policy: Policy Condition failed: {without_keys(text[:2000])}")
 
 
 def _invalid(why: str) -> Refused:

@@ -14,6 +14,9 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import NamedTuple
 
+from api.encryption.headers import (
+    without_keys,
+)
 from api.http.conditions import parse_date_ms
 from api.http.records import record
 from cluster.errors import Refused
@@ -240,10 +243,11 @@ def check_skew(signed_at: float, sent: str, now: float) -> None:
 
 
 def does_not_match(access_key: str, provided: str, to_sign: str, canonical_request: str = "") -> Refused:
-    """SignatureDoesNotMatch with S3's details: the text that was signed here, but never the right signature."""
-    detail = {"AWSAccessKeyId": access_key, "StringToSign": to_sign, "SignatureProvided": provided}
+    """SignatureDoesNotMatch with S3's details: the text that was signed here, but never the right signature, nor
+    a client's key."""
+    detail = {"AWSAccessKeyId": access_key, "StringToSign": without_keys(to_sign), "SignatureProvided": provided}
     if canonical_request:
-        detail["CanonicalRequest"] = canonical_request
+        detail["CanonicalRequest"] = without_keys(canonical_request)
     return Refused(
         "SignatureDoesNotMatch",
         "The request signature we calculated does not match the signature you provided. "

@@ -8,8 +8,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from api.data.segments import parts_count
+from api.encryption.headers import (
+    parse_customer_key,
+)
 from api.http.conditions import http_date
 from api.http.messages import Response
+from api.operations.object_reads import Need
 from api.operations.objects import Objects
 from api.operations.values import shown_version
 from api.s3.formats.headers import version_headers
@@ -41,7 +45,11 @@ class AttributesHandler:
         limit = parse_limit(request.headers, "x-amz-max-parts")
         after = parse_integer(request.headers, "x-amz-part-number-marker", 0)
         found = await find_version(self.objects, request)
-        version = found.version
+        need: Need = "headers" if selected.isdisjoint(("Checksum", "ObjectParts")) else "checksums"
+        unlocked = await self.objects.unlock(
+            found, request.key, parse_customer_key(request.request), request.call, need
+        )
+        version = unlocked.found.version
         count = parts_count(version)
         elements: list[str] = []
         if "ETag" in selected:
@@ -49,7 +57,7 @@ class AttributesHandler:
         if "Checksum" in selected and (checksum := elements_of(version.checksums)):  # only here S3 omits "-N"
             elements.append(xml.group("Checksum", checksum))
         if "ObjectParts" in selected and count is not None:
-            heads, more = await self.objects.part_heads(found, after, limit, request.call)
+            heads, more = await self.objects.part_heads(found, after, limit, request.call, unlocked.key)
             parts = part_elements(heads, after, limit, with_etag=False, more=more)
             elements.append(xml.group("ObjectParts", xml.element("PartsCount", count), *parts))
         if "StorageClass" in selected:

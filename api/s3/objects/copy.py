@@ -1,8 +1,8 @@
-"""CopyObject: creates an object that shares the data of another one.
+"""CopyObject: creates an object with the data of another one.
 
 Metadata and tags are copied too, unless a directive replaces them with those of the request; the redirect location is
 never copied. A copy of an object onto itself must change something. A copy that asks for another checksum algorithm
-takes longer, because it must read the data.
+takes longer, because it must read the data. So does a copy with another encryption.
 """
 
 from collections.abc import Mapping
@@ -11,6 +11,15 @@ from functools import partial
 
 from api.access.authorizer import Authorizer
 from api.access.principal import tag_facts
+from api.encryption.choice import chosen
+from api.encryption.headers import (
+    CUSTOMER,
+    SOURCE_CUSTOMER,
+    SSE,
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.http.timestamps import iso_second
@@ -48,8 +57,8 @@ _METADATA = "x-amz-metadata-directive"
 _TAGGING = "x-amz-tagging-directive"
 _ALGORITHM = "x-amz-checksum-algorithm"
 
-_CHANGES = (_ALGORITHM, REDIRECT, "x-amz-storage-class")
-"""Headers that make a copy of an object onto itself valid; so do directives."""
+_CHANGES = (_ALGORITHM, REDIRECT, "x-amz-storage-class", SSE, f"{CUSTOMER}key", f"{SOURCE_CUSTOMER}key")
+"""Headers that make a copy of an object onto itself valid; so do directives, and a bucket that encrypts."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,13 +76,16 @@ class CopyHandler:
     async def put(self, request: S3Request) -> Response:
         refuse_version_id(request.query)
         source = await authorized_source(request, self.authorizer, self.buckets)
-        _require_change(source, request)
+        encryption = parse_choice(request.request)
+        await self._require_change(source, request)
         tags = await self._check_source(source, request)
         if _replaces(request.headers, _TAGGING):
             tags = parse_tagging_header(request.headers.get("x-amz-tagging", ""))
         target = (request.bucket, request.key)
         context = request.context.with_facts(tag_facts(tags))
-        new = await self.new_objects.authorize(request.headers, Changes(tags=tags), target, request.call, context)
+        new = await self.new_objects.authorize(
+            request.headers, Changes(tags=tags), target, request.call, context, encryption
+        )
         return await self.long_responses.handle(request, lambda: self._copy(source, request, new))
 
     async def _copy(self, source: Source, request: S3Request, new: NewObject[Changes]) -> Response:
@@ -94,6 +106,7 @@ class CopyHandler:
                 call=request.call,
                 algorithm=algorithm,
                 require_tags=partial(self.authorizer.require_tags, *names, request.call, request.context),
+                source_key=parse_customer_key(request.request, SOURCE_CUSTOMER),
             )
         except Refused as error:
             await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
@@ -102,6 +115,7 @@ class CopyHandler:
         return xml_response(
             copy_result("CopyObjectResult", written.created_ms, written.etag, checksum),
             *new_version_headers(written),
+            *encryption_headers(written.encryption, with_context=True),
             *expiration_headers(await self.lifecycles.of_written(written, request.call)),
             *version_headers(written.source_version_id, SOURCE_VERSION),
         )
@@ -119,17 +133,18 @@ class CopyHandler:
             raise source_too_large(self.limits.put_bytes_max)
         return found.version.tags
 
-
-def _require_change(source: Source, request: S3Request) -> None:
-    headers = request.headers
-    same = (source.bucket, source.key, source.version) == (request.bucket, request.key, None)
-    replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]  # a list, so that both are validated
-    if same and not any(replaces) and not any(name in headers for name in _CHANGES):
-        raise Refused(
-            "InvalidRequest",
-            "This copy request is illegal because it is trying to copy an object to itself without changing the"
-            " object's metadata, storage class, website redirect location or encryption attributes.",
-        )
+    async def _require_change(self, source: Source, request: S3Request) -> None:
+        headers = request.headers
+        same = (source.bucket, source.key, source.version) == (request.bucket, request.key, None)
+        replaces = [_replaces(headers, name) for name in (_METADATA, _TAGGING)]  # a list, so that both are validated
+        if not same or any(replaces) or any(name in headers for name in _CHANGES):
+            return
+        if chosen(None, await self.buckets.for_writing(request.bucket, request.call)) is None:
+            raise Refused(
+                "InvalidRequest",
+                "This copy request is illegal because it is trying to copy an object to itself without changing the"
+                " object's metadata, storage class, website redirect location or encryption attributes.",
+            )
 
 
 def _replaces(headers: Mapping[str, str], directive: str) -> bool:

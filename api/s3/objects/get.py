@@ -8,6 +8,11 @@ from dataclasses import dataclass
 from api.access.authorizer import Authorizer
 from api.access.locks import visible_lock
 from api.data.segments import part_span, parts_count
+from api.encryption.decryption import opened_head
+from api.encryption.headers import (
+    encryption_headers,
+    parse_customer_key,
+)
 from api.http.conditions import (
     CONDITION_HEADERS,
     decide_read,
@@ -20,8 +25,9 @@ from api.http.conditions import (
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
 from api.operations.lifecycles import Lifecycles
+from api.operations.object_reads import Need
 from api.operations.objects import Objects
-from api.operations.values import shown_version
+from api.operations.values import Unlocked, shown_version
 from api.s3.formats.headers import object_headers, override_headers, version_headers
 from api.s3.formats.lifecycle import expiration_headers
 from api.s3.formats.locks import lock_headers
@@ -54,12 +60,14 @@ class DownloadHandlers:
         head = request.request.method == "HEAD"
         if not request.query and _SELECTING.isdisjoint(request.headers):  # most requests
             found = await find_version(self.objects, request, with_holders=not head)
-            headers = _validators(found) + _content_headers(found, request, None, None)
-            return await self._response(found, request, headers, None, head=head)
+            unlocked = await self._unlock(found, request, head=head)
+            headers = _validators(found) + _content_headers(unlocked, request, None, None)
+            return await self._response(unlocked, request, headers, None, head=head)
         range_header, part = request.headers.get("range"), _part_of(request)
         found = await find_version(
             self.objects, request, with_holders=not head, offset=begins_at(range_header), part=part
         )
+        unlocked = await self._unlock(found, request, head=head)
         version, headers = found.version, _validators(found)
         condition = parse_conditions(request.headers)
         verdict = decide_read(condition, version.etag, version.created_ms)
@@ -71,12 +79,17 @@ class DownloadHandlers:
         if not range_applies(request.headers.get("if-range"), version.etag, version.created_ms):
             range_header = None
         span = _part_span(found, part) if part is not None else _span(range_header, version.size)
-        headers += _content_headers(found, request, part, span)
-        return await self._response(found, request, headers, span, head=head)
+        headers += _content_headers(unlocked, request, part, span)
+        return await self._response(unlocked, request, headers, span, head=head)
+
+    async def _unlock(self, found: ObjectFound, request: S3Request, *, head: bool) -> Unlocked:
+        need: Need = "content" if not head else "checksums" if _shows_checksums(request) else "headers"
+        return await self.objects.unlock(found, request.key, parse_customer_key(request.request), request.call, need)
 
     async def _response(
-        self, found: ObjectFound, request: S3Request, headers: list[tuple[str, str]], span: Span | None, *, head: bool
+        self, unlocked: Unlocked, request: S3Request, headers: list[tuple[str, str]], span: Span | None, *, head: bool
     ) -> Response:
+        found = unlocked.found
         if (lock := found.version.lock) is not None:
             name = ObjectName(request.bucket, request.key, requested_version(request.query))
             headers += lock_headers(await visible_lock(self.authorizer, name, lock, request.call, request.context))
@@ -91,7 +104,7 @@ class DownloadHandlers:
             headers.append(("content-range", content_range(span, size)))
         if head:
             return Response(status, tuple(headers), b"", None, length)
-        content = self.objects.content(found, span or Span(0, size), request.call)
+        content = self.objects.content(found, span or Span(0, size), request.call, unlocked.key)
         if isinstance(content, bytes):
             return Response(status, tuple(headers), content, None, length)
         return Response(status, tuple(headers), b"", content, length)
@@ -104,17 +117,22 @@ def _validators(found: ObjectFound) -> list[tuple[str, str]]:
 
 
 def _content_headers(
-    found: ObjectFound, request: S3Request, part: int | None, span: Span | None
+    unlocked: Unlocked, request: S3Request, part: int | None, span: Span | None
 ) -> list[tuple[str, str]]:
+    found = unlocked.found
     stored = object_headers(found.version)
     if request.query:
         stored = override_headers(stored, request.query, request.call.principal)
     headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]
     if part is not None and (count := parts_count(found.version)) is not None:
         headers.append(("x-amz-mp-parts-count", str(count)))
-    if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED":
-        headers += _checksum_headers(found, part, span)
-    return headers
+    if _shows_checksums(request):
+        headers += _checksum_headers(unlocked, part, span)
+    return headers + encryption_headers(unlocked.encryption)
+
+
+def _shows_checksums(request: S3Request) -> bool:
+    return request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED"
 
 
 def _part_of(request: S3Request) -> int | None:
@@ -158,13 +176,13 @@ def _part_span(found: ObjectFound, part: int) -> Span:
     return span
 
 
-def _checksum_headers(found: ObjectFound, part: int | None, span: Span | None) -> list[tuple[str, str]]:
+def _checksum_headers(unlocked: Unlocked, part: int | None, span: Span | None) -> list[tuple[str, str]]:
     """The checksum of the bytes in the response. Only the whole object and single parts have one. The type is
     always that of the object's checksum."""
-    version = found.version
+    found, version = unlocked.found, unlocked.found.version
     count = parts_count(version)
     if part is not None and count is not None:
-        head = next((each.head for each in found.parts if each.head.number == part), None)
+        head = next((opened_head(each, unlocked.key) for each in found.parts if each.head.number == part), None)
         headers = [] if head is None else headers_of(head.checksums, with_type=False)
         whole = primary_checksum(version.checksums)
         return [*headers, ("x-amz-checksum-type", whole[1].type)] if headers and whole else headers

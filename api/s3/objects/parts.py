@@ -3,6 +3,12 @@
 from dataclasses import dataclass
 
 from api.access.authorizer import Authorizer
+from api.encryption.headers import (
+    SOURCE_CUSTOMER,
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.http.ranges import Span
@@ -45,8 +51,13 @@ class PartHandlers:
             size=body_size(request.payload, self.limits),
             expected=expected_digests(request.headers, request.payload, ()),
             call=request.call,
+            encryption=parse_choice(request.request),
         )
-        return empty_response(("etag", f'"{stored.etag}"'), *headers_of(stored.checksums, with_type=False))
+        return empty_response(
+            ("etag", f'"{stored.etag}"'),
+            *headers_of(stored.checksums, with_type=False),
+            *encryption_headers(stored.encryption),
+        )
 
     async def copy(self, request: S3Request) -> Response:
         """UploadPartCopy."""
@@ -65,10 +76,14 @@ class PartHandlers:
                 (request.bucket, request.key, upload, number),
                 source_condition=parse_conditions(request.headers, CONDITIONS),
                 call=request.call,
+                encryption=parse_choice(request.request),
+                source_key=parse_customer_key(request.request, SOURCE_CUSTOMER),
             )
         except Refused as error:
             await self.authorizer.hide_missing(error, source.bucket, source.key, request.call, request.context)
             raise s3_refusal(error, source.key) from None
         checksum = elements_of(stored.checksums, with_type=False)
         document = copy_result("CopyPartResult", stored.created_ms, stored.etag, checksum)
-        return xml_response(document, *version_headers(stored.source_version_id, SOURCE_VERSION))
+        return xml_response(
+            document, *version_headers(stored.source_version_id, SOURCE_VERSION), *encryption_headers(stored.encryption)
+        )

@@ -20,6 +20,9 @@ import trio
 from api.access.authorizer import Authorizer
 from api.access.call import Call
 from api.access.principal import ANONYMOUS, Context, Principal, tag_facts
+from api.encryption.headers import (
+    parse_choice,
+)
 from api.http.conditions import NO_CONDITION
 from api.http.messages import Request, RequestBody, Response
 from api.operations.buckets import Buckets
@@ -93,7 +96,9 @@ class FormPosts:
             for name, value in named.items():
                 refuse_header(name, value, operation)
         key, description = _key(fields), self._description(fields)
-        new = await self.new_objects.authorize(as_headers, description, (bucket, key), call, context)
+        new = await self.new_objects.authorize(
+            as_headers, description, (bucket, key), call, context, parse_choice(request, fields)
+        )
         written = await self.objects.put(
             bucket,
             key,
@@ -149,7 +154,8 @@ class _FormReader:
             elif event.name.startswith(METADATA):
                 fields[event.name] += f",{event.value}"
             else:
-                raise invalid_argument(event.name, event.value, "This field is given more than once.")
+                shown = "" if "-customer-key" in event.name else event.value
+                raise invalid_argument(event.name, shown, "This field is given more than once.")
 
     def file(self, size_range: SizeRange | None) -> RequestBody:
         """The data of the file, which can be read once.

@@ -7,6 +7,10 @@ import msgspec
 
 from api.access.authorizer import Authorizer
 from api.access.locks import may_bypass
+from api.encryption.headers import (
+    encryption_headers,
+    parse_choice,
+)
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.operations.lifecycles import Lifecycles
@@ -57,7 +61,9 @@ class ObjectHandlers:
         size = body_size(request.payload, self.limits)
         description = describe(headers, self.limits)
         expected = expected_digests(headers, request.payload, DEFAULT)
-        new = await self.new_objects.authorize(headers, description, target, request.call, request.context)
+        new = await self.new_objects.authorize(
+            headers, description, target, request.call, request.context, parse_choice(request.request)
+        )
         if new.lock not in (None, Lock(hold=False)) and not is_checked(headers, request.payload):
             raise Refused("InvalidRequest", _NEEDS_CHECKSUM)
         try:
@@ -113,5 +119,9 @@ def describe(headers: Mapping[str, str], limits: Limits) -> Description:
 
 
 def written_headers(written: Written) -> list[tuple[str, str]]:
-    """ETag and id of a new version."""
-    return [("etag", f'"{written.etag}"'), *new_version_headers(written)]
+    """ETag, id and encryption of a new version."""
+    return [
+        ("etag", f'"{written.etag}"'),
+        *new_version_headers(written),
+        *encryption_headers(written.encryption, with_context=True),
+    ]

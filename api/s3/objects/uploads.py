@@ -7,6 +7,11 @@ upload'.
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from api.encryption.headers import (
+    encryption_headers,
+    parse_choice,
+    parse_customer_key,
+)
 from api.http.conditions import parse_conditions, precondition_failed
 from api.http.digests import DIGESTS
 from api.http.messages import Response
@@ -57,7 +62,9 @@ class UploadHandlers:
         """CreateMultipartUpload."""
         headers, target = request.headers, (request.bucket, request.key)
         description = describe(headers, self.limits)
-        new = await self.new_objects.authorize(headers, description, target, request.call, request.context)
+        new = await self.new_objects.authorize(
+            headers, description, target, request.call, request.context, parse_choice(request.request)
+        )
         upload = await self.uploads.create(*target, new, parse_checksum(headers), request.call)
         elements = [
             xml.element("Bucket", request.bucket),
@@ -66,7 +73,8 @@ class UploadHandlers:
         ]
         checksum = () if upload.checksum is None else zip((_ALGORITHM, _TYPE), upload.checksum, strict=True)
         aborts = abort_headers(await self.lifecycles.of_new_upload(request.bucket, upload, request.call))
-        return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum, *aborts)
+        encryption = encryption_headers(self.uploads.shown(upload, new.encryption), with_context=True)
+        return xml_response(xml.document("InitiateMultipartUploadResult", elements), *checksum, *aborts, *encryption)
 
     async def complete(self, request: S3Request) -> Response:
         """CompleteMultipartUpload."""
@@ -90,6 +98,7 @@ class UploadHandlers:
                 checksum_type=kind,
                 condition=parse_conditions(headers),
                 call=request.call,
+                encryption=parse_choice(request.request),
             )
         except Refused as error:
             raise no_such_key(error, request.key) from None
@@ -103,7 +112,7 @@ class UploadHandlers:
         ]
         document = xml.document("CompleteMultipartUploadResult", elements)
         expires = expiration_headers(await self.lifecycles.of_written(written, request.call))
-        return xml_response(document, *new_version_headers(written), *expires)
+        return xml_response(document, *new_version_headers(written), *expires, *encryption_headers(written.encryption))
 
     async def abort(self, request: S3Request) -> Response:
         """AbortMultipartUpload."""
@@ -138,6 +147,7 @@ class UploadHandlers:
         else:
             found = await self.reads.upload(request.bucket, request.key, upload, request.call)
             listed = PartsListed(found.bucket, found.upload, (), more=False)
+        listed = await self.reads.maybe_unlock(listed, parse_customer_key(request.request), request.call)
         key = xml.optional("EncodingType", page.encoding) + page.element("Key", request.key)
         aborts = abort_headers(await self.lifecycles.of_upload(listed.bucket, listed.upload, request.call))
         return xml_response(_parts_page(request, listed, key, after, page.limit), *aborts)

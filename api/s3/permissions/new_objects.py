@@ -15,6 +15,7 @@ from api.access.call import Call
 from api.access.policies.acl import canned_acl, owner_of_new_object
 from api.access.policies.decision import Bucket as Rules
 from api.access.principal import Context
+from api.encryption.choice import Choice
 from api.operations.permissions.bucket_access import accept_acl
 from api.operations.values import Changes, Description, NewObject
 from api.s3.formats.acl import acl_in_headers
@@ -32,7 +33,13 @@ class NewObjects:
     acls: Acls
 
     async def authorize[D: (Description, Changes)](
-        self, headers: Mapping[str, str], description: D, target: tuple[str, str], call: Call, context: Context
+        self,
+        headers: Mapping[str, str],
+        description: D,
+        target: tuple[str, str],
+        call: Call,
+        context: Context,
+        encryption: Choice | None,
     ) -> NewObject[D]:
         """Authorize the tags in `description`, and the ACL and lock in `headers`, for `target` (bucket, key).
 
@@ -41,7 +48,7 @@ class NewObjects:
         if description.tags:
             await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
         acl = await self._acl(headers, target, call, context)
-        return NewObject(description, acl, await self._lock(headers, target, call, context))
+        return NewObject(description, acl, await self._lock(headers, target, call, context), encryption)
 
     async def _lock(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context

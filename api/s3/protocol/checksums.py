@@ -154,8 +154,8 @@ def parse_algorithm(text: str) -> ChecksumAlgorithm:
 
 
 def primary_checksum(checksums: Mapping[ChecksumAlgorithm, Checksum]) -> tuple[ChecksumAlgorithm, Checksum] | None:
-    """The checksum that S3 shows of an object or a part: the first whose algorithm S3 knows."""
-    return next(((algorithm, value) for algorithm, value in checksums.items() if algorithm in HEADERS), None)
+    """The checksum that S3 shows of an object or a part: the first whose algorithm S3 knows, unless it is sealed."""
+    return next(((name, one) for name, one in checksums.items() if name in HEADERS and one.value), None)
 
 
 def encode(checksum: Checksum, parts: int | None = None) -> str:

@@ -40,6 +40,7 @@ STATUS: dict[str, int] = {
     "InvalidChunkSizeError": 403,
     "InvalidDigest": 400,
     "InvalidLocationConstraint": 400,
+    "InvalidEncryptionAlgorithmError": 400,
     "InvalidPart": 400,
     "InvalidPartNumber": 416,
     "InvalidPartOrder": 400,
@@ -129,6 +130,7 @@ S3_CODES: dict[str, str] = {
     "Unauthorized": "AccessDenied",
     "UploadChanged": "SlowDown",
     "VersionIsDeleteMarker": "InvalidRequest",
+    "WrongCustomerKey": "AccessDenied",
 }
 """S3 code by domain code, where they differ."""
 

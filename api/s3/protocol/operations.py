@@ -4,6 +4,15 @@ derived from it. Source: Amazon S3 API reference, 'Actions'.
 
 from functools import partial
 
+from api.encryption.headers import (
+    BUCKET_KEY,
+    CONTEXT,
+    CUSTOMER,
+    CUSTOMER_FIELDS,
+    KEY_ID,
+    SOURCE_CUSTOMER,
+    SSE,
+)
 from api.s3.protocol.checksums import HEADERS
 from api.s3.protocol.operation import Operation, Target
 from api.s3.protocol.unimplemented import UNIMPLEMENTED
@@ -35,6 +44,9 @@ _ACL = (
 )
 """Headers with an access control list."""
 
+_CUSTOMER_KEY = tuple(CUSTOMER + name for name in CUSTOMER_FIELDS)
+_ENCRYPTION = (SSE, KEY_ID, CONTEXT, BUCKET_KEY, *_CUSTOMER_KEY)
+
 _METADATA = (
     "cache-control",
     "content-disposition",
@@ -43,6 +55,7 @@ _METADATA = (
     "content-type",
     "expires",
     *_ACL,
+    *_ENCRYPTION,
     "x-amz-meta-*",
     "x-amz-object-lock-legal-hold",
     "x-amz-object-lock-mode",
@@ -56,6 +69,7 @@ _METADATA = (
 _SOURCE = (
     "x-amz-copy-source",
     *(f"x-amz-copy-source-{name}" for name in _CONDITIONS),
+    *(SOURCE_CUSTOMER + name for name in CUSTOMER_FIELDS),
     "x-amz-source-expected-bucket-owner",
 )
 """Headers about the source of a copy."""
@@ -76,6 +90,7 @@ _ACL_ERRORS = (
 _METADATA_ERRORS = (
     "AccessControlListNotSupported",
     "InvalidArgument",
+    "InvalidEncryptionAlgorithmError",
     "InvalidRedirectLocation",
     "InvalidRequest",
     "InvalidStorageClass",
@@ -150,6 +165,11 @@ OPERATIONS: tuple[Operation, ...] = (
     _bucket("GetBucketCors", "GET", "cors", errors=("NoSuchCORSConfiguration",)),
     _bucket("PutBucketCors", "PUT", "cors", understood=_DIGESTS, errors=("InvalidRequest", *_DOCUMENT_ERRORS)),
     _bucket("DeleteBucketCors", "DELETE", "cors"),
+    _bucket("GetBucketEncryption", "GET", "encryption", errors=("ServerSideEncryptionConfigurationNotFoundError",)),
+    _bucket(
+        "PutBucketEncryption", "PUT", "encryption", understood=_DIGESTS, errors=("InvalidArgument", *_DOCUMENT_ERRORS)
+    ),
+    _bucket("DeleteBucketEncryption", "DELETE", "encryption"),
     _bucket("GetBucketLifecycleConfiguration", "GET", "lifecycle", errors=("NoSuchLifecycleConfiguration",)),
     _bucket(
         "PutBucketLifecycleConfiguration",
@@ -262,7 +282,7 @@ OPERATIONS: tuple[Operation, ...] = (
             name,
             method,
             parameters=("versionId", "partNumber", *_RESPONSE_HEADERS),
-            understood=(*_CONDITIONS, "if-range", "range", "x-amz-checksum-mode"),
+            understood=(*_CONDITIONS, "if-range", "range", "x-amz-checksum-mode", *_CUSTOMER_KEY),
             errors=("InvalidPartNumber", "InvalidRange", "InvalidRequest", "PreconditionFailed", *_VERSION_ERRORS),
         )
         for name, method in (("GetObject", "GET"), ("HeadObject", "HEAD"))
@@ -282,7 +302,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "GET",
         "attributes",
         parameters=("versionId",),
-        understood=("x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker"),
+        understood=("x-amz-max-parts", "x-amz-object-attributes", "x-amz-part-number-marker", *_CUSTOMER_KEY),
         errors=("InvalidRequest", *_VERSION_ERRORS),
     ),
     _object("GetObjectTagging", "GET", "tagging", parameters=("versionId",), errors=_VERSION_ERRORS),
@@ -364,7 +384,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "PUT",
         "partNumber",
         "uploadId",
-        understood=_DIGESTS,
+        understood=(*_DIGESTS, *_ENCRYPTION),
         errors=(
             "BadDigest",
             "EntityTooLarge",
@@ -381,7 +401,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "partNumber",
         "uploadId",
         headers=("x-amz-copy-source",),
-        understood=(*_SOURCE, "x-amz-copy-source-range"),
+        understood=(*_SOURCE, "x-amz-copy-source-range", *_ENCRYPTION),
         errors=(
             "InvalidArgument",
             "InvalidRange",
@@ -402,6 +422,7 @@ OPERATIONS: tuple[Operation, ...] = (
             *(name for name in _DIGESTS if name != "x-amz-sdk-checksum-algorithm"),
             "x-amz-checksum-type",
             "x-amz-mp-object-size",
+            *_ENCRYPTION,
         ),
         errors=(
             "EntityTooSmall",
@@ -427,6 +448,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "GET",
         "uploadId",
         parameters=("max-parts", "part-number-marker", "encoding-type"),
+        understood=_CUSTOMER_KEY,
         errors=("NoSuchUpload", "InvalidArgument"),
     ),
     *UNIMPLEMENTED,

@@ -43,7 +43,6 @@ def _unsupported(name: str, method: str, target: Target, *query: str) -> Operati
 
 UNIMPLEMENTED: tuple[Operation, ...] = (
     # ---- bucket configurations
-    *_unconfigured("BucketEncryption", "encryption", error="ServerSideEncryptionConfigurationNotFoundError"),
     *_unconfigured("BucketLogging", "logging", document="BucketLoggingStatus", delete=""),
     *_unconfigured("BucketWebsite", "website", error="NoSuchWebsiteConfiguration"),
     *_unconfigured("BucketAccelerateConfiguration", "accelerate", document="AccelerateConfiguration", delete=""),

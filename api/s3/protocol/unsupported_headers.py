@@ -7,8 +7,6 @@ from api.s3.protocol.operation import Operation
 from cluster.errors import Refused
 
 _FEATURES: Mapping[str, str] = {
-    "x-amz-server-side-encryption": "server-side encryption",
-    "x-amz-copy-source-server-side-encryption": "server-side encryption",
     "x-amz-object-lock-event-hold": "an event hold",
     "x-amz-object-lock-": "this header of object lock in this operation",
     "x-amz-bucket-namespace": "a bucket in the namespace of an account",
@@ -17,7 +15,9 @@ _FEATURES: Mapping[str, str] = {
 }
 """Feature that is not implemented, by prefix of the headers that request it."""
 
-_PREFIXES = tuple(_FEATURES)
+_ENCRYPTION = ("x-amz-server-side-encryption", "x-amz-copy-source-server-side-encryption")
+
+_PREFIXES = (*_FEATURES, *_ENCRYPTION)
 
 _NO_EFFECT: Mapping[str, str] = {
     "x-amz-bucket-namespace": "global",
@@ -37,7 +37,7 @@ def not_implemented(what: str) -> Refused:
 
 
 def refuse_unsupported(operation: Operation, request: Request) -> None:
-    """Raises Refused (NotImplemented, InvalidRequest, InvalidStorageClass)."""
+    """Raises Refused (NotImplemented, InvalidArgument, InvalidRequest, InvalidStorageClass)."""
     if operation.support == "not implemented":
         raise not_implemented(operation.name)
     if operation.method == "PUT" and "content-range" in request.headers:  # RFC 9110 14.5
@@ -55,8 +55,11 @@ def refuse_header(name: str, value: str, operation: Operation) -> None:
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
     if name == "x-amz-storage-class" and value != STORAGE_CLASS:
         raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STORAGE_CLASS}")
-    if not name.startswith(_PREFIXES) or operation.acts_on(name):
+    if not name.startswith(_PREFIXES) or operation.acts_on(name) or value.lower() == _NO_EFFECT.get(name):
         return
+    if name.startswith(_ENCRYPTION):
+        message = f"{name[:80]} header is not supported for this operation."
+        raise Refused("InvalidArgument", message, detail={"ArgumentName": name[:80]})
     for prefix, feature in _FEATURES.items():
-        if name.startswith(prefix) and value.lower() != _NO_EFFECT.get(name):
+        if name.startswith(prefix):
             raise not_implemented(feature)

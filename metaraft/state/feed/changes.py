@@ -50,8 +50,10 @@ def record_added(counters: Counters, bucket: Bucket, key: str, version: Version)
     kind: ChangeKind
     if isinstance(version.body, DeleteMarker):
         kind = "expire_marker" if isinstance(command, Expire) else "marker"
+    elif origin is not None and (origin.post or origin.copy):
+        kind = "post" if origin.post else "copy"
     else:
-        kind = "post" if origin is not None and origin.post else _ADDED[type(command)]
+        kind = _ADDED[type(command)]
     record(counters, bucket, key, version, kind)
 
 

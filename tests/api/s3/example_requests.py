@@ -17,6 +17,10 @@ LIFECYCLE = (
     "<LifecycleConfiguration><Rule><Filter/><Status>Enabled</Status><Expiration><Days>30</Days></Expiration></Rule>"
     "</LifecycleConfiguration>"
 )
+ENCRYPTION = (
+    "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
+    "</ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
+)
 DELETE = "<Delete><Object><Key>key</Key></Object></Delete>"
 PART = "/bucket/key?partNumber=1&uploadId=UPLOAD"
 WHOLE = "/bucket/key?uploadId=UPLOAD"
@@ -64,8 +68,14 @@ async def prepare(s3: Caller) -> dict[str, str]:
 
 
 async def configure(s3: Caller) -> None:
-    """Set tags, CORS rules, lifecycle rules and a policy of the bucket."""
-    for name in ("PutBucketTagging", "PutBucketCors", "PutBucketLifecycleConfiguration", "PutBucketPolicy"):
+    """Set tags, CORS rules, lifecycle rules, a policy and the encryption of the bucket."""
+    for name in (
+        "PutBucketTagging",
+        "PutBucketCors",
+        "PutBucketLifecycleConfiguration",
+        "PutBucketPolicy",
+        "PutBucketEncryption",
+    ):
         ask = EXAMPLES[name]
         assert (await s3.call(ask.method, ask.target, ask.body)).status in (200, 204)
 
@@ -102,6 +112,7 @@ _MORE: dict[str, Example] = {
     "PutBucketTagging": Example("PUT", "/bucket?tagging", TAGS.format("a")),
     "PutBucketLifecycleConfiguration": Example("PUT", "/bucket?lifecycle", LIFECYCLE),
     "PutBucketNotificationConfiguration": Example("PUT", "/bucket?notification", "<NotificationConfiguration/>"),
+    "PutBucketEncryption": Example("PUT", "/bucket?encryption", ENCRYPTION),
     "PutBucketCors": Example("PUT", "/bucket?cors", CORS),
     "PutBucketRequestPayment": Example(
         "PUT",

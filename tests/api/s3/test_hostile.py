@@ -217,7 +217,8 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
             writes = operation.method not in ("GET", "HEAD") and operation.name != "PostObject"  # has fields
             is_condition = writes and name.startswith("x-amz-if-")
             is_lock = name.startswith("x-amz-object-lock-")  # a lock is never ignored
-            assert await with_damaged(name) == (501 if is_condition or is_lock else again), (operation.name, name)
+            expected = 501 if is_condition or is_lock else 400 if "side-encryption" in name else again
+            assert await with_damaged(name) == expected, (operation.name, name)
     read = s3.read[operation.name]
     for name in understood(operation):
         # A handler that iterates over all headers reads none by name, but its response depends on their values.

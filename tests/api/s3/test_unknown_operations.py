@@ -72,7 +72,7 @@ async def test_a_method_that_s3_does_not_support_is_not_allowed() -> None:
         ("x-amz-bypass-governance-retention", "false", 200),
         ("x-amz-object-lock-event-hold", "ON", 501),
         ("x-amz-server-side-encryption-bucket-key-enabled", "false", 200),
-        ("x-amz-server-side-encryption-bucket-key-enabled", "true", 501),
+        ("x-amz-server-side-encryption-bucket-key-enabled", "true", 400),
         ("x-amz-object-lock-legal-hold", "OFF", 200),
         ("x-amz-if-new", "1", 501),
         ("x-amz-request-payer", "requester", 200),

@@ -12,8 +12,10 @@ import pytest
 from api.access.policies.actions import ACTIONS, actions_of
 from api.access.policies.condition_keys import SESSION_CLAIMS, SUPPLIED
 from api.access.policies.document import Policy
+from api.access.principal import account_id
 from tests.api.access.conditions.requests import BOUNDARY_ARN, POLICY_ARN, REQUESTS, Ask
 from tests.api.access.conditions.scene import Scene, running_scene
+from tests.api.whole_cluster import ACCESS
 
 type Keys = dict[str, str | tuple[str, str]]
 """The value that each key must equal, or an operator and a value."""
@@ -74,7 +76,7 @@ GRANTS = {
 }
 ENCRYPTION = {
     "x-amz-server-side-encryption": "aws:kms",
-    "x-amz-server-side-encryption-aws-kms-key-id": "one",
+    "x-amz-server-side-encryption-aws-kms-key-id": f"arn:aws:kms:us-east-1:{account_id(ACCESS)}:key/one",
     "x-amz-server-side-encryption-customer-algorithm": "AES256",
 }
 OF_BUCKET = {"x-amz-object-ownership": "ObjectWriter", "x-amz-bucket-namespace": "global"}

@@ -239,7 +239,7 @@ async def test_a_source_that_changes_during_the_copy_is_copied_consistently(tmp_
         ({"x_amz_copy_source_if_match": '"a'}, "PreconditionFailed"),
         ({"x_amz_tagging_directive": "REPLACE", "x_amz_tagging": "a=1&a=2"}, "InvalidArgument"),
         ({"x_amz_metadata_directive": "REPLACE", "x_amz_meta_a": "x" * 3000}, "MetadataTooLarge"),
-        ({"x_amz_copy_source_server_side_encryption_customer_algorithm": "AES256"}, "NotImplemented"),
+        ({"x_amz_copy_source_server_side_encryption_customer_algorithm": "AES256"}, "InvalidArgument"),
     ],
 )
 async def test_invalid_and_unsupported_headers_of_copies_are_refused(

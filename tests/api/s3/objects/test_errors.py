@@ -30,6 +30,7 @@ def metadata_errors(method: str, target: str, **headers: str) -> dict[str, Examp
     return {
         "AccessControlListNotSupported": example(x_amz_acl="public-read"),
         "InvalidArgument": example(x_amz_meta_a="\x07"),
+        "InvalidEncryptionAlgorithmError": example(x_amz_server_side_encryption_customer_algorithm="DES"),
         "InvalidRedirectLocation": example(x_amz_website_redirect_location="ftp://x"),
         "InvalidStorageClass": example(x_amz_storage_class="GLACIER"),
         "InvalidTag": example(x_amz_tagging="aws:a=1"),

@@ -310,7 +310,7 @@ async def test_other_users_cannot_access_a_bucket(tmp_path: Path) -> None:
 
 async def test_headers_of_unsupported_features_are_refused(tmp_path: Path) -> None:
     async with running_dialect(tmp_path, disks=False) as s3:
-        for header in ("x-amz-server-side-encryption", "x-amz-object-lock-event-hold", "x-amz-write-offset-bytes"):
+        for header in ("x-amz-object-lock-event-hold", "x-amz-write-offset-bytes"):
             answer = await s3.call("PUT", "/bucket/key", DATA, {header: "x"})
             assert (answer.status, answer.code) == (501, "NotImplemented")
 

@@ -1,0 +1,148 @@
+"""Creates and opens the keys of objects and uploads, with a named key or with the client's key.
+
+A client's key lives only as long as its request. No error has it.
+"""
+
+from msgspec.structs import replace
+
+from api.access.call import Call
+from api.encryption.choice import Choice
+from api.encryption.cipher import Checksums, ObjectKey, PartList, list_tag
+from api.encryption.sealing import binding, seal, unseal
+from api.http.records import record
+from api.kms.names import key_name
+from api.kms.service import KeyService
+from cluster.errors import Corrupt, Refused
+from metaraft.protocol.client import AccessMetadata
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import Upload, Version
+from metaraft.protocol.named_keys import WrappedKey
+
+type Name = tuple[str, str]
+"""The bucket and key of an object. They matter only to policies."""
+
+_CUSTOMER_BINDING = binding("customer", "", {})
+_NEEDS_KEY = (
+    "The object was stored using a form of Server Side Encryption. The correct parameters must be provided to retrieve"
+    " the object."
+)
+_UPLOAD_NEEDS_KEY = (
+    "The multipart upload initiate requested encryption. Subsequent part requests must include the appropriate"
+    " encryption parameters."
+)
+_NOT_APPLICABLE = "The encryption parameters are not applicable to this object."
+_OTHER_KEY = "The provided encryption parameters did not match the ones used originally."
+
+
+@record
+class NewKey:
+    """The key of a new object or upload, and that key as rows have it."""
+
+    key: ObjectKey
+    encryption: Encryption
+
+    def of_object(self, parts: PartList, checksums: Checksums) -> Encryption:
+        """The encryption of a version with these parts and checksums."""
+        tag, sealed = list_tag(self.key.list_key, parts), self.key.seal_checksums(checksums, parts)
+        return replace(self.encryption, list_tag=tag, checksums=sealed)
+
+
+class ObjectKeys:
+    """The keys of objects. Methods that take a call raise the errors of `KeyService`."""
+
+    def __init__(self, meta: AccessMetadata, named: KeyService) -> None:
+        self._meta = meta
+        self._named = named
+
+    async def new(self, choice: Choice, name: Name, call: Call, key: ObjectKey | None = None) -> NewKey:
+        """Wrap a random key for a new object, or the `key` of the source whose chunks it shares."""
+        assert choice.mode is not None, "the bucket's default was applied"
+        key = key or ObjectKey(hides_digests=choice.mode != "s3")
+        bucket_key = bool(choice.bucket_key)
+        if choice.customer_key is None:
+            arn = _arn(name, bucket_key=bucket_key)
+            wrapped = await self._named.wrap(choice.mode, choice.key_id, choice.context, key.secret, call, arn)
+        else:
+            await self._meta.require_level(3, "encryption")
+            wrapped = WrappedKey(seal(choice.customer_key, "object key", key.secret, _CUSTOMER_BINDING))
+        return NewKey(key, Encryption(choice.mode, wrapped, choice.context, bucket_key))
+
+    async def new_upload(self, choice: Choice, name: Name, call: Call) -> Encryption:
+        """The encryption of a new multipart upload."""
+        new = await self.new(choice, name, call)
+        if choice.mode != "customer":
+            return new.encryption
+        list_key = await self._named.wrap_list_key(new.key.list_key, new.encryption.key.sealed, call)
+        return replace(new.encryption, list_key=list_key)
+
+    async def open_version(
+        self, version: Version, name: Name, customer_key: bytes | None, call: Call
+    ) -> ObjectKey | None:
+        """The key of a version, after the check of its list of parts; None if the version is plain.
+
+        Raises Refused (InvalidRequest for a missing or needless client's key, WrongCustomerKey), Corrupt.
+        """
+        key = await self._open(version.encryption, name, customer_key, call, _NEEDS_KEY)
+        if key is not None:
+            key.check_list(version)
+        return key
+
+    async def open_upload(self, upload: Upload, bucket: str, asked: Choice | None, call: Call) -> ObjectKey | None:
+        """The key of an upload; None if it is plain. Raises Refused (InvalidRequest) if `asked` contradicts it."""
+        encryption, asked = upload.encryption, asked or Choice(None)
+        mode = asked.mode or ("kms" if asked.context else None)
+        if mode is not None and (encryption is None or encryption.mode != mode):
+            raise Refused("InvalidRequest", _NOT_APPLICABLE)
+        try:
+            return await self._open(encryption, (bucket, upload.key), asked.customer_key, call, _UPLOAD_NEEDS_KEY)
+        except Refused as error:
+            if error.code != "WrongCustomerKey":
+                raise
+            raise Refused("InvalidRequest", _OTHER_KEY) from None
+
+    async def list_key(self, encryption: Encryption, call: Call) -> bytes:
+        """The list key of an upload that is completed without its client's key."""
+        return await self._named.unwrap_list_key(encryption, call)
+
+    def shown(self, encryption: Encryption | None, customer_key: bytes | None = None) -> Choice | None:
+        """The encryption as responses show it."""
+        if encryption is None:
+            return None
+        if encryption.mode == "kms":
+            return Choice("kms", self._named.arn(encryption.key.name), encryption.context, encryption.bucket_key)
+        return Choice(encryption.mode, customer_key=customer_key)
+
+    def shown_for(self, choice: Choice | None) -> Choice | None:
+        """As `shown`, for an object that was written with this choice."""
+        if choice is None or choice.mode != "kms":
+            return choice
+        return Choice("kms", self._named.arn(key_name(choice.key_id)), choice.context, choice.bucket_key)
+
+    def fingerprint(self, digest: bytes, key: ObjectKey | None) -> bytes:
+        """A digest of content for an idempotency key, which is stored. It is equal in each attempt."""
+        return self._named.sealer.mark(digest.hex()) if key is not None and key.hides_digests else digest
+
+    async def _open(
+        self, encryption: Encryption | None, name: Name, customer_key: bytes | None, call: Call, if_missing: str
+    ) -> ObjectKey | None:
+        if encryption is None or encryption.mode != "customer":
+            if customer_key is not None:
+                raise Refused("InvalidRequest", _NOT_APPLICABLE)
+            if encryption is None:
+                return None
+            secret = await self._named.unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+            return ObjectKey(secret, hides_digests=encryption.mode != "s3")
+        if customer_key is None:
+            raise Refused("InvalidRequest", if_missing)
+        try:
+            secret = unseal(customer_key, "object key", encryption.key.sealed, _CUSTOMER_BINDING)
+        except Corrupt as error:
+            if error.code != "WrongKey":
+                raise
+            raise Refused("WrongCustomerKey", "The object is encrypted with another key than the one sent.") from None
+        return ObjectKey(secret, hides_digests=True)
+
+
+def _arn(name: Name, *, bucket_key: bool) -> str:
+    """What policies see as `aws:s3:arn` in the encryption context (S3: 'Using SSE-KMS', 'Encryption context')."""
+    return f"arn:aws:s3:::{name[0] if bucket_key else '/'.join(name)}"

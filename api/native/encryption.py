@@ -1,0 +1,60 @@
+"""Handlers for the default encryption of a bucket. Objects and uploads take the headers of `api.encryption.headers`."""
+
+from dataclasses import dataclass
+
+from api.http.messages import Response
+from api.native.bodies import json_response, read_json
+from api.native.request import NativeRequest
+from api.native.schema import DefaultEncryption
+from api.operations.buckets import Buckets
+from cluster.errors import Refused
+from cluster.limits import Limits
+from metaraft.protocol.encryption import BucketEncryption
+
+
+@dataclass(frozen=True, slots=True)
+class EncryptionHandlers:
+    """Requests on the encryption of a bucket's new objects."""
+
+    buckets: Buckets
+    limits: Limits
+
+    async def get(self, request: NativeRequest) -> Response:
+        """The default encryption, whose mode is null if the bucket has none."""
+        found = await self.buckets.find(request.bucket, request.call)
+        return json_response(200, default_encryption(found.bucket.encryption))
+
+    async def put(self, request: NativeRequest) -> Response:
+        """Replace the default encryption."""
+        what = "mode, which is SSE-S3, SSE-KMS or null"
+        body = await read_json(request.http, DefaultEncryption, self.limits.json_body_bytes_max, what=what)
+        if body is None:
+            raise Refused("MalformedJSON", 'the body is empty; it must be like {"mode": "SSE-S3"}')
+        if body.key and body.mode != "SSE-KMS":
+            raise Refused("InvalidArgument", "only the mode SSE-KMS has a key")
+        blocks = body.block_customer_keys or None
+        match body.mode:
+            case None:
+                encryption = BucketEncryption(blocks_customer_keys=True) if blocks else None
+            case mode:
+                encryption = BucketEncryption(
+                    "s3" if mode == "SSE-S3" else "kms", body.key or "", body.bucket_key, blocks
+                )
+        await self.buckets.set_encryption(request.bucket, encryption, request.call)
+        return json_response(200, default_encryption(encryption))
+
+    async def delete(self, request: NativeRequest) -> Response:
+        """Leave new objects plain: 204."""
+        await self.buckets.set_encryption(request.bucket, None, request.call)
+        return Response(204)
+
+
+def default_encryption(encryption: BucketEncryption | None) -> DefaultEncryption:
+    """The default encryption of a bucket as JSON has it."""
+    found = encryption or BucketEncryption()
+    return DefaultEncryption(
+        None if found.mode is None else "SSE-S3" if found.mode == "s3" else "SSE-KMS",
+        found.key or None,
+        found.bucket_key,
+        bool(found.blocks_customer_keys),
+    )

@@ -1,0 +1,35 @@
+"""The command that commits a stored body as an object, for a PUT and for a copy of bytes."""
+
+from api.access.call import Call
+from api.data.writer import Stored
+from api.kms.object_keys import NewKey
+from api.operations.values import NewObject
+from metaraft.protocol.commands.objects import Condition, PutObject
+from metaraft.protocol.model import Bucket
+
+
+def put_command(
+    row: Bucket, key: str, new: NewObject, stored: Stored, new_key: NewKey | None, condition: Condition, call: Call
+) -> PutObject:
+    """The command that makes a stored body the current version of a key."""
+    description = new.description
+    return PutObject(
+        bucket=row.name,
+        bucket_id=row.bucket_id,
+        key=key,
+        size=stored.size,
+        etag=stored.etag,
+        content_type=description.content_type,
+        body=stored.body,
+        chunks=stored.chunks(),
+        headers=description.headers,
+        user_metadata=description.user_metadata,
+        checksums=stored.checksums if new_key is None else new_key.key.shown_checksums(stored.checksums),
+        owner=call.owner_in(row.name),
+        condition=condition,
+        tags=description.tags,
+        acl=new.acl,
+        lock=new.lock,
+        origin=call.replica,
+        encryption=None if new_key is None else new_key.of_object(((1, stored.size),), stored.checksums),
+    )
