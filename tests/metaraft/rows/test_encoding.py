@@ -60,7 +60,6 @@ DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotal
 Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=3 VersionOrigin=3
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
-Stripe=3 Target=12 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Encryption=7 WrappedKey=4 BucketEncryption=4
 """
 """How many fields each stored struct had when it was first released."""
