@@ -10,9 +10,11 @@ compares zones and replicas with the hardware.
 """
 
 import re
+from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Literal, Self
 
 from api.data.nodes import Nodes
@@ -145,11 +147,7 @@ def capacity_of(nodes: Nodes) -> Capacity:
 def usable_bytes(disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, reserve: int) -> int | None:
     """How many more bytes of objects fit if each has `copies` replicas in different zones, or on different disks if the
     zones are too few. Each file system keeps `reserve` bytes free. None if too few disks take chunks."""
-
-    def room(some: Iterable[NodeStatus]) -> int:
-        found = capacity(some)
-        return max(0, found.bytes_free - reserve * found.file_systems)
-
+    room = partial(_room, reserve=reserve)
     is_by_zone = Zones.of(disks).count >= copies
     active = [disk for disk in disks if disk.state == "active" and disk.weight]
     domains = {disk.disk_id: disk.zone if is_by_zone else disk.node for disk in active}
@@ -159,6 +157,31 @@ def usable_bytes(disks: Collection[Disk], statuses: Iterable[NodeStatus], copies
         return None
     # The largest zones take only one replica each, so the other zones must have room for the other replicas.
     return min(room(taking) // copies, *(sum(rooms[largest:]) // (copies - largest) for largest in range(copies)))
+
+
+def usable_coded_bytes(
+    disks: Collection[Disk], statuses: Iterable[NodeStatus], scheme: Coded, reserve: int
+) -> int | None:
+    """The same for coded objects: a disk takes one fragment of each stripe, and a zone at most m. None if the disks
+    that take chunks cannot carry the scheme."""
+    zones, active = Zones.of(disks), {disk.disk_id for disk in disks if disk.state == "active" and disk.weight}
+    taking = [status for status in statuses if status.disk_id in active]
+    if not zones.carries(scheme, [status.disk_id for status in taking]):
+        return None
+    by_zone = grouped(taking, lambda status: repr(zones.domain(status.disk_id))).values()
+    rooms = [(_room(zone, reserve), [_room([status], reserve) for status in zone]) for zone in by_zone]
+
+    def is_too_much(share: int) -> bool:
+        """`share` is the size of one fragment of all stripes together."""
+        taken = (min(scheme.m * share, room, sum(min(share, one) for one in each)) for room, each in rooms)
+        return sum(taken) < scheme.disks * share
+
+    return scheme.k * (bisect_left(range(_room(taking, reserve) // scheme.disks + 1), True, key=is_too_much) - 1)
+
+
+def _room(statuses: Iterable[NodeStatus], reserve: int) -> int:
+    found = capacity(statuses)
+    return max(0, found.bytes_free - reserve * found.file_systems)
 
 
 def name_order(name: str) -> list[str]:

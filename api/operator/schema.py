@@ -130,6 +130,17 @@ class ProtectionFacts(msgspec.Struct):
     summary: list[str]
 
 
+class CodingFacts(msgspec.Struct):
+    """An erasure coding that so many `buckets` use. Any `m` disks may be lost if the disks can carry it. `usable_bytes`
+    estimates how many more bytes of objects fit with it; None means unknown."""
+
+    k: int
+    m: int
+    buckets: int
+    carried: bool
+    usable_bytes: int | None
+
+
 class RepairFacts(msgspec.Struct):
     """The steward's work on the replicas: see `RepairProgress`. `seconds_left` is None while it is not known."""
 
@@ -248,6 +259,7 @@ class StatusFacts(msgspec.Struct):
     copies: int = 0
     usable_bytes: int | None = None
     notifications: list[NotificationFacts] = []
+    codings: list[CodingFacts] = []
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -76,8 +76,12 @@ class Zones:
 
     def carries(self, scheme: Coded, disk_ids: Iterable[bytes]) -> bool:
         """Whether a stripe can be durable on these disks with one fragment on a disk, so at most m in a zone."""
+        return self.fragments_max(scheme, disk_ids) >= scheme.disks
+
+    def fragments_max(self, scheme: Coded, disk_ids: Iterable[bytes]) -> int:
+        """The most fragments that these disks have of a stripe that is whole and durable."""
         per_domain = Counter(map(self.domain, self.by_disk.keys() & disk_ids))
-        return sum(min(disks, scheme.m) for disks in per_domain.values()) >= scheme.disks
+        return sum(min(disks, scheme.m) for disks in per_domain.values())
 
     def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
         """Whether replicas share a zone although the cluster has a further zone for one of them. A missing replica is

@@ -212,7 +212,7 @@ def _objects(report: Report, objects: list[Affected]) -> Iterator[str]:
     """Yield a line for each of the first `_SHOWN_MAX` objects. The line says what is wrong with the object's chunks."""
     repaired = "" if report.silent or report.beyond else ", and is repaired"  # unless it is among the faults
     wrong = {one.chunk_id: f"was corrupt on {', '.join(one.corrupt)}{repaired}" for one in report.damaged}
-    wrong |= dict.fromkeys(report.disagreeing, "has fragments that disagree; upload the object again")
+    wrong |= dict.fromkeys(report.disagreeing, "has fragments that disagree")
     wrong |= {fault.chunk_id: _fault(fault) for fault in report.faults}
     for one in report.counters.chunks:
         wrong.setdefault(one.chunk_id, _count(one.found, one.stored))

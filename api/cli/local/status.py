@@ -134,6 +134,10 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
     if facts.usable_bytes is not None:
         copies = plural(facts.copies, "copy", "copies")
         yield f"usable: about {human_bytes(facts.usable_bytes)} for new objects with {copies}"
+    for one in facts.codings:
+        if one.usable_bytes is not None:
+            space = f"which take {(one.k + one.m) / one.k:.3g} times their size"
+            yield f"usable: about {human_bytes(one.usable_bytes)} for new objects coded {one.k}+{one.m}, {space}"
     if facts.protection is not None:
         yield "layout:" if facts.state == "ok" else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)

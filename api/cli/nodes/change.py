@@ -6,7 +6,7 @@ import click
 import msgspec
 import trio
 
-from api.cli.nodes.movement import deadline, leaving, rebalancing, warn_of_zones, why_needed
+from api.cli.nodes.movement import deadline, leaving, loses_coding, rebalancing, warn_of_zones, why_needed
 from api.cli.options import Size, config_of, dir_option, plan_option
 from api.cli.output import command, human_bytes, meter
 from api.cli.session import operate
@@ -49,7 +49,7 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
 @click.option("--weight", type=WEIGHT, help="Its share of the chunks, relative to other nodes.")
 @click.option("--zone", help="Its failure zone.")
 @click.option("--capacity", type=Size(), help="The most that it stores, such as 500G; 0: all that its disk has.")
-@click.option("--force", is_flag=True, help="Set weight 0 even if the other disks are too few or too full.")
+@click.option("--force", is_flag=True, help="Even if the disks are then too few or too full for a bucket.")
 @plan_option
 @dir_option()
 @command
@@ -75,15 +75,19 @@ def change(
         async def act(meta: MetaClient, nodes: Nodes) -> list[str]:
             info = await nodes.space.read(since=trio.current_time())
             disk = find_disk(info, name, config)
-            risk = (await _check_drain(meta, nodes, config, disk, progress))[1] if weight == 0 else None
-            if risk is not None and not (plan or force):
-                raise _cannot_drain(risk)
-            lines = [] if capacity is None else [await _set_capacity(nodes, config, disk, capacity, plan=plan)]
-            if weight is None and zone is None:
-                return lines
             changed = msgspec.structs.replace(
                 disk, weight=disk.weight if weight is None else weight, zone=disk.zone if zone is None else zone
             )
+            risk = (await _check_drain(meta, nodes, config, disk, progress))[1] if weight == 0 else None
+            if risk is not None and not (plan or force):
+                raise _cannot_drain(risk)
+            if risk is None and zone is not None:
+                risk = await loses_coding(meta, config, info.disks, changed)
+                if risk is not None and not (plan or force):
+                    raise Refused("CodingNotCarried", f"{risk}. Add a node first, or use --force")
+            lines = [] if capacity is None else [await _set_capacity(nodes, config, disk, capacity, plan=plan)]
+            if weight is None and zone is None:
+                return lines
             if zone is not None:
                 warn_of_zones(config, info.disks, changed)
             if not plan:

@@ -1,21 +1,23 @@
 """Estimates how much data a change of disks moves, by comparing each chunk's placement before and after the change."""
 
-from collections.abc import Callable, Iterable
+import math
+from collections.abc import Callable, Collection, Iterable
 from typing import Any
 
 import msgspec
 import trio
 
 from api.cli.output import human_bytes, human_seconds, say
+from api.data.coding.bucket_schemes import buckets_by_scheme
+from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site
 from api.data.nodes import Nodes
+from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.throttle import throttled
 from cluster.config import Config, address
-from cluster.placement import place
 from cluster.ports import host_of
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Disk, Replicated, SpaceInfo
-from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
 from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
@@ -39,19 +41,17 @@ class Movement(msgspec.Struct):
 
 async def leaving(meta: Metadata, config: Config, disk_id: bytes, on_chunks: Callable[[int], Any]) -> Movement:
     """The replicas that must be copied before a disk can be removed, which are all replicas on that disk."""
-    return await _sum(meta, config, lambda chunk: disk_id in chunk.holders, on_chunks)
+    return await _sum(meta, config, lambda chunk: sum(disk_id in file.holders for file in chunk.files), on_chunks)
 
 
 async def rebalancing(
     meta: Metadata, config: Config, before: Iterable[Disk], after: Iterable[Disk], on_chunks: Callable[[int], Any]
 ) -> Movement:
     """The replicas that must be made when the disks change from `before` to `after`."""
-    old, new = ([disk for disk in disks if disk.state == "active"] for disks in (before, after))
+    old, new = (DiskSet.of(disks, 0, math.inf) for disks in (before, after))
 
     def moves(chunk: ListedChunk) -> int:
-        now, then = (
-            {disk.disk_id for disk in place(chunk.chunk_id, disks)[: chunk.scheme.disks]} for disks in (old, new)
-        )
+        now, then = ({*disks.order(chunk, disks.zones.by_disk.keys())[: chunk.scheme.disks]} for disks in (old, new))
         return len(then - now - {*chunk.holders})
 
     return await _sum(meta, config, moves, on_chunks)
@@ -68,7 +68,7 @@ async def _sum(
             for chunk in page.chunks:
                 replicas = moves(chunk)
                 found.replicas += replicas
-                found.bytes += replicas * chunk.size
+                found.bytes += replicas * chunk.files[0].size
         on_chunks(len(page.chunks))
         cursor = page.cursor
     return found
@@ -83,6 +83,8 @@ async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, s
     if len(others) < copies:
         return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
     if copies > 1 and (reason := loses_zone(info, disk)):
+        return reason
+    if reason := await loses_coding(meta, config, info.disks, msgspec.structs.replace(disk, weight=0)):
         return reason
     working = {
         state.disk_id: state.status.bytes_free
@@ -140,13 +142,30 @@ def warn_of_zones(config: Config, disks: Iterable[Disk], changed: Disk) -> None:
 
 
 async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:
-    """The largest number of copies that a bucket has, and the name of that bucket."""
-    most, after, more = (0, ""), "", True
-    while more:
-        page = await meta.read(ListBuckets(after), deadline=deadline(config))
-        most = max([most, *((bucket.scheme.disks, bucket.name) for bucket in page.buckets)])
-        more, after = page.more, page.next_after or ""
-    return most
+    """The largest number of copies that a bucket has, and the name of that bucket. Coded buckets have copies of their
+    small objects."""
+    buckets = await buckets_by_scheme(meta, deadline(config))
+    return max(((scheme_for(scheme, 0).disks, names[-1]) for scheme, names in buckets.items()), default=(0, ""))
+
+
+async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], changed: Disk) -> str | None:
+    """Why the disks would not carry the coding of a bucket after the change of one of them, or None. A change that
+    leaves as much room for fragments is harmless, so a layout that is too small can be corrected step by step."""
+    after = [changed if disk.disk_id == changed.disk_id else disk for disk in disks]
+
+    def room(scheme: Coded, some: Collection[Disk]) -> int:
+        return Zones.of(some).fragments_max(
+            scheme, [disk.disk_id for disk in some if disk.state == "active" and disk.weight]
+        )
+
+    for scheme, names in (await buckets_by_scheme(meta, deadline(config))).items():
+        if (
+            isinstance(scheme, Coded)
+            and (reason := not_carried(scheme, after))
+            and room(scheme, after) < room(scheme, disks)
+        ):
+            return f"bucket {names[0]} would lose its protection: {reason}"
+    return None
 
 
 def deadline(config: Config) -> float:

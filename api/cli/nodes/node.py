@@ -25,7 +25,7 @@ from cluster.local.role_logs import last_error
 from cluster.local.supervisor import READY_SUFFIX, RUN_NAME, STOP_SUFFIX, STOPPED_SUFFIX, ask_to_start, ask_to_stop
 from cluster.ports import host_of
 from cluster.process import read_pid
-from metaraft.protocol.model import Replicated
+from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.zones import Zones
 
 _START_S = 120.0  # as for `trilith up`
@@ -66,7 +66,7 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
         click.echo(f"a steward needs {config.identity.cluster_key} of this cluster too")
 
 
-_force = click.option("--force", is_flag=True, help="Even if the cluster cannot accept writes then.")
+_force = click.option("--force", is_flag=True, help="Even if writes or reads then fail.")
 
 
 @node.command()
@@ -202,7 +202,7 @@ def _status(config: Config) -> StatusFacts:
 
 
 def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
-    """Why writes would stop without a node, or None."""
+    """Why writes, or reads of coded objects, would stop without a node, or None."""
 
     def stays(node: MemberFacts | ChunkdFacts) -> bool:
         return node.up and node.name != name and not _file(config, node.name, STOPPED_SUFFIX).exists()
@@ -214,11 +214,15 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     own = next((chunkd for chunkd in facts.chunkds if chunkd.name == name), None)
     if own is None:
         return None
+    zones = Zones({chunkd.name.encode(): chunkd.zone for chunkd in facts.chunkds})
+    away = [one.name for one in facts.chunkds if not stays(one) or one.state in ("failed", "new_disk")]
+    for coding in facts.codings if own.up and own.state not in ("failed", "new_disk") else ():
+        if zones.fragments_max(Coded(coding.k, coding.m), map(str.encode, away)) > coding.m:
+            return f"without {', '.join(away)}, some objects coded {coding.k}+{coding.m} could not be read"
     others, verb = list(filter(stays, facts.chunkds)), "be up"
     if _takes_chunks(own):  # otherwise the node could not be restarted while all disks are full
         others, verb = list(filter(_takes_chunks, others)), "take new chunks"
     scheme = Replicated(config.copies)
-    zones = Zones({chunkd.name.encode(): chunkd.zone for chunkd in facts.chunkds})
     if zones.is_durable(scheme, [chunkd.name.encode() for chunkd in others]):
         return None
     if len(others) >= scheme.write_quorum:

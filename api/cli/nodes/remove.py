@@ -12,12 +12,13 @@ from pathlib import Path
 from typing import Any
 
 import click
+import msgspec
 import trio
 
 from api.cli.check.consistency import ConsistencyCheck, Report
 from api.cli.nodes.change import find_disk, first_disk
 from api.cli.nodes.last_replicas import has_replica, removed_disks, restore_if_needed
-from api.cli.nodes.movement import deadline, leaving, loses_zone, why_needed
+from api.cli.nodes.movement import deadline, leaving, loses_coding, loses_zone, why_needed
 from api.cli.nodes.replace import pid_file
 from api.cli.options import config_of, dir_option, plan_option
 from api.cli.output import command, meter, say
@@ -69,7 +70,8 @@ def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan:
             disk = find_disk(info, name, config)
             removal = DiskRemoval(meta, nodes, config, disk, progress.add)
             await removal.check()
-            if (risk := loses_zone(info, disk)) is not None:
+            gone = msgspec.structs.replace(disk, state="removed")
+            if risk := loses_zone(info, disk) or await loses_coding(meta, config, info.disks, gone):
                 say(f"at risk: {risk}")
             if plan:
                 if not removal.chunks:

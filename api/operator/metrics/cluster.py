@@ -8,6 +8,7 @@ from prometheus_client.core import Metric
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import (
     ChunkdFacts,
+    CodingFacts,
     EncryptionFacts,
     FeedFacts,
     LifecycleFacts,
@@ -61,6 +62,12 @@ _PROTECTION: tuple[Row[ProtectionFacts], ...] = (
     ("trilith_survives_host_loss", "Whether the layout survives the loss of any host.", lambda one: one.survives_host),
     ("trilith_survives_drive_loss", "Whether it survives the loss of any drive.", lambda one: one.survives_drive),
     ("trilith_single_copy_buckets", "Buckets that survive no loss.", lambda one: one.single_copy_buckets),
+)
+
+_CODINGS: tuple[Row[CodingFacts], ...] = (
+    ("trilith_coding_buckets", "Buckets with this erasure coding.", lambda one: one.buckets),
+    ("trilith_coding_carried", "Whether the disks and zones are enough for it.", lambda one: one.carried),
+    ("trilith_coding_usable_bytes", "Room for new objects with it.", lambda one: one.usable_bytes),
 )
 
 _SERVICES: tuple[Row[ServiceFacts], ...] = (
@@ -198,6 +205,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges((), _CLUSTER, [((), facts)])
     yield from gauges((), _CAPACITY, [] if facts.capacity is None else [((), facts.capacity)])
     yield from gauges((), _PROTECTION, [] if facts.protection is None else [((), facts.protection)])
+    yield from gauges(("coding",), _CODINGS, [((f"{one.k}+{one.m}",), one) for one in facts.codings])
     yield from gauges(("service", "role"), _SERVICES, [((one.name, one.role), one) for one in facts.services])
     members = [((member.name,), member) for member in facts.members]
     roles = [((member.name,), member.role) for member in facts.members]

@@ -17,11 +17,12 @@ from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.status.codings import coding_facts, coding_reasons, codings
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
 from api.operator.status.feeds import feed_notes, read_feed_facts
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.notifications import notification_notes, read_notifications
-from api.operator.status.protection import Cluster, SingleCopyBuckets, protection
+from api.operator.status.protection import BucketSchemes, Cluster, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
 from api.operator.status.services import services
@@ -63,7 +64,7 @@ class Status:
         self._nodes = nodes
         self._process = process
         self._encryption = EncryptionStatus(meta, keys, config.path(config.identity.cluster_key))
-        self._single_copy = SingleCopyBuckets(meta)
+        self._schemes = BucketSchemes(meta)
         self._drives: dict[int, str] = {}  # by slot; kept while a member is down
 
     async def read(self) -> StatusFacts:
@@ -187,14 +188,21 @@ class Status:
             Site(one.name, b"", "", host_of(self._meta.channel(one.slot).dial), self._drives.get(one.slot, ""))
             for one in facts.members
         ]
-        cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max))
-        facts.protection = protection(cluster, await self._single_copy.read(deadline))
+        buckets = await self._schemes.read(deadline)
+        coded, single = codings(buckets), sorted(one for by, names in buckets.items() if by.disks == 1 for one in names)
+        cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max), coded)
+        facts.protection = protection(cluster, single)
         facts.under_replicated, facts.crowded = found.under_replicated, found.crowded
         statuses = [status for status in serving.values() if status is not None]
         facts.copies = config.copies
         facts.usable_bytes = usable_bytes(space.disks, statuses, config.copies, config.limits.disk_reserve_bytes)
+        facts.codings = coding_facts(coded, space.disks, statuses, config.limits.disk_reserve_bytes)
         facts.wrong_zones = [wrong.name for wrong in wrong_zones]
-        return [*replica_reasons(found, config.base), *(wrong.describe(config.base) for wrong in wrong_zones)]
+        return [
+            *replica_reasons(found, config.base, has_codings=bool(coded)),
+            *coding_reasons(coded, space.disks),
+            *(wrong.describe(config.base) for wrong in wrong_zones),
+        ]
 
 
 def _repair(progress: RepairProgress) -> RepairFacts:

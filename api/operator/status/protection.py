@@ -5,21 +5,23 @@ The cluster survives the loss of a host, a drive or a zone if all of these hold:
 * A majority of the members remains.
 * No write can be acknowledged by the lost disks alone (`metaraft.protocol.zones`).
 * The remaining disks can acknowledge a write.
+* The lost disks have at most m fragments of any stripe.
 """
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import trio
 
+from api.data.coding.bucket_schemes import buckets_by_scheme
 from api.data.layout import Site, grouped
 from api.operator.schema import ProtectionFacts
 from cluster.errors import TrilithError
+from cluster.text import plural
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.model import Coded, Replicated, Scheme
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
 
 NAMES_MAX = 5
@@ -35,12 +37,13 @@ _NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nin
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """The sites of the members and of the disks, the default number of replicas, and the highest feature level that
-    all members know."""
+    all members know. `codings` has the names of the buckets of each coded scheme."""
 
     members: Sequence[Site]
     disks: Sequence[Site]
     copies: int
     level: int
+    codings: Mapping[Coded, Sequence[str]] = field(default_factory=dict)
 
     def domains(self, key: Callable[[Site], str]) -> dict[str, list[Site]]:
         """Members and disks by host, drive or zone."""
@@ -50,15 +53,18 @@ class Cluster:
         """Why the cluster does not survive the loss of these members and disks; empty if it does."""
         members = [site for site in lost if not site.disk_id]
         if 2 * len(members) >= len(self.members):
-            return f"the metadata has no quorum without {_listed([site.name for site in members])}"
+            return f"the metadata has no quorum without {listed([site.name for site in members])}"
         disks = {site.disk_id: site.name for site in lost if site.disk_id}
         by_zone = self.level >= ZONES_LEVEL
         zones = Zones({site.disk_id: site.zone if by_zone else site.name for site in self.disks})
-        scheme, names = Replicated(self.copies), _listed([*disks.values()])
+        scheme, names = Replicated(self.copies), listed([*disks.values()])
         if zones.is_durable(scheme, disks):
             return f"a write may be acknowledged by {names} alone"
         if disks and not zones.is_durable(scheme, zones.by_disk.keys() - disks.keys()):
             return f"writes stop without {names}"
+        for coded in self.codings:
+            if zones.fragments_max(coded, disks) > coded.m:
+                return f"objects coded {coded.k}+{coded.m} may have too many fragments on {names}"
         return ""
 
 
@@ -78,8 +84,9 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str]) -> Protecti
         if "" not in drives and (host_harms or drive_harms):
             lines += _drive_verdict(drives, drive_harms, is_spread=len(hosts) > 1)
         lines += _zone_verdict(cluster, len(hosts))
+    lines += _coding_verdict(cluster)
     if single_copy_buckets:
-        lines.append(f"buckets with one copy survive no loss: {_listed(single_copy_buckets)}")
+        lines.append(f"buckets with one copy survive no loss: {listed(single_copy_buckets)}")
     return ProtectionFacts(not host_harms, survives_drive, len(single_copy_buckets), lines)
 
 
@@ -116,32 +123,35 @@ def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
         yield from _verdict("zone", zones, _harms(cluster, zones), lambda zone: f"zone {zone}")
 
 
-def _listed(names: Sequence[str]) -> str:
+def _coding_verdict(cluster: Cluster) -> Iterator[str]:
+    """Disks that share a drive are not lost one by one, so their number is no protection."""
+    zones = Zones({site.disk_id: site.zone for site in cluster.disks})
+    drives = [site.drive for site in cluster.disks if site.drive]
+    for scheme, names in cluster.codings.items():
+        if zones.carries(scheme, zones.by_disk):
+            shared = ", but disks share drives" if len({*drives}) < len(drives) else ""
+            disks = plural(scheme.m, "disk")
+            yield f"buckets coded {scheme.k}+{scheme.m} survive the loss of any {disks}{shared}: {listed(names)}"
+
+
+def listed(names: Sequence[str]) -> str:
+    """The first names, and how many more there are."""
     more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
     return ", ".join(names[:NAMES_MAX]) + more
 
 
-class SingleCopyBuckets:
-    """The names of the buckets that keep one copy."""
+class BucketSchemes:
+    """The names of the buckets of each scheme."""
 
     def __init__(self, meta: Metadata) -> None:
         self._meta = meta
-        self._names: list[str] = []
+        self._names: dict[Scheme, list[str]] = {}
         self._fresh_until = -math.inf
 
-    async def read(self, deadline: float) -> list[str]:
+    async def read(self, deadline: float) -> Mapping[Scheme, Sequence[str]]:
         """The names; those of the last reading if the metadata does not respond."""
         if trio.current_time() >= self._fresh_until:
             with suppress(TrilithError):
-                await self._renew(deadline)
+                self._names = await buckets_by_scheme(self._meta, deadline)
+                self._fresh_until = trio.current_time() + FRESH_S_PER_BUCKET * sum(map(len, self._names.values()))
         return self._names
-
-    async def _renew(self, deadline: float) -> None:
-        names, count, after, more = [], 0, "", True
-        while more:
-            page = await self._meta.read(ListBuckets(after), deadline=deadline)
-            names += [bucket.name for bucket in page.buckets if bucket.scheme.disks == 1]
-            count, more = count + len(page.buckets), page.more
-            if more:
-                after = page.next_after or page.buckets[-1].name
-        self._names, self._fresh_until = names, trio.current_time() + FRESH_S_PER_BUCKET * count

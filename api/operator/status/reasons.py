@@ -74,24 +74,26 @@ def learner_reasons(members: Iterable[MemberStatus]) -> Iterator[str]:
             yield f"{member.name} does not vote yet; if the command that replaces or moves it has ended, run it again"
 
 
-def replica_reasons(found: Replication, folder: str) -> Iterator[str]:
-    """What is wrong with the replicas of the cluster in `folder`."""
+def replica_reasons(found: Replication, folder: str, *, has_codings: bool) -> Iterator[str]:
+    """What is wrong with the replicas and fragments of the cluster in `folder`."""
+    files = "replicas or fragments" if has_codings else "replicas"
     short = found.under_replicated
     if short is not None and short.chunks is None:
-        yield "chunks may have too few replicas; the steward has not counted them yet"
+        yield f"chunks may have too few {files}; the steward has not counted them yet"
     elif short is not None and short.chunks is not None:
         about = "at least " if short.at_least else ""
         if short.chunks > short.lost:
-            yield f"{about}{_chunks_have(short.chunks - short.lost)} too few replicas"
+            yield f"{about}{_chunks_have(short.chunks - short.lost)} too few {files}"
         if short.unreachable:
             which = "it" if short.unreachable == 1 else "them"
             yield f"{about}{plural(short.unreachable, 'chunk')} cannot be read until a disk that has {which} is back"
         if short.lost:
-            yield f"{_chunks_have(short.lost)} no replica; {check(folder)} names the affected objects"
+            lack = "no replica, or too few fragments to be read" if has_codings else "no replica"
+            yield f"{_chunks_have(short.lost)} {lack}; {check(folder)} names the affected objects"
     if found.crowded:
         about = "" if found.is_complete else "at least "
         names = f"{check(folder)} names {'it' if found.crowded == 1 else 'them'}"
-        yield f"{about}{_chunks_have(found.crowded)} several replicas on one host or drive; {names}"
+        yield f"{about}{_chunks_have(found.crowded)} several {files} on one host or drive; {names}"
 
 
 def _chunks_have(count: int) -> str:

@@ -1,9 +1,9 @@
 """Hosts, drives and file systems, compared with zones, replicas and capacities."""
 
-from api.data.layout import Layout, Site, WrongZone, capacity, name_order, usable_bytes
+from api.data.layout import Layout, Site, WrongZone, capacity, name_order, usable_bytes, usable_coded_bytes
 from chunkd.protocol.messages import NodeStatus
 from cluster.volumes import Capacity, Volume
-from metaraft.protocol.model import Disk, Replicated
+from metaraft.protocol.model import Coded, Disk, Replicated
 
 
 def layout(disks: str) -> Layout:
@@ -70,3 +70,27 @@ def test_usable_space_is_limited_by_the_zones_and_by_shared_file_systems() -> No
     assert usable("aa90 ba90 ca90") == usable("aa90 bb10 cc20", copies=2) == 30
     assert usable("aa90 ab90 ac90") == 90
     assert usable("aa90 bb90") is None
+
+
+def test_usable_space_of_a_coding_is_limited_by_the_fullest_zone_and_disk() -> None:
+    def usable(words: str) -> int | None:
+        """Each word is a disk: its zone, its file system, and its free bytes."""
+        disks, statuses = [], []
+        for number, word in enumerate(words.split()):
+            disks.append(Disk(bytes([number]), f"chunk-{number}", word[0], 100))
+            free = int(word[2:])
+            statuses.append(NodeStatus("", bytes([number]), b"", "ok", "", free, free, 0, 0, volume=Volume(word[1])))
+        return usable_coded_bytes(disks, statuses, Coded(4, 2), 0)
+
+    assert usable("aa90 ab90 bc90 bd90 ce90 cf90") == usable("aa90 ab90 ag90 bc90 bd90 ce90 cf90") == 360
+    assert usable("aa90 ab90 bc90 bd90 ce90 cf90 dg90") == 420
+    assert usable("aa90 ab10 bc90 bd90 ce90 cf90") == 40
+    assert usable("aa90 aa90 bb90 bb90 cc90 cc90") == 180
+    assert usable("aa90 aa90 ba90 ba90 ca90 ca90") == 60
+    assert usable("aa90 ab90 ac90 bd90 be90 cf90") is None
+
+
+def test_a_stripe_is_crowded_if_it_would_be_lost_with_one_host() -> None:
+    layout = Layout(Site(f"d{n}", bytes([n]), f"zone-{n}", host) for n, host in enumerate("aaabbcc"))
+    assert layout.crowding(Coded(4, 2), *([bytes([n])] for n in range(6))) == ("host", ("d0", "d1", "d2"))
+    assert layout.crowding(Coded(4, 2), *([bytes([n])] for n in range(1, 7))) is None

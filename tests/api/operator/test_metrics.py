@@ -17,6 +17,8 @@ from api.operator.metrics.token import PREFIX, derived_tokens
 from cluster.config import MetricsConfig
 from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_keys
 from cluster.sealing import ClusterKeys
+from metaraft.protocol.commands.buckets import CreateBucket
+from metaraft.protocol.model import Coded
 from tests.api.native.test_native import LARGE, SMALL
 from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
@@ -130,6 +132,7 @@ async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
     async with running_cluster(metrics=MetricsConfig(buckets=("default",)), stewards=1) as cluster:
         await cluster.get("/objects/none")
         await cluster.put("/buckets/default/quota", b'{"bytes_max": 1, "objects_max": 1}')
+        await cluster.apps.meta.commit(CreateBucket("coded", "root", Coded(2, 1)), deadline=trio.current_time() + 60)
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}

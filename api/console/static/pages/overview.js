@@ -114,10 +114,12 @@ function Disk({ disk }) {
 
 const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
-const Layout = ({ status: { state, capacity, protection } }) => html`
+const Layout = ({ status: { state, capacity, protection, copies, usable_bytes: usable, codings } }) => html`
   <section class="card">
     <h2>Layout</h2>
     ${capacity?.file_systems > 0 && html`<p>${size(capacity.bytes_free)} free of ${size(capacity.bytes_total)} on ${plural(capacity.file_systems, "file system")}.</p>`}
+    ${usable !== null && html`<p>About ${size(usable)} usable for new objects with ${copies === 1 ? "1 copy" : `${copies} copies`}.</p>`}
+    ${codings.map(({ k, m, usable_bytes: room }) => room !== null && html`<p>About ${size(room)} usable for new objects coded ${k}+${m}.</p>`)}
     ${protection && state !== "ok" && html`<p class="soft">Once all nodes are up and all chunks have their replicas:</p>`}
     ${protection?.summary.map((line) => html`<p>${sentence(line)}</p>`)}
   </section>

@@ -1,9 +1,12 @@
 """The losses that a layout survives."""
 
+from dataclasses import replace
+
 import pytest
 
 from api.data.layout import Site
 from api.operator.status.protection import Cluster, protection
+from metaraft.protocol.model import Coded
 
 THREE_HOSTS = "survives the loss of any one of three hosts"
 ONE_HOST = "one host: no protection against its loss"
@@ -104,3 +107,26 @@ def test_a_layout_survives_what_its_hardware_survives(layout: Cluster, host: boo
 def test_only_the_first_buckets_with_one_copy_are_named() -> None:
     found = protection(cluster("a1 b2 c3", "a1x b2y c3z"), list("abcdefg"))
     assert found.summary == [THREE_HOSTS, "buckets with one copy survive no loss: a, b, c, d, e and 2 more"]
+
+
+CODED = "buckets coded 4+2 survive the loss of any 2 disks"
+
+
+@pytest.mark.parametrize(
+    ("disks", "host", "drive", "last"),
+    [
+        ("a1x a4x b2y b5y c3z c6z", True, True, f"{CODED}: photos"),
+        ("a1x a1x a1x b2y b2y c3z c3z", True, True, f"{CODED}, but disks share drives: photos"),
+        ("a1x a4x a7w b2y b5y c3z c6z", False, True, f"{CODED}: photos"),
+        ("a1x b2y c3z", True, True, THREE_HOSTS),
+    ],
+)
+def test_a_coding_survives_the_loss_of_m_disks_if_the_layout_carries_it(disks, host, drive, last):
+    found = protection(replace(cluster("a1 b2 c3", disks), codings={Coded(4, 2): ["photos"]}), [])
+    assert (found.survives_host, found.survives_drive, found.summary[-1]) == (host, drive, last)
+
+
+def test_a_drive_with_more_than_m_disks_is_not_survived():
+    layout = replace(cluster("a7 a8 a9", "a1p a2q a2r a3s a4t", copies=5), codings={Coded(4, 1): ["photos"]})
+    why = "objects coded 4+1 may have too many fragments on chunk-2, chunk-3"
+    assert f"no protection against the loss of the disk of chunk-2: {why}" in protection(layout, []).summary

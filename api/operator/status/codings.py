@@ -1,0 +1,40 @@
+"""What the status says about the erasure codings that buckets use. Pure."""
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+
+from api.data.coding.placement import not_carried
+from api.data.layout import usable_coded_bytes
+from api.operator.schema import CodingFacts
+from api.operator.status.protection import listed
+from chunkd.protocol.messages import NodeStatus
+from cluster.text import plural
+from metaraft.protocol.model import Coded, Disk, Scheme
+
+
+def codings(buckets: Mapping[Scheme, Sequence[str]]) -> dict[Coded, Sequence[str]]:
+    """The coded schemes with the names of their buckets, narrowest first."""
+    coded = {scheme: names for scheme, names in buckets.items() if isinstance(scheme, Coded)}
+    return dict(sorted(coded.items(), key=lambda item: (item[0].disks, item[0].m)))
+
+
+def coding_facts(
+    coded: Mapping[Coded, Sequence[str]], disks: Collection[Disk], statuses: Collection[NodeStatus], reserve: int
+) -> list[CodingFacts]:
+    """The facts of each coding. `statuses` are those of the disks that serve."""
+    return [
+        CodingFacts(
+            k=scheme.k,
+            m=scheme.m,
+            buckets=len(names),
+            carried=not_carried(scheme, disks) is None,
+            usable_bytes=usable_coded_bytes(disks, statuses, scheme, reserve),
+        )
+        for scheme, names in coded.items()
+    ]
+
+
+def coding_reasons(coded: Mapping[Coded, Sequence[str]], disks: Collection[Disk]) -> Iterator[str]:
+    """The codings that the disks cannot carry."""
+    for scheme, names in coded.items():
+        if reason := not_carried(scheme, disks):
+            yield f"too few disks for {plural(len(names), 'coded bucket')} ({listed(names)}): {reason}"
