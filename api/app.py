@@ -60,6 +60,7 @@ from api.operator.users import users_blueprint
 from api.router import Router
 from api.s3.composition import S3, compose_s3
 from api.s3.formats.regions import Regions
+from api.s3.website import WebsiteDialect
 from api.server.asgi import ObjectPort
 from api.server.audit_log import AuditLog
 from api.server.connection_limits import Connections, ErrorResponse
@@ -172,7 +173,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     native = compose_native(config, operations, access, Authenticator(keyring), cursors)
     s3 = compose_s3(config, name, operations, keyring, access, Notifications(meta, sealer))
     iam = compose_iam(meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None))
-    router = Router(native, s3.dialect, iam, config.s3.domains)
+    website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
+    router = Router(native, s3.dialect, iam, website, config.s3.domains)
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)

@@ -7,6 +7,8 @@ path.
 the header or the query (even an incomplete one), forms, preflights, and all requests to a host that names a bucket.
 There is one exception. Clients such as wget send a password only after a 401 with a challenge (RFC 9110 11.6.1). So a
 request without credentials goes to the native dialect if it has one of that dialect's paths and methods.
+
+A request to the host of a website goes to that website, unless it has a signature.
 """
 
 from collections.abc import Awaitable, Mapping
@@ -19,6 +21,7 @@ from api.iam.dialect import is_query_request
 from api.s3.auth.signature import is_signed
 from api.s3.formats.multipart_form import is_form
 from api.s3.protocol.address import bucket_of_host
+from api.s3.website import WebsiteDialect
 from cluster.errors import TrilithError
 
 _NATIVE_SCHEMES = frozenset({"basic", "bearer"})
@@ -42,10 +45,13 @@ class Dialect(Protocol):
 class Router:
     """Serves all dialects on one port."""
 
-    def __init__(self, native: Dialect, s3: Dialect, iam: Dialect, domains: tuple[str, ...]) -> None:
+    def __init__(
+        self, native: Dialect, s3: Dialect, iam: Dialect, website: WebsiteDialect, domains: tuple[str, ...]
+    ) -> None:
         self.native = native
         self.s3 = s3
         self.iam = iam
+        self._website = website
         self._domains = domains
 
     def handle(self, request: Request) -> Awaitable[Response]:
@@ -60,10 +66,13 @@ class Router:
         return dialect.error(error, request_id, method, path)
 
     def is_s3(self, scope: HTTPScope) -> bool:
-        """Whether a request belongs to S3 whatever its path: by its host, by a signature, or as a preflight."""
+        """Whether a request belongs to S3 or a website whatever its path: by its host or signature, or as preflight."""
         headers = _headers(scope)
         is_preflight = scope["method"] == "OPTIONS" and "origin" in headers
-        return is_preflight or self._is_s3(scope["query_string"], headers)
+        return is_preflight or self._is_s3(scope["query_string"], headers) or self._names_website(headers)
+
+    def _names_website(self, headers: Mapping[str, str]) -> bool:
+        return self._website.bucket_of(headers.get("host", "")) is not None
 
     def _is_s3(self, query: bytes, headers: Mapping[str, str]) -> bool:
         return is_signed(headers.get("authorization", ""), query) or self._names_bucket(headers)
@@ -72,6 +81,8 @@ class Router:
         return bucket_of_host(headers.get("host", ""), self._domains) is not None
 
     def _dialect(self, method: str, path: bytes, query: bytes, headers: Mapping[str, str]) -> Dialect:
+        if self._names_website(headers) and not is_signed(headers.get("authorization", ""), query):
+            return self._website
         if is_query_request(method, path, query, headers) and not self._names_bucket(headers):
             return self.iam
         if self._is_s3(query, headers):

@@ -137,6 +137,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """Settings of the S3 dialect.
 
     * A host name below one of the `domains` names a bucket (`BUCKET.s3.localhost`).
+    * `websites` are the host names of websites: `*.DOMAIN` with a bucket for the star, or the name of a bucket.
     * `region` is the region of all buckets. Without it, each bucket has the region that its owner chose.
     * `sigv2` allows Signature Version 2. By default boto3, the AWS CLI and programs built on them use that version to
       presign URLs and forms.
@@ -146,6 +147,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     """
 
     domains: tuple[str, ...] = ("s3.localhost",)
+    websites: tuple[str, ...] = ("*.s3-website.localhost",)
     region: str | None = None
     sigv2: bool = True
     trusted_proxies: tuple[str, ...] = ()
@@ -333,6 +335,9 @@ def _invalid_s3(section: S3Config) -> str | None:
     for domain in section.domains:
         if not _DOMAIN.fullmatch(domain):
             return f"s3.domains has {domain!r}; a domain has lower-case letters, digits, dots, hyphens, and no port"
+    for name in section.websites:
+        if not _DOMAIN.fullmatch(domain := name.removeprefix("*.")) or domain in section.domains:
+            return f"s3.websites has {name!r}; it must be like www.example.com or *.example.com, and not in s3.domains"
     if section.region is not None and not _REGION.fullmatch(section.region):
         return f"s3.region is {section.region!r}; it must be 1 to 63 lower-case letters, digits and hyphens"
     if section.public_url and not _ORIGIN.fullmatch(section.public_url):

@@ -23,6 +23,7 @@ _MODULES = {
     "lock": ".objects.locks",
     "notify": ".events.notify",
     "target": ".events.targets",
+    "website": ".objects.website",
     "sync": ".objects.sync",
     "uploads": ".objects.uploads",
     "watch": ".objects.watch",
@@ -61,6 +62,7 @@ _SUMMARIES = {
     "member": "List metadata members, replace one, or move the leader.",
     "node": "Restart single nodes; invite hosts; add and remove chunk daemons.",
     "snapshot": "Back up the metadata, and restore a cluster from it.",
+    "website": "Publish a folder as a website.",
 }
 """The lines of `trilith --help` for the commands whose modules are slow to import."""
 

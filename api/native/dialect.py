@@ -36,6 +36,7 @@ from api.native.replication import ReplicationHandlers
 from api.native.request import NativeRequest
 from api.native.routes import PREFIXES, Target, match_path
 from api.native.uploads import UploadHandlers
+from api.native.websites import WebsiteHandlers
 from api.operations.names import decode_key
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
@@ -195,6 +196,7 @@ def compose_native(
     locks = LockHandlers(operations, access.authorizer, limits)
     feeds = FeedHandlers(operations.feeds, access.authorizer, config.cluster_id, limits)
     encryption = EncryptionHandlers(operations.buckets, limits)
+    websites = WebsiteHandlers(operations.buckets, config)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(
         authenticator,
@@ -242,6 +244,11 @@ def compose_native(
                 "DELETE": ("s3:PutReplicationConfiguration", replication.delete, ()),
             },
             "failures": {"GET": ("s3:ListBucketVersions", replication.failures, ())},
+            "website": {
+                "GET": ("s3:GetBucketWebsite", websites.get, ()),
+                "PUT": ("s3:PutBucketWebsite", websites.put, ()),
+                "DELETE": ("s3:DeleteBucketWebsite", websites.delete, ()),
+            },
             "lock": {
                 "GET": ("s3:GetBucketObjectLockConfiguration", locks.get, ()),
                 "PUT": ("s3:PutBucketObjectLockConfiguration", locks.put, ()),

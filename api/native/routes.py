@@ -19,6 +19,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/lifecycle/plan                what given rules would delete
     /buckets/{bucket}/replication                   its replication rules, and the lag of each target
     /buckets/{bucket}/replication/failures          versions that could not be replicated
+    /buckets/{bucket}/website                       its website
     /buckets/{bucket}/lock                          its object lock
     /buckets/{bucket}/retention?key=                the retention of an object
     /buckets/{bucket}/hold?key=                     the legal hold of an object
@@ -57,6 +58,7 @@ type Target = Literal[
     "uploads",
     "versioning",
     "versions",
+    "website",
 ]
 
 PREFIXES = (b"/objects", b"/buckets")
@@ -83,6 +85,7 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"retention": "retention",
     b"hold": "hold",
     b"uploads": "uploads",
+    b"website": "website",
 }
 
 

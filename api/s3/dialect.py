@@ -81,8 +81,13 @@ class S3Dialect:
             return no_admin_api(request.request_id)
         if is_control_call(request):
             return self._with_ids(await self._control.handle(request), request.request_id)
+        return await self.respond(request)
+
+    async def respond(self, request: Request, *, shows_missing: bool = False) -> Response:
+        """The response to an operation of S3. With `shows_missing`, a caller who may read a key learns that it is
+        missing even without the right to list."""
         try:
-            response = await self._dispatch(request)
+            response = await self._dispatch(request, shows_missing=shows_missing)
         except TrilithError as error:
             self._note_attempt(request)
             response = self._error_response(error, request.request_id, request.method, request.path)
@@ -110,7 +115,7 @@ class S3Dialect:
             operation = _operation(_target(address), request, query)
             request.notes.action = action_of(operation.name, version="versionId" in query)
 
-    async def _dispatch(self, request: Request) -> Response:
+    async def _dispatch(self, request: Request, *, shows_missing: bool) -> Response:
         address = self._address(request)
         target, bucket = _target(address), _bucket_name(address.bucket or b"")
         if request.method == "OPTIONS":
@@ -151,7 +156,7 @@ class S3Dialect:
         try:
             response = await handler(admitted)
         except Refused as error:
-            if operation.method in ("GET", "HEAD"):
+            if operation.method in ("GET", "HEAD") and not shows_missing:
                 await self._components.authorizer.hide_missing(error, bucket, key, call, context)
             raise
         if not call.authority.confirmed:

@@ -10,6 +10,7 @@ import trio
 from api.http.messages import Request, Response
 from api.router import Router
 from api.s3.protocol import xml
+from api.s3.website import WebsiteDialect
 from api.server.server import Server
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.buckets import CreateBucket
@@ -96,7 +97,7 @@ IAM = [
 async def test_requests_are_routed_by_their_authentication(
     dialect: str, arguments: tuple[str, str, dict[str, str]]
 ) -> None:
-    router = Router(Named("native"), Named("s3"), Named("iam"), ("s3.localhost",))
+    router = Router(Named("native"), Named("s3"), Named("iam"), WebsiteDialect(None, None, ()), ("s3.localhost",))
     assert (await router.handle(message(*arguments))).headers == (("by", dialect),)
 
 

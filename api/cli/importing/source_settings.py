@@ -42,7 +42,7 @@ SETTINGS = {
     LOCK: Setting("object lock"),
     "notification": Setting("notifications"),
     "replication": Setting("replication"),
-    "website": Setting("the website"),
+    "website": Setting("the website", withdrawn=True),
     "logging": Setting("access logs"),
     "accelerate": Setting("transfer acceleration"),
     "inventory": Setting("inventory reports"),

@@ -96,7 +96,7 @@ def sync(
     try:
         with Client(access) as client, meter(quiet=as_json) as progress:
             if uploads:
-                _upload(access, client, Path(source), names.parse(target), options, result, progress)
+                upload(access, client, Path(source), names.parse(target), options, result, progress)
             else:
                 _download(client, names.parse(source), Path(target), options, result, progress)
     finally:
@@ -140,9 +140,10 @@ def _kind(text: str) -> Literal["folder", "bucket"] | None:
     return "bucket" if text.startswith(("s3://", "trilith://")) else None
 
 
-def _upload(
+def upload(
     access: Access, client: Client, folder: Path, target: Name, options: Options, result: Result, progress: Meter
 ) -> None:
+    """Store the new and changed files of a folder, and note them in `result`."""
     there = _objects_below(client, target)
     files, left_out = files_below(folder, target, result.skipped)
     if options.delete and not files and not result.skipped.errors and there:

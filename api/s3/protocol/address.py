@@ -73,12 +73,14 @@ def host_name(host: str) -> str:
 
 def object_url(request: Request, domains: tuple[str, ...], bucket: str, key: str) -> str:
     """The URL of an object, in the style of the request. Slashes of the key are encoded too, as in S3's responses to
-    uploads.
-
-    The scheme comes from X-Forwarded-Proto, which a TLS proxy sets. Any client can set it, and only gets a wrong URL.
-    """
+    uploads."""
     host = request.headers.get("host", "")
-    forwarded = request.headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
-    scheme = forwarded if forwarded in ("http", "https") else request.scheme
     folder = "" if bucket_of_host(host, domains) is not None else f"/{quote(bucket)}"
-    return f"{scheme}://{host}{folder}/{quote(key, safe='')}"
+    return f"{scheme_of(request)}://{host}{folder}/{quote(key, safe='')}"
+
+
+def scheme_of(request: Request) -> str:
+    """The scheme for URLs in a response. It comes from X-Forwarded-Proto, which a TLS proxy sets. Any client can set
+    that header, and only gets a wrong URL."""
+    forwarded = request.headers.get("x-forwarded-proto", "").partition(",")[0].strip().lower()
+    return forwarded if forwarded in ("http", "https") else request.scheme

@@ -170,6 +170,15 @@ OPERATIONS: tuple[Operation, ...] = (
         "PutBucketEncryption", "PUT", "encryption", understood=_DIGESTS, errors=("InvalidArgument", *_DOCUMENT_ERRORS)
     ),
     _bucket("DeleteBucketEncryption", "DELETE", "encryption"),
+    _bucket("GetBucketWebsite", "GET", "website", errors=("NoSuchWebsiteConfiguration",)),
+    _bucket(
+        "PutBucketWebsite",
+        "PUT",
+        "website",
+        understood=_DIGESTS,
+        errors=("InvalidArgument", "InvalidRequest", *_DOCUMENT_ERRORS),
+    ),
+    _bucket("DeleteBucketWebsite", "DELETE", "website"),
     _bucket("GetBucketLifecycleConfiguration", "GET", "lifecycle", errors=("NoSuchLifecycleConfiguration",)),
     _bucket(
         "PutBucketLifecycleConfiguration",

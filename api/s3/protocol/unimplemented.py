@@ -44,7 +44,6 @@ def _unsupported(name: str, method: str, target: Target, *query: str) -> Operati
 UNIMPLEMENTED: tuple[Operation, ...] = (
     # ---- bucket configurations
     *_unconfigured("BucketLogging", "logging", document="BucketLoggingStatus", delete=""),
-    *_unconfigured("BucketWebsite", "website", error="NoSuchWebsiteConfiguration"),
     *_unconfigured("BucketAccelerateConfiguration", "accelerate", document="AccelerateConfiguration", delete=""),
     *_unconfigured(
         "BucketAnalyticsConfiguration",

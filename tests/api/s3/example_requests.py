@@ -9,6 +9,7 @@ from tests.api.s3.local_dialect import Caller, completion, md5
 
 LIMITS = Limits(disk_reserve_bytes=0, put_bytes_max=100_000, part_bytes_min=1000)
 TAGS = "<Tagging><TagSet><Tag><Key>{}</Key><Value>1</Value></Tag></TagSet></Tagging>"
+WEBSITE = "<WebsiteConfiguration><IndexDocument><Suffix>index.html</Suffix></IndexDocument></WebsiteConfiguration>"
 CORS = (
     "<CORSConfiguration><CORSRule><AllowedOrigin>*</AllowedOrigin><AllowedMethod>GET</AllowedMethod></CORSRule>"
     "</CORSConfiguration>"
@@ -68,11 +69,12 @@ async def prepare(s3: Caller) -> dict[str, str]:
 
 
 async def configure(s3: Caller) -> None:
-    """Set tags, CORS rules, lifecycle rules, a policy and the encryption of the bucket."""
+    """Set tags, CORS rules, lifecycle rules, a website, a policy and the encryption of the bucket."""
     for name in (
         "PutBucketTagging",
         "PutBucketCors",
         "PutBucketLifecycleConfiguration",
+        "PutBucketWebsite",
         "PutBucketPolicy",
         "PutBucketEncryption",
     ):
@@ -114,6 +116,7 @@ _MORE: dict[str, Example] = {
     "PutBucketNotificationConfiguration": Example("PUT", "/bucket?notification", "<NotificationConfiguration/>"),
     "PutBucketEncryption": Example("PUT", "/bucket?encryption", ENCRYPTION),
     "PutBucketCors": Example("PUT", "/bucket?cors", CORS),
+    "PutBucketWebsite": Example("PUT", "/bucket?website", WEBSITE),
     "PutBucketRequestPayment": Example(
         "PUT",
         "/bucket?requestPayment",

@@ -173,7 +173,7 @@ def settings() -> None:
         assert s3.get_bucket_lifecycle_configuration(Bucket=name)["Rules"] == [expiry]
         s3.delete_bucket_lifecycle(Bucket=name)
         refused("NoSuchBucketPolicy", s3.get_bucket_policy, Bucket=name)
-        refused("NotImplemented", s3.put_bucket_website, Bucket=name, WebsiteConfiguration={})
+        refused("NotImplemented", s3.put_bucket_logging, Bucket=name, BucketLoggingStatus={})
         assert s3.get_bucket_request_payment(Bucket=name)["Payer"] == "BucketOwner"
         assert s3.get_bucket_acl(Bucket=name)["Grants"][0]["Permission"] == "FULL_CONTROL"
         refused("AccessControlListNotSupported", s3.put_object_acl, Bucket=name, Key="x", ACL="public-read")

@@ -1,4 +1,4 @@
-// The settings of a bucket: who may read it, versions, lock, lifecycle, copies, its policy, rules for websites, its end.
+// The settings of a bucket: who may read it, versions, lock, lifecycle, copies, its policy, website, CORS rules, its end.
 
 import { html, useEffect, useState } from "../vendor/preact.js";
 import { Failure, bucketPath, call, s3Path } from "../parts/api.js";
@@ -11,6 +11,7 @@ import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
 import { go, to } from "../parts/route.js";
 import { Quota } from "./quota.js";
 import { Lifecycle } from "./lifecycle.js";
+import { Website } from "./website.js";
 import { BucketLock } from "./locks.js";
 
 const ACCESS = [
@@ -145,7 +146,7 @@ function Policy({ bucket, session, round, onChange }) {
 
 const METHODS = ["GET", "PUT", "POST", "DELETE", "HEAD"];
 
-function Websites({ bucket }) {
+function OtherSites({ bucket }) {
   const path = s3Path(bucket, "", "cors");
   const [rules, setRules] = useState(null);
   const found = useLoaded(async (signal) => (await call("GET", path, undefined, { signal }).catch(orNone({}))).CORSRule ?? [], [path]);
@@ -157,20 +158,20 @@ function Websites({ bucket }) {
       await (CORSRule.length ? call("PUT", path, { CORSRule }) : call("DELETE", path));
       setRules(null);
       found.reload();
-      notify("The rules for websites are saved.");
+      notify("The CORS rules are saved.");
     } catch (error) {
       failed(error);
     }
   }
   const add = () => setRules([...(rules ?? found.data), { AllowedOrigin: ["https://"], AllowedMethod: ["GET"], AllowedHeader: ["*"], ExposeHeader: ["ETag"] }]);
   return html`
-    <${Section} title="Websites">
+    <${Section} title="Scripts of other sites (CORS)">
       <${Waiting} loaded=${found}>${(saved) => html`
-        <p class="soft">Scripts on these websites may use the bucket (CORS). They still need rights to it.</p>
+        <p class="soft">Scripts on these sites may use the bucket. They still need rights to it.</p>
         <form onSubmit=${save}>
           ${(rules ?? saved).map((rule, index) => html`
             <fieldset class="rule">
-              <label>Website<input required value=${rule.AllowedOrigin.join(", ")} placeholder="https://www.example.com" spellcheck="false" autocapitalize="off"
+              <label>Site<input required value=${rule.AllowedOrigin.join(", ")} placeholder="https://www.example.com" spellcheck="false" autocapitalize="off"
                 onInput=${(event) => change(index, { AllowedOrigin: event.target.value.split(",") })} /></label>
               <div class="choices" role="group" aria-label="Methods">
                 ${METHODS.map((method) => html`
@@ -179,11 +180,11 @@ function Websites({ bucket }) {
                   })} /> ${method}</label>
                 `)}
               </div>
-              <button type="button" class="quiet" aria-label="Remove this website" onClick=${() => setRules((rules ?? saved).filter((_, at) => at !== index))}><${Icon} name="trash" /></button>
+              <button type="button" class="quiet" aria-label="Remove this site" onClick=${() => setRules((rules ?? saved).filter((_, at) => at !== index))}><${Icon} name="trash" /></button>
             </fieldset>
           `)}
           <div class="actions">
-            <button type="button" class="secondary" onClick=${add}><${Icon} name="plus" /> Add a website</button>
+            <button type="button" class="secondary" onClick=${add}><${Icon} name="plus" /> Add a site</button>
             ${rules && html`<button type="submit">Save</button><button type="button" class="secondary" onClick=${() => setRules(null)}>Undo</button>`}
           </div>
         </form>
@@ -218,7 +219,8 @@ export function Settings({ route, session }) {
       <${Copies} bucket=${bucket} />
       <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
       <${Policy} bucket=${bucket} session=${session} round=${round} onChange=${change} />
-      <${Websites} bucket=${bucket} />
+      <${Section} title="Website"><${Website} bucket=${bucket} /><//>
+      <${OtherSites} bucket=${bucket} />
       <${Section} title="Delete the bucket">
         <div class="inline"><span>It must be empty, also of former versions.</span>
           <button class="danger" onClick=${() => setEnding(true)}>Delete the bucket</button></div>

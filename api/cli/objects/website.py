@@ -1,0 +1,132 @@
+"""`trilith website`: publishes a folder as the website of a bucket."""
+
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import click
+import msgspec
+
+from api.cli.objects.buckets import put_json
+from api.cli.objects.sync import Options, Result, upload
+from api.cli.options import BUCKET, TEXT, reaches_cluster
+from api.cli.output import command, meter, print_json, say
+from api.cli.shell.names import complete_bucket
+from api.client.endpoint import find
+from api.client.http import Client, decode
+from api.client.names import Name
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.native.websites import WebsiteReport
+from api.operations.settings.website import Website, checked
+from cluster.errors import Refused
+
+_INDEX, _ERROR = "index.html", "404.html"
+
+
+@click.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@click.argument(
+    "folder", metavar="[DIR]", type=click.Path(exists=True, file_okay=False, path_type=Path), required=False
+)
+@click.option("--index", type=TEXT, metavar="NAME", help=f"The page of each folder; default: {_INDEX}.")
+@click.option("--error", type=TEXT, metavar="KEY", help=f"The page for errors; default: {_ERROR}, if DIR has it.")
+@click.option("--delete", is_flag=True, help="Delete the objects that DIR does not have.")
+@click.option("--public", is_flag=True, help="Make a bucket public although it has objects already.")
+@click.option("--off", is_flag=True, help="Stop serving the website. The objects and their access stay.")
+@reaches_cluster
+@command
+def website(
+    bucket: str,
+    folder: Path | None,
+    index: str | None,
+    error: str | None,
+    delete: bool,
+    public: bool,
+    off: bool,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Publish a folder as a website, or show the website of BUCKET.
+
+    With DIR, the bucket is made if it is missing, becomes public, and gets the new and changed files. Everybody can
+    then read and list all of it.
+    """
+    changes = folder is not None or index is not None or error is not None or public
+    if off and (changes or delete):
+        raise click.UsageError("--off goes without DIR and without other options")
+    if delete and folder is None:
+        raise click.UsageError("--delete needs DIR")
+    access, path, result = find(directory, endpoint), f"{bucket_path(bucket)}/website", Result()
+    with Client(access) as client:
+        if changes:
+            exists, current = _current(client, bucket)
+            wanted = _wanted(current, folder, index, error)
+            if not exists and folder is not None:
+                client.call("PUT", bucket_path(bucket)).body()
+            if folder is not None or public:
+                _make_public(client, bucket, confirmed=public)
+            if folder is not None:
+                with meter(quiet=as_json) as progress:
+                    upload(access, client, folder, Name(bucket, ""), Options(False, delete, False), result, progress)
+            client.send_json("PUT", path, msgspec.json.encode(wanted)).body()
+        report = decode(client.call("DELETE" if off else "GET", path), WebsiteReport)
+    base = urlsplit(access.endpoint)
+    urls = [f"{base.scheme}://{host}{f':{base.port}' if base.port else ''}/" for host in report.hosts]
+    if as_json:
+        print_json({"bucket": bucket, "website": report.website, "urls": urls if report.website else []})
+    else:
+        if folder is not None:
+            say(f"{len(result.done)} changed, {result.unchanged} unchanged")
+        click.echo(_described(bucket, report.website, urls))
+    result.skipped.finish()
+
+
+def _current(client: Client, bucket: str) -> tuple[bool, Website | None]:
+    """Whether the bucket exists, and its website."""
+    try:
+        return True, decode(client.call("GET", f"{bucket_path(bucket)}/website"), WebsiteReport).website
+    except Refused as refusal:
+        if refusal.code != "NoSuchBucket":
+            raise
+        return False, None
+
+
+def _wanted(current: Website | None, folder: Path | None, index: str | None, error: str | None) -> Website:
+    """The website with what the options change. Its rules stay. Raises Refused."""
+    current = current or Website()
+    index, error = index or current.index or _INDEX, error or current.error
+    if folder is not None:
+        if not (folder / index).is_file():
+            raise Refused("NoIndexPage", f"{folder} has no {index}; name the folder of the built site, or give --index")
+        error = error or (_ERROR if (folder / _ERROR).is_file() else None)
+    return checked(Website(index, error, current.rules))
+
+
+def _make_public(client: Client, bucket: str, *, confirmed: bool) -> None:
+    """Raises Refused (BucketNotEmpty) instead of publishing objects that were private."""
+    path = bucket_path(bucket)
+    found = decode(client.call("GET", f"{path}/access"), dict[str, Any])
+    if found["access"] == "public-read":
+        return
+    if not confirmed:
+        if any(exposure["certain"] for exposure in found.get("still_public", ())):
+            return  # its own policy says what is public
+        if decode(client.call("GET", path), dict[str, Any])["objects"]:
+            message = f"the bucket {bucket!r} has objects that are not public; --public lets everybody read them all"
+            raise Refused("BucketNotEmpty", message)
+    put_json(client, f"{path}/access", access="public-read").body()
+
+
+def _described(bucket: str, website: Website | None, urls: list[str]) -> str:
+    if website is None:
+        return f"{shown(bucket)} is not a website"
+    lines = urls or ["no host name serves it: add one to s3.websites in cluster.toml"]
+    if website.redirect_all is not None:
+        lines.append(f"  redirects all requests to {website.redirect_all.host}")
+    else:
+        lines.append(f"  index page {website.index}, error page {website.error or 'none'}")
+    if website.rules:
+        lines.append(f"  redirect rules {len(website.rules)}")
+    return "\n".join(map(shown, lines))

@@ -1,0 +1,46 @@
+"""Handlers for the website of a bucket."""
+
+import msgspec
+
+from api.http.messages import Response
+from api.native.bodies import json_response, read_json
+from api.native.request import NativeRequest
+from api.operations.buckets import Buckets
+from api.operations.settings.website import WEBSITE, Website, checked, hosts_of
+from cluster.config import Config
+from cluster.errors import Refused
+
+
+class WebsiteReport(msgspec.Struct, frozen=True):
+    """The `website` of a bucket, or None, and the `hosts` under which it would be served."""
+
+    website: Website | None
+    hosts: list[str]
+
+
+class WebsiteHandlers:
+    """Requests on the website of a bucket."""
+
+    def __init__(self, buckets: Buckets, config: Config) -> None:
+        self._buckets = buckets
+        self._config = config
+
+    async def get(self, request: NativeRequest) -> Response:
+        """The website."""
+        return self._report(request, await WEBSITE.get(self._buckets, request.bucket, request.call))
+
+    async def put(self, request: NativeRequest) -> Response:
+        """Replace the website."""
+        body = await read_json(request.http, Website, self._config.limits.json_body_bytes_max, what="a website")
+        if body is None:
+            raise Refused("MalformedJSON", 'the body is empty; it must be like {"index": "index.html"}')
+        await WEBSITE.put(self._buckets, request.bucket, checked(body), request.call)
+        return self._report(request, body)
+
+    async def delete(self, request: NativeRequest) -> Response:
+        """Stop serving the website."""
+        await WEBSITE.put(self._buckets, request.bucket, None, request.call)
+        return self._report(request, None)
+
+    def _report(self, request: NativeRequest, website: Website | None) -> Response:
+        return json_response(200, WebsiteReport(website, hosts_of(request.bucket, self._config.s3.websites)))
