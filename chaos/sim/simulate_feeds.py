@@ -80,7 +80,7 @@ async def _play(limits: Limits, world: ClockedWorld, nursery: trio.Nursery) -> N
 async def _subscribe(world: ClockedWorld, meta: MetadataClient, checker: FeedChecker) -> _Targets:
     for name in ("one", "two"):
         await meta.commit(stored.SetTarget(stored.Target(name, "webhook", "http://target")), deadline=_deadline())
-    targets = {}
+    targets: _Targets = {}
     for bucket, subscribers in _SUBSCRIBERS.items():
         await meta.commit(SetSubscriptions(bucket, "notification", subscribers), deadline=_deadline())
         targets |= {(bucket, one.name): Target(world, checker, bucket, blocks=one.blocks) for one in subscribers}

@@ -16,7 +16,8 @@ from tests.conftest import SIM_SEED
 
 def test_feed_and_state_agree_and_all_changes_arrive_in_fresh_seeds():
     first = int(os.environ[SIM_SEED])
-    tally = run_each(range(first, first + 2), lambda seed, lines: simulate(seed, transcript=lines), echo=click.echo)
+    seeds = range(first, first + 2)
+    tally = run_each(seeds, lambda seed, lines: simulate(seed, operations=500, transcript=lines), echo=click.echo)
     assert tally.broken == {}
     assert tally.counts["first deliveries"] > 100
 
