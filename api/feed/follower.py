@@ -30,7 +30,7 @@ _log = get_logger("steward")
 
 
 class Handler(Protocol):
-    """What a consumer does with changes. It limits the time of each call itself."""
+    """Delivers the changes of a subscription. It limits the time of each call itself."""
 
     @property
     def parallel(self) -> int:
@@ -40,7 +40,7 @@ class Handler(Protocol):
         """Whether to handle a change. Other changes count as finished."""
 
     async def handle(self, change: Change) -> None:
-        """Finish a change, or store it elsewhere for later. After an error the change is attempted again."""
+        """Deliver a change. After an error the change is attempted again."""
 
     async def handle_gap(self, gap: Gap) -> None:
         """Deal with missed changes. It is called before `handle`, and again after an error."""

@@ -76,7 +76,7 @@ async def maintain(
     conversion = BucketConversion(meta, nodes, timings, reconciler.check_soon)
     expiration = Expiration(meta, timings)
     deliveries = Deliveries(config, meta, FileSealer(config.path(config.identity.cluster_key)))
-    subscriptions = Subscriptions(meta, timings, {"notification": deliveries.open_handler})
+    subscriptions = Subscriptions(meta, timings, deliveries.open_handler)
     feed_trimming = FeedTrimming(meta, config.limits, timings)
     down_disks = DownDisks(meta, nodes, timings)
 

@@ -1,6 +1,5 @@
 """The steward's job that runs one follower for each subscription of a change feed."""
 
-from collections.abc import Mapping
 from functools import partial
 
 import trio
@@ -11,7 +10,7 @@ from api.steward.jobs import Job
 from cluster.errors import Unavailable
 from cluster.limits import Timings
 from metaraft.protocol.client import TimedMetadata
-from metaraft.protocol.feed import Consumer, SubscriptionId
+from metaraft.protocol.feed import SubscriptionId
 
 POLL_S = 1.0
 """How often the steward looks for a first feed. A query that waits would cost the leader a read for each write."""
@@ -21,12 +20,12 @@ PAUSE_S = 0.05
 
 
 class Subscriptions:
-    """The followers of one steward. `handlers` opens the handler of each consumer."""
+    """The followers of one steward."""
 
-    def __init__(self, meta: TimedMetadata, timings: Timings, handlers: Mapping[Consumer, OpenHandler]) -> None:
+    def __init__(self, meta: TimedMetadata, timings: Timings, open_handler: OpenHandler) -> None:
         self._meta = meta
         self._timings = timings
-        self._handlers = handlers
+        self._open_handler = open_handler
         self._news = News(meta, timings.metadata_deadline_s)
 
     def job(self, epoch: int) -> Job:
@@ -39,7 +38,7 @@ class Subscriptions:
 
         async def follow(name: SubscriptionId, follower: Follower, scope: trio.CancelScope) -> None:
             with scope:
-                await follower.run(self._handlers[name.consumer])
+                await follower.run(self._open_handler)
             stopped.pop(name).set()
 
         async with trio.open_nursery() as nursery:
@@ -54,7 +53,6 @@ class Subscriptions:
                     one.subscription.id: (state.feed, one.subscription)
                     for state in feeds
                     for one in state.subscriptions
-                    if one.subscription.consumer in self._handlers
                 }
                 for name, (follower, scope) in list(running.items()):
                     if name in wanted and wanted[name][1].generation == follower.generation:

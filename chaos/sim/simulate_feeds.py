@@ -82,7 +82,7 @@ async def _subscribe(world: ClockedWorld, meta: MetadataClient, checker: FeedChe
         await meta.commit(stored.SetTarget(stored.Target(name, "webhook", "http://target")), deadline=_deadline())
     targets: _Targets = {}
     for bucket, subscribers in _SUBSCRIBERS.items():
-        await meta.commit(SetSubscriptions(bucket, "notification", subscribers), deadline=_deadline())
+        await meta.commit(SetSubscriptions(bucket, subscribers), deadline=_deadline())
         targets |= {(bucket, one.name): Target(world, checker, bucket, blocks=one.blocks) for one in subscribers}
     return targets
 
@@ -91,7 +91,7 @@ async def _maintain(
     world: ClockedWorld, state: ClockedState, limits: Limits, targets: _Targets, process: Process
 ) -> None:
     meta = MetadataClient(world, process, state)
-    subscriptions = Subscriptions(meta, _TIMINGS, {"notification": partial(open_delivery, targets, process)})
+    subscriptions = Subscriptions(meta, _TIMINGS, partial(open_delivery, targets, process))
     parts = (Expiration(meta, _TIMINGS), subscriptions, FeedTrimming(meta, limits, _TIMINGS))
     lease = StewardLease(process.name, meta, _TIMINGS)
     await lease.hold(lambda epoch: run_jobs([part.job(epoch) for part in parts], _TIMINGS))

@@ -1,8 +1,8 @@
 """The values of change feeds: changes, feeds and subscriptions.
 
 The **feed** of a bucket has one `Change` for each change of an object, ordered by revision. A **cursor** is a revision:
-whoever holds it has seen all changes up to that revision. A **subscription** is a cursor that the cluster keeps for a
-consumer, such as the notifications to one target. `metaraft.state.feed` has the rules.
+whoever holds it has seen all changes up to that revision. A **subscription** is a cursor that the cluster keeps for
+the notifications to one target. `metaraft.state.feed` has the rules.
 """
 
 from typing import Literal
@@ -15,7 +15,7 @@ SUBSCRIPTIONS_MAX = 100
 """Subscriptions of one bucket (S3 allows as many notification configurations)."""
 
 CONFIG_BYTES_MAX = 512 * KIB
-"""The configurations of one consumer's subscriptions of a bucket together: they fit into one command."""
+"""The configurations of a bucket's subscriptions together: they fit into one command."""
 
 type ChangeKind = Literal[
     "put",
@@ -37,8 +37,6 @@ type ChangeKind = Literal[
 version, which keeps its revision."""
 
 ADDING: frozenset[ChangeKind] = frozenset({"put", "post", "copy", "complete"})
-
-type Consumer = Literal["notification", "replication"]
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -115,7 +113,7 @@ class Gap(msgspec.Struct, frozen=True, array_like=True):
     """A subscription has missed something between `from_ms` and `to_ms`.
 
     `trimmed`: the cap has removed up to `changes` undelivered changes. `restored`: the metadata was restored from a
-    backup of that time, so the consumer may have seen changes that are undone.
+    backup of that time, so the target may have seen changes that are undone.
     """
 
     reason: Literal["trimmed", "restored"]
@@ -125,7 +123,7 @@ class Gap(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Subscriber(msgspec.Struct, frozen=True, array_like=True):
-    """What a consumer chooses for a subscription. `name` is that of its target, and `config` is the consumer's own.
+    """The settings of a subscription. `name` is that of its target, and the API defines the content of `config`.
     With `blocks`, the bucket refuses changes at the cap, and the subscription never misses one."""
 
     name: str
@@ -150,15 +148,14 @@ class Progress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Subscription(msgspec.Struct, frozen=True, array_like=True):
-    """A consumer's position in a feed. It has the changes after the revision `since`.
+    """A target's position in a feed. It has the changes after the revision `since`.
 
     `generation` is the revision since which its follower may continue: a follower of another generation must start
-    again from the cursor. `gap` is set until the consumer has handled it. `missed` counts all changes that were
+    again from the cursor. `gap` is set until the follower has handled it. `missed` counts all changes that were
     trimmed or skipped.
     """
 
     bucket_id: int
-    consumer: Consumer
     subscriber: Subscriber
     since: int
     generation: int
@@ -172,12 +169,11 @@ class Subscription(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def id(self) -> "SubscriptionId":
-        return SubscriptionId(self.bucket_id, self.consumer, self.subscriber.name)
+        return SubscriptionId(self.bucket_id, self.subscriber.name)
 
 
 class SubscriptionId(msgspec.Struct, frozen=True, array_like=True):
     """Names a subscription, also one of a deleted bucket."""
 
     bucket_id: int
-    consumer: Consumer
     name: str

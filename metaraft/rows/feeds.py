@@ -6,7 +6,7 @@ import msgspec
 
 from metaraft.protocol.feed import Change, Feed, FeedNews, Subscription, SubscriptionId
 from metaraft.rows.encoding import encode_row
-from metaraft.rows.schema import REVISION_MAX, Kind, Reader, Rows, bucket_key, space_key, successor
+from metaraft.rows.schema import REVISION_MAX, VERSION_HEAD_BYTES, Kind, Reader, Rows, bucket_key, space_key, successor
 
 NEWS_MAX = 32
 """Feeds that the news name (chosen). If more have changed, a waiting process reads all feeds that it follows."""
@@ -22,7 +22,7 @@ def change_key(space: int, bucket_id: int, revision: int) -> bytes:
 
 
 def subscription_key(space: int, name: SubscriptionId) -> bytes:
-    return bucket_key(space, name.bucket_id, Kind.SUBSCRIPTION) + f"{name.consumer}\x00{name.name}".encode()
+    return bucket_key(space, name.bucket_id, Kind.SUBSCRIPTION) + name.name.encode()
 
 
 def changes_after(rows: Reader, space: int, bucket_id: int, cursor: int) -> Iterator[tuple[bytes, bytes]]:
@@ -65,8 +65,9 @@ def subscriptions_of(rows: Reader, space: int, bucket_id: int) -> list[Subscript
 
 def subscriptions_to(rows: Reader, space: int, target: str) -> list[Subscription]:
     """The subscriptions of a target in all buckets. Reads the rows of all subscriptions."""
-    start, end = space_key(space, Kind.SUBSCRIPTION), b"\x00" + target.encode()
-    return [_decode_subscription(value) for key, value in rows.scan(start, successor(start)) if key.endswith(end)]
+    start, name = space_key(space, Kind.SUBSCRIPTION), target.encode()
+    found = rows.scan(start, successor(start))
+    return [_decode_subscription(value) for key, value in found if key[VERSION_HEAD_BYTES:] == name]
 
 
 def find_subscription(rows: Reader, space: int, name: SubscriptionId) -> Subscription | None:

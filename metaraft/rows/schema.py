@@ -50,7 +50,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
 | FEED | space, bucket id | `Feed`; without a bucket id, the `FeedNews` of the space |
-| SUBSCRIPTION | space, bucket id, consumer, `0x00`, name | `Subscription` |
+| SUBSCRIPTION | space, bucket id, target's name | `Subscription` |
 | TRASH | space, revision | `Trash`: what a mutation removed, and whose references still count |
 | CHUNK | space, scheme, chunk id | `Chunk` |
 | ZERO | space, zero_since, scheme, chunk id | empty: the chunks without references, oldest first |

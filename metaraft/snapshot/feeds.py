@@ -55,7 +55,7 @@ def _faults(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
 
 
 def note_restored(rows: Rows, space: int, backup_ms: int) -> None:
-    """Give each subscription a gap, because its consumer may have seen changes that the backup does not have."""
+    """Give each subscription a gap, because its target may have seen changes that the backup does not have."""
     for feed in list(feeds_from(rows, space)):
         for one in subscriptions_of(rows, space, feed.bucket_id):
             earlier = one.gap or Gap("restored", backup_ms, backup_ms)

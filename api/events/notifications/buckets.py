@@ -48,7 +48,7 @@ class Notifications:
         if test:
             changed = {name: target for name, target in targets.items() if _of(name, rules) != _of(name, before)}
             await self._test(bucket, rules, changed, call)
-        command = SetSubscriptions(bucket, "notification", subscribers_of(rules, targets))
+        command = SetSubscriptions(bucket, subscribers_of(rules, targets))
         await commit(self._meta, command, call, call.commit_key("SetNotifications", bucket, "", command))
 
     async def change(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
@@ -58,7 +58,7 @@ class Notifications:
             rules = edit(before)
             check_rules(rules)
             targets = await self._usable(found, rules, before, call)
-            command = SetSubscriptions(bucket, "notification", subscribers_of(rules, targets), configs_of(before))
+            command = SetSubscriptions(bucket, subscribers_of(rules, targets), configs_of(before))
             try:
                 await commit(self._meta, command, call)
             except Refused as error:

@@ -22,8 +22,7 @@ def by_target(feeds: Iterable[FeedState]) -> dict[str, list[Subscribed]]:
     found: dict[str, list[Subscribed]] = {}
     for one in feeds:
         for state in one.subscriptions:
-            if state.subscription.consumer == "notification":
-                found.setdefault(state.subscription.name, []).append((one.feed, state))
+            found.setdefault(state.subscription.name, []).append((one.feed, state))
     return found
 
 

@@ -85,7 +85,7 @@ class Selector:
 
 def rules_of(subscriptions: Iterable[Subscription]) -> list[Rule]:
     """The rules in the subscriptions of a bucket, in their order."""
-    stored = (one.subscriber.config for one in subscriptions if one.consumer == "notification")
+    stored = (one.subscriber.config for one in subscriptions)
     return sorted((rule for config in stored for rule in _decode(config)), key=lambda rule: rule.position)
 
 

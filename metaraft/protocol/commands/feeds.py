@@ -1,7 +1,7 @@
 """Commands on change feeds and their subscriptions (`metaraft.protocol.feed`)."""
 
 from metaraft.protocol.base import Command, Done
-from metaraft.protocol.feed import Consumer, Progress, Subscriber, SubscriptionId
+from metaraft.protocol.feed import Progress, Subscriber, SubscriptionId
 from metaraft.protocol.results import Trimmed
 
 TRIMMED_MAX = 2000
@@ -18,12 +18,11 @@ class SwitchFeed(Command[Done], frozen=True, tag="switch_feed"):
 
 
 class SetSubscriptions(Command[Done], frozen=True, tag="set_subscriptions"):
-    """Replace all subscriptions that a consumer has of a bucket. A new one starts after this command, and one whose
+    """Replace all subscriptions of a bucket. A new one starts after this command, and one whose
     name stays keeps its cursor. Unless `replaces` is None, it must have the present `config` of each subscription.
     Refused: NoSuchBucket, NoSuchTarget, BadSubscription, RulesChanged."""
 
     bucket: str
-    consumer: Consumer
     subscribers: tuple[Subscriber, ...]
     replaces: dict[str, bytes] | None = None
 

@@ -37,13 +37,12 @@ def switch_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Resu
 
 
 def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscriptions) -> Result:
-    """Replace the subscriptions of a consumer."""
+    """Replace the subscriptions of a bucket."""
     rows, space = counters.rows, bucket.space
-    present = subscriptions_of(rows, space, bucket.bucket_id)
-    before = {one.name: one for one in present if one.consumer == command.consumer}
+    before = {one.name: one for one in subscriptions_of(rows, space, bucket.bucket_id)}
     if command.replaces not in (None, {name: one.subscriber.config for name, one in before.items()}):
         return refused("RulesChanged", f"the rules of the bucket {bucket.name!r} have just been changed")
-    reason = _invalid(command, others=len(present) - len(before))
+    reason = _invalid(command)
     if reason is not None:
         return refused("BadSubscription", reason)
     for subscriber in command.subscribers:
@@ -56,7 +55,7 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
     for subscriber in command.subscribers:
         old = before.pop(subscriber.name, None)
         if old is None:
-            new = Subscription(bucket.bucket_id, command.consumer, subscriber, revision, revision, Progress(revision))
+            new = Subscription(bucket.bucket_id, subscriber, revision, revision, Progress(revision))
             put_subscription(rows, space, new)
         elif old.subscriber != subscriber:
             put_subscription(rows, space, restarted(replace(old, subscriber=subscriber), revision))
@@ -66,12 +65,12 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
     return Done(revision)
 
 
-def _invalid(command: SetSubscriptions, others: int) -> str | None:
+def _invalid(command: SetSubscriptions) -> str | None:
     names = [one.name for one in command.subscribers]
-    if others + len(names) > SUBSCRIPTIONS_MAX:
-        return f"a bucket has at most {SUBSCRIPTIONS_MAX} subscriptions, not {others + len(names)}"
+    if len(names) > SUBSCRIPTIONS_MAX:
+        return f"a bucket has at most {SUBSCRIPTIONS_MAX} subscriptions, not {len(names)}"
     if len(set(names)) < len(names):
-        return "a consumer has at most one subscription for each target"
+        return "a bucket has at most one subscription for each target"
     if (size := sum(len(one.config) for one in command.subscribers)) > CONFIG_BYTES_MAX:
         return f"the configuration has {size} bytes; at most {CONFIG_BYTES_MAX} are allowed"
     return None
@@ -169,7 +168,7 @@ def number_after(counters: Counters, space: int, feed: Feed, cursor: int) -> int
 def _find(counters: Counters, space: int, name: SubscriptionId) -> tuple[Feed, Subscription] | Failed:
     subscription = find_subscription(counters.rows, space, name)
     if subscription is None:
-        return refused("NoSuchSubscription", f"the bucket has no {name.consumer} to {name.name!r}")
+        return refused("NoSuchSubscription", f"the bucket has no subscription of the target {name.name!r}")
     feed = counters.feeds.get(space, name.bucket_id)
     assert feed is not None, "a feed is removed after its subscriptions"
     return feed, subscription

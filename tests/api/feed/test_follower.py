@@ -18,7 +18,7 @@ from metaraft.protocol.targets import SetTarget, Target
 from tests.api.whole_cluster import refused, running_cluster
 from tests.polling import PATIENCE_S, until
 
-HOOK = SubscriptionId(1, "notification", "hook")
+HOOK = SubscriptionId(1, "hook")
 
 
 class Consumer:
@@ -52,7 +52,7 @@ class Consumer:
     async def steward(self, *, follows=True, cap=1 << 30):
         timings = Timings(feed_retention_s=3600, metadata_deadline_s=PATIENCE_S)
         jobs = [FeedTrimming(self.meta, Limits(feed_bytes_max=cap), timings).job(0)]
-        jobs += [Subscriptions(self.meta, timings, {"notification": self.open}).job(0)] if follows else []
+        jobs += [Subscriptions(self.meta, timings, self.open).job(0)] if follows else []
         async with trio.open_nursery() as nursery:
             nursery.start_soon(run_jobs, jobs, timings)
             yield
@@ -84,7 +84,7 @@ async def subscribed(members=0, **options):
     async with running_cluster(members=members, chunkds=1) as cluster:
         consumer = Consumer(cluster)
         await consumer.commit(SetTarget(Target("hook", "webhook", "http://hook")))
-        await consumer.commit(SetSubscriptions("default", "notification", (Subscriber("hook", **options),)))
+        await consumer.commit(SetSubscriptions("default", (Subscriber("hook", **options),)))
         yield consumer
 
 
@@ -147,9 +147,9 @@ async def test_a_bucket_whose_subscription_blocks_gets_503_at_the_cap_and_loses_
 
 async def test_the_changes_of_a_deleted_bucket_are_delivered_before_its_feed_goes():
     async with subscribed() as consumer:
-        await consumer.commit(SetSubscriptions("default", "notification", ()))
+        await consumer.commit(SetSubscriptions("default", ()))
         await consumer.cluster.put("/buckets/box")
-        await consumer.commit(SetSubscriptions("box", "notification", (Subscriber("hook"),)))
+        await consumer.commit(SetSubscriptions("box", (Subscriber("hook"),)))
         await consumer.cluster.put("/buckets/box/objects/a")
         for path in ("/buckets/box/objects/a", "/buckets/box"):
             assert (await consumer.cluster.call("DELETE", path)).status == 204

@@ -31,6 +31,7 @@ SEEN = (
     "buckets/pictures/",
     "buckets/pictures/?show=note.txt",
     "settings/pictures",
+    "changes/pictures/",
     "users",
     "policies",
 )
@@ -159,6 +160,20 @@ def lock_an_object(visitor: Visitor) -> None:
     visitor.go("buckets")
 
 
+def watch_changes(visitor: Visitor) -> None:
+    """The feed is switched on, and a new object appears without a reload."""
+    visitor.go("buckets/vault/")
+    visitor.page.get_by_title("Live changes").click()
+    visitor.press("Switch it on")
+    visitor.see("Waiting for changes.")
+    put = "() => fetch('api/rest/buckets/vault/objects/<b>new', {method: 'PUT', headers: {'x-console': '1'}})"
+    visitor.page.evaluate(put)
+    visitor.see("<b>new")
+    visitor.audit()
+    visitor.press("Switch the feed off, unless a target needs it")
+    visitor.see("The change feed of this bucket is off")
+
+
 def add_user(visitor: Visitor) -> tuple[str, str]:
     """A user who may only read and list one bucket. Returns the key, which is shown once."""
     visitor.go("users")
@@ -281,6 +296,7 @@ def main(url: str, large: str, count: str) -> None:
             ("time axis", lambda: read_time_axis(root)),
             ("scrubs", lambda: read_scrubs(root)),
             ("object lock", lambda: lock_an_object(root)),
+            ("live changes", lambda: watch_changes(root)),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]

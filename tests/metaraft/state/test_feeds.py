@@ -26,7 +26,7 @@ from metaraft.snapshot.feeds import wrong_feed_rows
 from metaraft.snapshot.restore import reset
 from tests.metaraft.metadata import Metadata, envelope, put
 
-HOOK = SubscriptionId(1, "notification", "hook")
+HOOK = SubscriptionId(1, "hook")
 WEEK_MS = 7 * 86_400_000
 ALL = 1 << 60
 
@@ -41,7 +41,7 @@ def meta():
 
 
 def subscribe(meta, **options):
-    assert isinstance(meta.do(SetSubscriptions("b", "notification", (Subscriber("hook", **options),))), Done)
+    assert isinstance(meta.do(SetSubscriptions("b", (Subscriber("hook", **options),))), Done)
 
 
 def state(meta):
@@ -187,7 +187,7 @@ def test_invalid_subscriptions_are_refused(meta):
         ((Subscriber("hook"), Subscriber("hook", b"x")), "BadSubscription"),
         ((Subscriber("hook", bytes(600_000)),), "BadSubscription"),
     ):
-        assert meta.do(SetSubscriptions("b", "notification", subscribers)).code == code
+        assert meta.do(SetSubscriptions("b", subscribers)).code == code
     assert feed_rows(meta) == []
 
 
