@@ -54,9 +54,9 @@ class Feeds:
         """The state of a feed, or None if it is off."""
         return (await read(self._meta, GetFeed(name), call)).state if (await self.bucket(name, call)).feed else None
 
-    async def switch(self, name: str, call: Call, *, on: bool) -> None:
-        """Switch a feed on or off. It stays on while it has a subscription."""
-        await commit(self._meta, SwitchFeed(name, on), call)
+    async def switch(self, name: str, call: Call, *, on: bool) -> int:
+        """Switch a feed on or off, and return the cursor of that moment. It stays on while it has a subscription."""
+        return (await commit(self._meta, SwitchFeed(name, on), call)).revision
 
     async def changes(self, bucket: Bucket, query: ReadChanges, wait_s: float, call: Call) -> ChangesFound:
         """The next changes, for which it waits up to `wait_s`. The caller's rights are confirmed after each read.

@@ -2,12 +2,13 @@
 
 import json
 import shutil
+import threading
 
 import pytest
 
 from tests.clients.programs import Client, Programs
 from tests.clients.scenarios.steps import new_name
-from tests.polling import block_until
+from tests.polling import PATIENCE_S, block_until
 from tests.probe.conftest import Http
 
 pytestmark = [pytest.mark.clients, pytest.mark.skipif(not shutil.which("mc"), reason="needs mc on PATH")]
@@ -20,6 +21,8 @@ def test_mc_watch_prints_the_changes_below_its_prefix(programs: Programs) -> Non
     mc("alias", "set", "new", access.endpoint, access.access_key, access.secret_key)
     mc("mb", f"new/{bucket}")
     with programs.popen(*line, "watch", "--json", "--prefix", "in/", f"new/{bucket}") as watching:
+        ending = threading.Timer(PATIENCE_S, watching.kill)  # otherwise a missing line is awaited for ever
+        ending.start()
         try:
             block_until(lambda: b'"feed":true' in Http(access)("GET", f"/buckets/{bucket}/feed").body)
             for key in ("out", "in/ü +%.txt"):
@@ -27,6 +30,7 @@ def test_mc_watch_prints_the_changes_below_its_prefix(programs: Programs) -> Non
             mc("rm", f"new/{bucket}/in/ü +%.txt")
             put, removed = (json.loads(watching.stdout.readline())["events"] for _ in range(2))
         finally:
+            ending.cancel()
             watching.kill()
     assert (put["size"], put["type"][:17], removed["type"]) == (3, "s3:ObjectCreated:", "s3:ObjectRemoved:Delete")
     assert put["path"] == removed["path"]

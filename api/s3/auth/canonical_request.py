@@ -9,6 +9,7 @@ as the request itself: no signature is valid for two different requests.
 
 import re
 from collections.abc import Mapping, Sequence
+from operator import itemgetter
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 from api.http.messages import Request
@@ -34,9 +35,12 @@ def canonical_queries(query: bytes) -> tuple[str, ...]:
         return ("",)
     items = [item.partition(b"=") for item in query.split(b"&") if item]
     covered = [(name, value) for name, _, value in items if _decoded(name) != SIGNATURE_PARAMETER]
-    encoded = sorted([(_encoded(name), _encoded(value)) for name, value in covered])
+    pairs = [(_encoded(name), _encoded(value)) for name, value in covered]
     sent = b"&".join([b"%s=%s" % item for item in sorted(covered)])
-    return _forms("&".join([f"{name}={value}" for name, value in encoded]), as_sent(sent))
+    forms = _forms(_joined(sorted(pairs)), as_sent(sent))
+    if len(dict(pairs)) == len(pairs):
+        return forms
+    return (*forms, _joined(sorted(pairs, key=itemgetter(0))))  # MinIO's Go client does not sort a repeated parameter
 
 
 def canonical_headers(headers: Mapping[str, str], signed: Sequence[str]) -> str:
@@ -64,6 +68,10 @@ def fold(value: str) -> str:
 def as_sent(raw: bytes) -> str:
     """A path or query as the client wrote it. Only what is not visible ASCII is encoded, as `api.server` does."""
     return quote_from_bytes(raw, safe=_VISIBLE)
+
+
+def _joined(pairs: list[tuple[str, str]]) -> str:
+    return "&".join([f"{name}={value}" for name, value in pairs])
 
 
 def _forms(encoded: str, sent: str) -> tuple[str, ...]:

@@ -77,7 +77,7 @@ class Listening:
         if not kinds or len(prefix.encode()) > KEY_BYTES_MAX:
             message = f"`events` must select changes of objects, and a prefix has at most {KEY_BYTES_MAX} bytes"
             raise Refused("InvalidArgument", message)
-        bucket = await self._with_feed(name, call, context)
+        bucket, cursor = await self._begin(name, call, context)
         with_origin = await self._authorizer.allows(ORIGIN_ACTION, ObjectName(name, ""), call, context)
         source = Source(name, bucket.owner, self._regions.of(bucket))
 
@@ -87,22 +87,22 @@ class Listening:
             record = event_record(change if with_origin else replace(change, origin=Origin()), source, "")
             return msgspec.json.encode({"Records": [record | {"eventName": f"s3:{record['eventName']}"}]}) + b"\n"
 
-        now = await self._feeds.changes(bucket, ReadChanges(bucket.bucket_id), 0, call)
-        query = ReadChanges(bucket.bucket_id, now.cursor, prefix=prefix)
+        query = ReadChanges(bucket.bucket_id, cursor, prefix=prefix)
         return Response(200, _HEADERS, stream=lambda: aclosing(self._lines(bucket, query, line, call)))
 
-    async def _with_feed(self, name: str, call: Call, context: Context) -> Bucket:
+    async def _begin(self, name: str, call: Call, context: Context) -> tuple[Bucket, int]:
+        """The bucket with its feed on, and the cursor of this moment."""
         bucket = await self._feeds.bucket(name, call)
         if bucket.feed:
-            return bucket
+            return bucket, (await self._feeds.changes(bucket, ReadChanges(bucket.bucket_id), 0, call)).cursor
         if not await self._authorizer.allows(SWITCH_ACTION, ObjectName(name, ""), call, context):
             message = (
                 f"The change feed of this bucket is off, and switching it on needs the right {SWITCH_ACTION}. "
                 f"Its owner can run `trilith bucket set {name} --feed`."
             )
             raise Refused("AccessDenied", message)
-        await self._feeds.switch(name, call, on=True)
-        return await self._feeds.bucket(name, call)
+        cursor = await self._feeds.switch(name, call, on=True)
+        return await self._feeds.bucket(name, call), cursor
 
     async def _lines(
         self, bucket: Bucket, query: ReadChanges, line: Callable[[Change], bytes], call: Call

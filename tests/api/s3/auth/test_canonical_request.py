@@ -66,3 +66,7 @@ def test_a_query_is_encoded_and_sorted(query: bytes, form: str) -> None:
 )
 def test_the_value_of_a_header_is_trimmed_and_folded(value: str, folded: str) -> None:
     assert fold(value) == folded
+
+
+def test_a_repeated_parameter_may_be_signed_sorted_or_in_the_order_in_which_it_is_sent():
+    assert canonical_queries(b"p=1&events=b&events=a") == ("events=a&events=b&p=1", "events=b&events=a&p=1")
