@@ -10,7 +10,7 @@ import msgspec
 from api.cli.options import Size
 from api.cli.output import command as reports_errors
 from api.cli.output import human_bytes
-from chaos.bench import against_limits, comparison, stalls
+from chaos.bench import against_limits, comparison, encryption, stalls
 from chaos.bench.scaling import Row, Scaling
 from chaos.storage_commands import disks_option, results_option, run_benchmark
 from cluster.limits import MIB, Limits
@@ -178,6 +178,26 @@ def measure_stalls(
     run_benchmark(folder, lambda parent: stalls.run(parent, scenarios or list(stalls.SCENARIOS), sizes, done))
 
 
+@click.command("encryption")
+@click.option("--rounds", type=_COUNT, default=5, show_default=True, help="Turns of each bucket in each workload.")
+@click.option("--seconds", type=_SECONDS, default=1.0, show_default=True, help="Length of a turn.")
+@disks_option
+@results_option
+@reports_errors
+def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
+    """Measure encrypted PUT and GET against plain ones."""
+    report: list[encryption.Cost] = []
+
+    def done(cost: encryption.Cost) -> None:
+        report.append(cost)
+        _print_row(cost.workload, cost.mode, f"{cost.per_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.2f}")
+        _save(report, json_file)
+
+    quiet()
+    _print_head("workload", "encryption", "requests/s", "of plain", "server CPU ms")
+    run_benchmark(folder, functools.partial(encryption.run, rounds=rounds, seconds=seconds, done=done))
+
+
 def _print_head(*columns: str) -> None:
     _print_row(*columns)
     click.echo("|---" * len(columns) + "|")
@@ -192,4 +212,4 @@ def _save(report: object, file: Path | None) -> None:
         file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
 
 
-COMMANDS: tuple[click.Command, ...] = (bench, scaling, measure_stalls)
+COMMANDS: tuple[click.Command, ...] = (bench, scaling, measure_stalls, measure_encryption)

@@ -31,7 +31,7 @@ Trilith implements {full} S3 operations. Another {none} operations concern setti
 report that there is none. The remaining {absent} are refused with 501 `NotImplemented`. [S3 API](s3.md) describes the
 behaviour that all operations share.
 
-Trilith refuses, and never ignores, a request for server-side encryption, event holds, MFA delete, or a storage class
+Trilith refuses, and never ignores, a request for dual-layer encryption, event holds, MFA delete, or a storage class
 other than STANDARD.
 
 Some implemented operations differ from Amazon S3:

@@ -8,6 +8,7 @@ from typing import BinaryIO
 import msgspec
 
 from api.client import listings, objects
+from api.client.encryption import is_as_asked
 from api.client.http import PIECE_BYTES, Client
 from api.client.names import Name, as_folder
 from api.native.schema import ObjectEntry
@@ -15,6 +16,9 @@ from cluster.errors import Refused
 from cluster.limits import MIB
 
 _LONG_BYTES = 64 * MIB
+
+_OTHER_KEY = ("InvalidRequest", "WrongCustomerKey")
+"""The errors for an object that is not encrypted with the client's key."""
 
 
 def finder(client: Client, target: Name) -> Callable[[Name], ObjectEntry | None]:
@@ -40,7 +44,7 @@ def _stat_finder(client: Client) -> Callable[[Name], ObjectEntry | None]:
         try:
             return msgspec.convert(objects.stat(client, name), ObjectEntry)
         except Refused as error:
-            if error.code not in ("NoSuchKey", "AccessDenied"):
+            if error.code not in ("NoSuchKey", "AccessDenied", *_OTHER_KEY):
                 raise
             return None
 
@@ -49,14 +53,19 @@ def _stat_finder(client: Client) -> Callable[[Name], ObjectEntry | None]:
 
 def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
     """Whether an object has the bytes of a file. Reads the whole file if it has the object's size. False if the object
-    has no checksum to compare, or was replaced since it was listed."""
+    has no checksum to compare, was replaced since it was listed, or lacks the encryption that the client asks for."""
     if file.stat().st_size != entry.size:
         return False
     crc: str | None = None
-    if entry.sha256 is None:  # objects that were stored in parts have another checksum, which is not in listings
-        facts = objects.stat(client, Name(bucket, entry.key))
+    if entry.sha256 is None or client.encryption:  # listings lack the CRC, sealed checksums and the encryption
+        try:
+            facts = objects.stat(client, Name(bucket, entry.key))
+        except Refused as error:
+            if error.code not in _OTHER_KEY:
+                raise
+            return False
         crc = facts.get("crc64nvme")
-        if crc is None or facts["etag"] != entry.etag:
+        if crc is None or facts["etag"] != entry.etag or not is_as_asked(client.encryption, facts.get("encryption")):
             return False
     if entry.size > _LONG_BYTES:
         client.close()  # the server would close the idle connection while the file is read

@@ -54,6 +54,8 @@ class Access:
     directory: Path | None = None
     confirmed: bool = True
     session_token: str = ""
+    encryption: tuple[tuple[str, str], ...] = ()
+    """Headers of each request, from `api.client.encryption`."""
 
     def __repr__(self) -> str:
         return f"Access(endpoint={self.endpoint!r}, access_key={self.access_key!r})"

@@ -118,6 +118,7 @@ class Client:
     ) -> None:
         self._url = urlsplit(access.endpoint)
         self._access = access
+        self.encryption = dict(access.encryption)
         self._timeout_s = timeout_s
         self._attempts = attempts
         self._pause = pause
@@ -175,7 +176,7 @@ class Client:
         `body` opens the source again for each attempt. If `size` is None, the body is sent with chunked encoding.
         `presigned` means that `path` already contains a signature.
         """
-        sent = dict(headers or {})
+        sent = {**self.encryption, **(headers or {})}
         _refuse_bad_headers(sent)
         writes = method not in ("GET", "HEAD")
         if writes:

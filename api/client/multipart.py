@@ -2,7 +2,7 @@
 
 The stored state of an upload (`api.client.resume_state`) describes the file. If the file has changed or the upload is
 gone, the upload starts from scratch. The object becomes visible when all parts are stored. The client completes the
-upload with the MD5s that it computed itself, and checks the server's response against them.
+upload with the ETags of the parts that it has verified, and checks the server's response against them.
 """
 
 import contextlib
@@ -17,6 +17,7 @@ from typing import Any, BinaryIO
 import msgspec
 
 from api.client import objects, resume_state
+from api.client.encryption import without_key
 from api.client.endpoint import Access
 from api.client.http import Client, decode
 from api.client.listings import LIST_PAGE, pages
@@ -90,7 +91,7 @@ def put_parts(
             bucket=target.bucket,
             key=target.key,
             file=os.fsencode(os.path.realpath(file)).decode(errors="replace"),
-            headers=described,
+            headers=described | without_key(client.encryption),
             size=facts.st_size,
             mtime_ns=facts.st_mtime_ns,
             upload_id="",
@@ -197,7 +198,7 @@ def _complete(client: Client, upload: Upload, etags: Mapping[int, str]) -> dict[
 
 
 def _verify(stored: dict[str, Any], upload: Upload, etags: Mapping[int, str], size: int) -> None:
-    """Raises Corrupt (BadDigest) if the object is not made of these parts (S3: its ETag is the MD5 of their MD5s)."""
+    """Raises Corrupt (BadDigest) if the object is not made of these parts (S3: its ETag is the MD5 of their ETags)."""
     digests = b"".join(bytes.fromhex(etags[number]) for number in sorted(etags))
     etag = f"{hashlib.md5(digests, usedforsecurity=False).hexdigest()}-{len(etags)}"
     if (stored.get("size"), stored.get("etag")) != (size, etag):

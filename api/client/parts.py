@@ -1,7 +1,7 @@
 """Cuts a large file into parts, and stores them with several threads.
 
 Each thread has its own connection and takes the next part when it has finished one. A part that the server already has
-is compared by its MD5 and not sent. If a thread fails, or on an interrupt, all threads stop at once.
+is compared by its digest and not sent. If a thread fails, or on an interrupt, all threads stop at once.
 """
 
 import hashlib
@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from api.client.endpoint import Access
-from api.client.http import PIECE_BYTES, Client, decode
+from api.client.http import PIECE_BYTES, Client, Response, decode
 from api.client.names import Name
 from api.client.paths import part_path
 from api.client.progress import Meter
@@ -137,13 +137,13 @@ class Sender:
                 client.interrupt()
 
     def _store(self, client: Client, piece: Piece) -> str:
-        """Store a part unless the server has it. Returns its ETag, the MD5 of the bytes read here."""
+        """Store a part unless the server has it. Returns its ETag."""
         known = self._upload.there.get(piece.number)
         if known is not None and known.size == piece.size:
             reading = self._reading(piece)
             while reading.read(PIECE_BYTES):
                 pass
-            if reading.md5.hexdigest() == known.etag:
+            if reading.is_stored_as(known):
                 with self._lock:
                     self.resumed += 1
                 return known.etag
@@ -163,13 +163,18 @@ class Sender:
         path = part_path(target.bucket, self._upload.upload_id, piece.number)
         response = client.call("PUT", path, query={"key": target.key}, body=source, size=piece.size)
         stored, sent = decode(response, PartEntry), readings[0]
-        md5 = sent.md5.hexdigest()
-        if (stored.size, stored.etag) != (piece.size, md5) or stored.sha256 not in (None, sent.sha256.hexdigest()):
+        if stored.size != piece.size or not sent.is_stored_as(stored, has_md5=_has_md5(response)):
             raise Corrupt("BadDigest", f"part {piece.number} of {target} is not stored as it was sent")
-        return md5
+        return stored.etag
 
     def _reading(self, piece: Piece) -> "_Reading":
         return _Reading(self._descriptor, piece, self._meter, self._stopping)
+
+
+def _has_md5(response: Response) -> bool:
+    """Whether the ETag in a response is an MD5. With SSE-KMS and SSE-C it is not."""
+    headers, name = response.headers, "x-amz-server-side-encryption"
+    return headers.get(name) != "aws:kms" and f"{name}-customer-algorithm" not in headers
 
 
 class _Stopped(Exception):
@@ -199,6 +204,11 @@ class _Reading:
         self._counted += len(data)
         self._meter.add(len(data))
         return data
+
+    def is_stored_as(self, part: PartEntry, *, has_md5: bool = False) -> bool:
+        """Whether a part has the bytes read. Unless it `has_md5`, its ETag counts only if it has no SHA-256."""
+        is_md5 = part.etag == self.md5.hexdigest()
+        return is_md5 if part.sha256 is None else part.sha256 == self.sha256.hexdigest() and (is_md5 or not has_md5)
 
     def take_back(self) -> None:
         """Subtract the bytes read from the progress."""

@@ -15,6 +15,7 @@ import trio
 
 from chaos.combined import account, faults, losses
 from chaos.combined.checks import compare_usage, wait_recovered
+from chaos.combined.encrypted_objects import EncryptedObjects
 from chaos.combined.expiring_objects import ExpiringObjects
 from chaos.combined.faults import Inject
 from chaos.combined.locked_objects import LockedObjects
@@ -78,7 +79,9 @@ async def run(
         expiring, locked = ExpiringObjects(site), LockedObjects(site)
         watched = WatchedObjects(site)
         await watched.switch_on()
+        encrypted = EncryptedObjects(site)
         await permanent.store()
+        await encrypted.store()
         await expiring.set_rule()
         await locked.store()
         async with trio.open_nursery() as nursery:
@@ -88,6 +91,7 @@ async def run(
                 loading.start_soon(shared.run, interval_s)
                 loading.start_soon(expiring.run)
                 loading.start_soon(locked.run)
+                loading.start_soon(encrypted.run)
                 loading.start_soon(watched.run)
                 with trio.move_on_after(FIRST_WRITES_S_MAX):
                     while context.load.progress.acknowledged < FIRST_WRITES:
@@ -104,6 +108,7 @@ async def run(
             await shared.check()
             await expiring.check()
             await locked.check()
+            await encrypted.check()
             await watched.check()
             await check_history(context)
             nursery.cancel_scope.cancel()

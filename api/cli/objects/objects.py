@@ -3,16 +3,19 @@
 import contextlib
 import errno
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import click
 
+from api.cli.objects.encryption_options import encryption_options
 from api.cli.options import Size, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, command, human_bytes, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
-from api.client.endpoint import find
+from api.client.encryption import require_encryption
+from api.client.endpoint import Access, find
 from api.client.http import Client
 from api.client.progress import shown
 from api.native.schema import ObjectEntry
@@ -33,6 +36,7 @@ _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILS
     "--jobs", type=click.IntRange(1, 64), default=parts.JOBS, show_default=True, help="Parts stored in parallel."
 )
 @click.option("--no-resume", is_flag=True, help="Abort an interrupted upload, and start from scratch.")
+@encryption_options(writes=True)
 @reaches_cluster
 @command
 def put(
@@ -43,6 +47,7 @@ def put(
     part_size: int | None,
     jobs: int,
     no_resume: bool,
+    encryption: dict[str, str],
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
@@ -61,7 +66,7 @@ def put(
     notes: list[str] = []
     equal: list[str] = []
     skipped = Skipped()
-    access = find(directory, endpoint)
+    access = _access(directory, endpoint, encryption)
     with (
         _report(lambda: _stored_lines(stored), notes, quiet=as_json),
         Client(access) as client,
@@ -71,6 +76,7 @@ def put(
         def put_file(file: Path, name: names.Name) -> dict[str, Any]:
             return multipart.put_file(access, client, file, name, progress, headers, options, notes.append)
 
+        require_encryption(client, names.parse(target).bucket)
         if source == "-":
             stored.append(objects.put_stream(client, names.with_key(target), progress, headers))
         elif recursive:
@@ -93,6 +99,10 @@ def put(
     elif equal:
         say(f"stored already: {len(equal)}")
     skipped.finish()
+
+
+def _access(directory: str | None, endpoint: str | None, encryption: dict[str, str]) -> Access:
+    return replace(find(directory, endpoint), encryption=tuple(encryption.items()))
 
 
 def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
@@ -142,6 +152,7 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
 @click.argument("target", default=".", shell_complete=complete_file)
 @click.option("-r", "--recursive", is_flag=True, help="SOURCE is a prefix; TARGET a folder.")
 @click.option("--version", metavar="ID", help="This version, not the current one.")
+@encryption_options()
 @reaches_cluster
 @command
 def get(
@@ -149,6 +160,7 @@ def get(
     target: str,
     recursive: bool,
     version: str | None,
+    encryption: dict[str, str],
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
@@ -170,7 +182,7 @@ def get(
     skipped = Skipped()
     with (
         _report(lambda: _fetched_lines(fetched), quiet=as_json),
-        client_of(directory, endpoint) as client,
+        Client(_access(directory, endpoint, encryption)) as client,
         meter(quiet=as_json) as progress,
     ):
         if target == "-":
@@ -294,11 +306,19 @@ def _report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, qu
 @click.command()
 @click.argument("name", shell_complete=complete_name)
 @click.option("--version", metavar="ID", help="This version, not the current one.")
+@encryption_options()
 @reaches_cluster
 @command
-def cat(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+def cat(
+    name: str,
+    version: str | None,
+    encryption: dict[str, str],
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
     """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
-    with client_of(directory, endpoint) as client, meter(quiet=as_json) as progress:
+    with Client(_access(directory, endpoint, encryption)) as client, meter(quiet=as_json) as progress:
         objects.get_stream(client, names.with_key(name, version), progress)
 
 
@@ -307,6 +327,7 @@ def cat(name: str, version: str | None, directory: str | None, endpoint: str | N
 @click.argument("target", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="All keys below SOURCE, to names below TARGET.")
 @click.option("--version", metavar="ID", help="This version of SOURCE, not the current one.")
+@encryption_options(writes=True, copies=True)
 @reaches_cluster
 @command
 def cp(
@@ -314,6 +335,7 @@ def cp(
     target: str,
     recursive: bool,
     version: str | None,
+    encryption: dict[str, str],
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
@@ -330,13 +352,14 @@ def cp(
         for origin, goal in pairs[: len(copied)]:
             yield f"copied {shown(str(origin))} to {shown(str(goal))}"
 
-    with _report(lines, quiet=as_json), client_of(directory, endpoint) as client:
+    with _report(lines, quiet=as_json), Client(_access(directory, endpoint, encryption)) as client:
         if recursive:
             pairs += _copies_below(client, names.parse(source), names.parse(target))
             if not pairs:
                 require_objects_below(client, names.parse(source))
         else:
             pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
+        require_encryption(client, names.parse(target).bucket)
         for origin, goal in pairs:
             copied.append(objects.copy(client, origin, goal))
     if as_json:
@@ -390,16 +413,26 @@ def rm(
 @click.command()
 @click.argument("name", shell_complete=complete_name)
 @click.option("--version", metavar="ID", help="This version, not the current one.")
+@encryption_options()
 @reaches_cluster
 @command
-def stat(name: str, version: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+def stat(
+    name: str,
+    version: str | None,
+    encryption: dict[str, str],
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
     """Show the metadata of BUCKET/KEY, or of BUCKET."""
-    with client_of(directory, endpoint) as client:
+    with Client(_access(directory, endpoint, encryption)) as client:
         facts = objects.stat(client, names.parse(name) if version is None else names.with_key(name, version))
     if as_json:
         print_json(facts)
         return
     if "retention" in facts:
         facts["retention"] = "{mode} until {until}".format(**facts["retention"])
+    if isinstance(stored := facts.get("encryption"), dict):
+        facts["encryption"] = " with the key ".join(filter(None, (stored.get("mode"), stored.get("key"))))
     for fact, value in facts.items():
         click.echo(f"{fact:<16} {shown(str(value))}")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from tests.clients.environments import environment
-from tests.clients.provisioning.provisioned import TAGS, check_absent, check_present
+from tests.clients.provisioning.provisioned import TAGS, check_absent, check_present, client
 from tests.clients.scenarios.steps import new_name
 
 pytestmark = pytest.mark.clients
@@ -31,3 +31,20 @@ def test_ansible_creates_changes_and_removes_without_drift(programs, store):
         check_present(store, name, tags, json.loads(key_file.read_text()))
     assert changes("absent", {}) == 3
     check_absent(store, name)
+
+
+def test_ansible_stores_objects_encrypted_by_default(programs, store):
+    name, source = new_name("ansible"), programs.folder / "file"
+    source.write_text("content" * 1000)
+    given = json.dumps({"label": name, "source": str(source)})
+    line = (
+        environment("ansible").with_name("ansible-playbook"),
+        PLAYBOOK.with_name("objects.yml"),
+        "--extra-vars",
+        given,
+    )
+    programs.environ["AWS_REGION"] = "us-east-1"
+    for changed in (4, 0):
+        assert f"changed={changed}" in programs(*line, timeout_s=600)
+    assert client(store, "s3").head_object(Bucket=name, Key="stored")["ServerSideEncryption"] == "AES256"
+    assert source.with_suffix(".fetched").read_text() == source.read_text()

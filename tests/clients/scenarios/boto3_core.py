@@ -177,7 +177,7 @@ def settings() -> None:
         assert s3.get_bucket_request_payment(Bucket=name)["Payer"] == "BucketOwner"
         assert s3.get_bucket_acl(Bucket=name)["Grants"][0]["Permission"] == "FULL_CONTROL"
         refused("AccessControlListNotSupported", s3.put_object_acl, Bucket=name, Key="x", ACL="public-read")
-        refused("NotImplemented", s3.put_object, Bucket=name, Key="x", Body=b"", ServerSideEncryption="AES256")
+        refused("NotImplemented", s3.put_object, Bucket=name, Key="x", Body=b"", ServerSideEncryption="aws:kms:dsse")
 
 
 def uploads() -> None:

@@ -172,9 +172,7 @@ def not_implemented() -> None:
         refused("NotImplemented", s3.select_object_content, **select, **forms, **at)
         refused("NotImplemented", s3.put_object, Body=b"", WriteOffsetBytes=4, **at)
         refused("InvalidRequest", s3.put_object_legal_hold, LegalHold={"Status": "ON"}, **at)
-        refused(
-            "NotImplemented", s3.put_bucket_encryption, Bucket=name, ServerSideEncryptionConfiguration={"Rules": []}
-        )
+        refused("MalformedXML", s3.put_bucket_encryption, Bucket=name, ServerSideEncryptionConfiguration={"Rules": []})
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
 // The panel of one object: preview, what is known about it, tags, lock, versions, and what can be done with it.
 
 import { html, useState } from "../vendor/preact.js";
-import { Failure, bucketPath, call, download, link, objectPath, query, s3Path } from "../parts/api.js";
+import { CUSTOMER_KEY, Failure, bucketPath, call, download, link, objectPath, query, readable, s3Path } from "../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
 import { Badge, Copied, Waiting, useLoaded } from "../parts/fields.js";
 import { fullTime, lastName, plural, size } from "../parts/format.js";
@@ -12,6 +12,8 @@ import { Bypass, ObjectLock } from "./locks.js";
 import { Preview } from "./preview.js";
 
 const VERSIONS_MAX = 1000;
+
+const SSE = "x-amz-server-side-encryption";
 
 const LIFETIMES = [["1 hour", 3600], ["1 day", 86400], ["7 days", 604800]];
 
@@ -77,6 +79,9 @@ function Versions({ bucket, objectKey, onChange }) {
   async function restore(entry) {
     try { // a copy of the version becomes the newest one
       const headers = { "x-copy-source": `${encodeURIComponent(bucket)}/${encodeURIComponent(objectKey)}`, "x-copy-source-version": entry.version_id };
+      const { encryption } = await readable(bucket, objectKey, entry.version_id);
+      if (encryption) headers[SSE] = encryption.key ? "aws:kms" : "AES256"; // a copy does not inherit it
+      if (encryption?.key) headers[`${SSE}-aws-kms-key-id`] = encryption.key;
       await call("PUT", objectPath(bucket, objectKey), undefined, { headers });
       notify(`The version of ${fullTime(entry.created)} is the current one again.`);
       changed();
@@ -125,6 +130,7 @@ const FACTS = [
   ["Size", ({ size: bytes }) => size(bytes) + (bytes >= 1024 ? ` (${plural(bytes, "byte")})` : "")],
   ["Type", ({ content_type }) => content_type],
   ["Changed", ({ created }) => fullTime(created)],
+  ["Encryption", ({ encryption }) => encryption && encryption.mode + (encryption.key ? ` with the key ${encryption.key}` : "")],
   ["SHA-256", ({ sha256 }) => sha256],
   ["ETag", ({ etag, sha256 }) => (sha256 ? "" : etag)],
 ];
@@ -145,6 +151,7 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
       throw error;
     }
   }, [bucket, objectKey]);
+  const hasCustomerKey = about.data?.encryption?.mode === "SSE-C";
   const changed = () => {
     about.reload();
     onChange();
@@ -152,10 +159,10 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
   return html`
     <${Dialog} side title=${lastName(objectKey)} onClose=${onClose}>
       <${Waiting} loaded=${about}>${(found) => (found ? html`
-        <${Preview} key=${found.revision} bucket=${bucket} entry=${found} />
+        ${hasCustomerKey ? html`<p class="preview none">${CUSTOMER_KEY}</p>` : html`<${Preview} key=${found.revision} bucket=${bucket} entry=${found} />`}
         <div class="actions">
-          <button onClick=${() => download(bucket, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
-          <button class="secondary" onClick=${() => setDialog("share")}><${Icon} name="share" /> Share</button>
+          <button disabled=${hasCustomerKey} onClick=${() => download(bucket, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
+          <button class="secondary" disabled=${hasCustomerKey} onClick=${() => setDialog("share")}><${Icon} name="share" /> Share</button>
           <button class="secondary" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
         </div>
         <${Facts} about=${found} />

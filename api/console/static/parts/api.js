@@ -68,8 +68,18 @@ export async function link(bucket, key, more = {}) {
   return (await call("POST", "/links", { bucket, key, ...more })).url;
 }
 
+export const CUSTOMER_KEY = "This object is encrypted with a client's own key, so only that client can read it.";
+
+// The metadata of an object. Fails if the console cannot read its content.
+export async function readable(bucket, key, version) {
+  const about = await call("GET", `${objectPath(bucket, key)}?metadata${version ? `&version=${encodeURIComponent(version)}` : ""}`);
+  if (about.encryption?.mode === "SSE-C") throw new Error(CUSTOMER_KEY);
+  return about;
+}
+
 // Let the browser save an object as a file.
 export async function download(bucket, key, version) {
+  await readable(bucket, key, version);
   const save_as = key.split("/").filter(Boolean).pop() ?? key;
   location.assign(await link(bucket, key, { version, save_as, expires_s: 300 }));
 }

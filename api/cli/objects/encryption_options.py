@@ -1,0 +1,50 @@
+"""The options of `put`, `get`, `cat`, `cp` and `stat` for encrypted objects."""
+
+import functools
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import click
+
+from api.client.encryption import customer_key_headers, named_key_headers
+from cluster.errors import Refused
+
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+
+def encryption_options(*, writes: bool = False, copies: bool = False) -> Callable[[Callable[..., None]], Any]:
+    """Add the options. The command gets the headers that they stand for as `encryption`."""
+    options = [click.option("--customer-key", type=_FILE, help="File with your own key of the object (SSE-C).")]
+    if writes:
+        options += [
+            click.option("--key", metavar="NAME", help="Encrypt with this key of `trilith kms` (SSE-KMS)."),
+            click.option("--encrypt", is_flag=True, help="Encrypt, whatever the bucket's default is (SSE-S3)."),
+        ]
+    if copies:
+        options.insert(0, click.option("--source-customer-key", type=_FILE, help="File with your key of SOURCE."))
+
+    def decorate(function: Callable[..., None]) -> Any:
+        @functools.wraps(function)
+        def with_headers(
+            customer_key: Path | None,
+            key: str | None = None,
+            source_customer_key: Path | None = None,
+            *,
+            encrypt: bool = False,
+            **others: Any,
+        ) -> None:
+            if key is not None and (customer_key is not None or not key):
+                raise click.UsageError("--key needs the name of a key, and excludes --customer-key")
+            headers = named_key_headers(key) if (encrypt or key) and customer_key is None else {}
+            try:
+                headers |= {} if customer_key is None else customer_key_headers(customer_key)
+                if source_customer_key is not None:
+                    headers |= customer_key_headers(source_customer_key, of_source=True)
+            except Refused as error:
+                raise click.UsageError(error.message) from None
+            function(encryption=headers, **others)
+
+        return functools.reduce(lambda decorated, option: option(decorated), options, with_headers)
+
+    return decorate

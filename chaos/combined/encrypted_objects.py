@@ -1,0 +1,100 @@
+"""Objects in a bucket that encrypts, which a client keeps writing, copying and reading. Each read must return one of
+the contents that its key may have, and no file of the cluster may have their plain text."""
+
+from contextlib import suppress
+from pathlib import Path
+from random import Random
+
+import trio
+
+from api.client.names import Name
+from api.client.paths import bucket_path, copy_headers, object_path
+from chaos.combined.checks import RECOVERED_S_MAX
+from chaos.combined.site import Site
+from chaos.harness.http_client import Connection, ConnectionFailed
+
+KEYS = 8
+SIZES = (100, 5000, 300_000)
+"""Inline, in a call, and in a transfer."""
+
+_BUCKET = "encrypted"
+_MARK = b"plain text of an encrypted object"
+_PAUSE_S = 0.2
+
+
+class EncryptedObjects:
+    """The objects of one site."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._connection = Connection(site.roles.access())
+        self._random = Random(f"{site.context.run.seed} encrypted")
+        self._possible: dict[Name, set[bytes]] = {}
+        self._undecided: dict[Name, set[bytes]] = {}  # contents of writes that may still take effect
+
+    async def store(self) -> None:
+        """Create the bucket, and store all objects."""
+        for path, body in (("", b""), ("/encryption", b'{"mode": "SSE-KMS"}')):
+            response = await self._connection.request("PUT", bucket_path(_BUCKET) + path, body=body)
+            assert response.status < 300, response.body
+        for number in range(KEYS):
+            name, body = Name(_BUCKET, str(number)), self._content()
+            response = await self._connection.request("PUT", object_path(name), body=body)
+            assert response.status < 300, response.body
+            self._possible[name], self._undecided[name] = {body}, set()
+
+    async def run(self) -> None:
+        """Write or copy, and read, until cancelled."""
+        while True:
+            source, target = self._random.sample([*self._possible], 2)
+            if self._random.random() < 0.5:
+                await self._write(target, {body := self._content()}, body, {})
+            else:
+                await self._write(target, self._possible[source] | self._undecided[source], b"", copy_headers(source))
+            await self._is_read(source)
+            await trio.sleep(_PAUSE_S)
+
+    async def check(self) -> None:
+        """Read all objects, and search the files of the cluster. Differences are violations."""
+        self._connection.close_nowait()  # `run` was cancelled, perhaps within a request
+        with trio.move_on_after(RECOVERED_S_MAX) as waited:
+            for name in self._possible:
+                while not await self._is_read(name):  # noqa: ASYNC110 - the cluster may still be recovering
+                    await trio.sleep(_PAUSE_S)
+        self._connection.close_nowait()
+        if waited.cancelled_caught:
+            self._site.violation("an encrypted object cannot be read")
+        if (file := await trio.to_thread.run_sync(_file_with_mark, self._site.roles.folder)) is not None:
+            self._site.violation(f"{file} has the plain text of an encrypted object")
+
+    def _content(self) -> bytes:
+        return _MARK + self._random.randbytes(self._random.choice(SIZES))
+
+    async def _write(self, name: Name, contents: set[bytes], body: bytes, headers: dict[str, str]) -> None:
+        before, lines = self._undecided[name], "".join(f"{header}: {value}\r\n" for header, value in headers.items())
+        self._undecided[name] = before | contents
+        with suppress(ConnectionFailed):
+            if (await self._connection.request("PUT", object_path(name), headers=lines, body=body)).status < 300:
+                self._possible[name], self._undecided[name] = contents, before
+
+    async def _is_read(self, name: Name) -> bool:
+        try:
+            response = await self._connection.request("GET", object_path(name))
+        except ConnectionFailed:
+            return False
+        if response.status == 200 and response.body not in self._possible[name] | self._undecided[name]:
+            self._site.violation(f"the encrypted object {name} has bytes that nobody wrote last")
+        return response.status == 200
+
+
+def _file_with_mark(folder: Path) -> Path | None:
+    for file in folder.rglob("*"):
+        with suppress(OSError):  # the cluster is running, so files come and go
+            if file.is_file():
+                with file.open("rb") as opened:
+                    tail = b""
+                    while piece := opened.read(1 << 24):
+                        if _MARK in tail + piece:
+                            return file
+                        tail = piece[-len(_MARK) :]
+    return None

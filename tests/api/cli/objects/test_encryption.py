@@ -1,0 +1,81 @@
+"""`put`, `get`, `cat`, `cp`, `stat` and `sync` with encrypted objects, whose ETags may be no MD5."""
+
+import json
+from random import Random
+
+import pytest
+
+from api.client import multipart, parts
+from cluster.errors import Unavailable
+from cluster.limits import MIB
+from tests.api.cli.objects.test_versions import trilith as scripted_trilith
+from tests.api.cli.served import commands
+from tests.api.client.http_script import answering, error, scripted
+from tests.api.encryption.modes import CUSTOMER_KEY, OTHER_KEY, b64
+
+
+@pytest.fixture(autouse=True)
+def files(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    (tmp_path / "in").mkdir()
+    for name, data in (
+        ("in/a", b"content" * 1000),
+        ("raw", CUSTOMER_KEY),
+        ("hex", CUSTOMER_KEY.hex().encode() + b"\n"),
+    ):
+        (tmp_path / name).write_bytes(data)
+    (tmp_path / "other").write_text(b64(OTHER_KEY))
+
+
+async def test_each_mode_is_stored_shown_copied_and_fetched():
+    async with commands() as (trilith, _):
+        for options, shown in ((["--encrypt"], "SSE-S3"), (["--key", "default"], "SSE-KMS with the key default")):
+            assert "stored" in (await trilith("put", "-r", "in", "default", *options)).stdout
+            assert "stored already: 1" in (await trilith("put", "-r", "in", "default", *options)).stderr
+            assert shown in (await trilith("stat", "default/a")).stdout
+            assert (await trilith("cat", "default/a")).stdout == "content" * 1000
+        await trilith("put", "-r", "in", "default", "--customer-key", "raw")
+        assert "stored already" in (await trilith("put", "-r", "in", "default", "--customer-key", "hex")).stderr
+        assert "SSE-C" in (await trilith("stat", "default/a")).stdout
+        await trilith("cp", "default/a", "default/b", "--source-customer-key", "hex", "--customer-key", "other")
+        assert (await trilith("get", "default/b", "-", "--customer-key", "other")).stdout == "content" * 1000
+        assert "another key" in (await trilith("cat", "default/b", "--customer-key", "raw", code=4)).stderr
+        assert "32 bytes" in (await trilith("cat", "default/b", "--customer-key", "in/a", code=2)).stderr
+
+
+async def test_sync_compares_sealed_checksums(tmp_path):
+    async with commands() as (trilith, cluster):
+        await cluster.put("/buckets/default/encryption", b'{"mode": "SSE-KMS"}')
+        for content, unchanged in ((b"one", 0), (b"one", 1), (b"two", 0)):
+            (tmp_path / "in" / "a").write_bytes(content)
+            done = await trilith("sync", "./in", "s3://default", "--checksum", "--json")
+            assert json.loads(done.stdout)["unchanged"] == unchanged
+
+
+async def test_an_upload_in_parts_resumes_and_stores_no_key(tmp_path, monkeypatch):
+    data, send = Random(1).randbytes(5 * MIB + 1), parts.Sender._send
+    (tmp_path / "large").write_bytes(data)
+    line = ("put", "large", "default/large", "--part-size", "5M", "--jobs", "1", "--customer-key", "raw", "--json")
+
+    def only_the_first(sender, client, piece):
+        if piece.number > 1:
+            raise Unavailable("Interrupted", "the test interrupts the upload")
+        return send(sender, client, piece)
+
+    monkeypatch.setattr(multipart, "LARGE_BYTES", MIB)
+    async with commands() as (trilith, _):
+        with monkeypatch.context() as interrupted:
+            interrupted.setattr(parts.Sender, "_send", only_the_first)
+            await trilith(*line, code=5)
+        states = [file.read_text() for file in (tmp_path / "state").rglob("*") if file.is_file()]
+        assert [b64(CUSTOMER_KEY) in state for state in states] == [False]
+        assert json.loads((await trilith(*line)).stdout)["stored"][0]["resumed_parts"] == 1
+        await trilith("get", "default/large", "fetched", "--customer-key", "raw")
+        assert (tmp_path / "fetched").read_bytes() == data
+
+
+def test_nothing_is_sent_to_a_release_that_would_ignore_the_request_for_encryption():
+    with scripted(answering(404, error("NoSuchPath"))) as script:
+        assert "cannot encrypt" in scripted_trilith(script, "put", "in/a", "box/a", "--encrypt").stderr
+    assert len(script.seen) == 1

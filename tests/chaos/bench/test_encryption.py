@@ -1,0 +1,21 @@
+"""`trilith chaos encryption` measures each workload with each mode."""
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from chaos.__main__ import main
+from tests.folders import short_folder
+
+
+@pytest.mark.probe
+def test_each_mode_is_compared_with_plain_requests(tmp_path):
+    with short_folder() as folder:
+        options = ["--rounds", "1", "--seconds", "0.1", "--folder", str(folder), "--json", str(tmp_path / "report")]
+        done = CliRunner().invoke(main, ["encryption", *options])
+    assert done.exit_code == 0, done.output
+    report = json.loads((tmp_path / "report").read_text())
+    assert [cost["mode"] for cost in report] == ["plain", "SSE-S3", "SSE-KMS"] * 4
+    assert [cost["ratio"] for cost in report[::3]] == [1] * 4
+    assert all(cost["per_s"] > 0 for cost in report)
