@@ -5,7 +5,7 @@ confirms a message that no queue took.
 """
 
 import asyncio
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
 from itertools import count, takewhile
 from typing import Any
@@ -127,4 +127,5 @@ class _Connection:
         if self._connection is not None and not self._connection.is_closed:
             self._connection.close()
             while not self._connection.is_closed:
-                await self._expect(0)
+                with suppress(BrokerError):  # the channel closes first, and then the connection
+                    await self._expect(0)
