@@ -28,7 +28,8 @@ def main() -> None:
     """Run benchmarks, inject faults, and simulate the cluster.
 
     \b
-    benchmarks        bench, scaling, stalls, overload, listings, access-checks, encryption, copy
+    benchmarks        bench, scaling, stalls, overload, listings, access-checks, encryption, notifications,
+                      copy
     simulation        sim: metadata; chunks: data and steward; mutants and unguarded test the simulators
     fault injection   run: all kinds at once; kill, pause, net, clock, fsync, disk-full: one kind;
                       ledger sums their runs

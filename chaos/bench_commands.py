@@ -10,7 +10,7 @@ import msgspec
 from api.cli.options import Size
 from api.cli.output import command as reports_errors
 from api.cli.output import human_bytes
-from chaos.bench import against_limits, comparison, encryption, stalls
+from chaos.bench import against_limits, comparison, encryption, notifications, stalls
 from chaos.bench.scaling import Row, Scaling
 from chaos.storage_commands import disks_option, results_option, run_benchmark
 from cluster.limits import MIB, Limits
@@ -207,9 +207,24 @@ def _print_row(*cells: object) -> None:
     click.echo(f"| {' | '.join(map(str, cells))} |")
 
 
+@click.command("notifications")
+@click.option("--backlog", type=click.IntRange(min=100), default=40_000, show_default=True, help="Events that wait.")
+@click.option("--rounds", type=_COUNT, default=100, show_default=True, help="Single events; ten times as many PUTs.")
+@disks_option
+@results_option
+@reports_errors
+def measure_notifications(backlog: int, rounds: int, folder: Path | None, json_file: Path | None) -> None:
+    """Measure the delay, the rate and the cost of events to a webhook."""
+    quiet()
+    say = functools.partial(click.echo, err=True)
+    report = run_benchmark(folder, functools.partial(notifications.run, backlog=backlog, rounds=rounds, say=say))
+    click.echo(msgspec.json.format(msgspec.json.encode(report)))
+    _save(report, json_file)
+
+
 def _save(report: object, file: Path | None) -> None:
     if file is not None:
         file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
 
 
-COMMANDS: tuple[click.Command, ...] = (bench, scaling, measure_stalls, measure_encryption)
+COMMANDS: tuple[click.Command, ...] = (bench, scaling, measure_stalls, measure_encryption, measure_notifications)

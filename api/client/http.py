@@ -423,7 +423,7 @@ def _error(method: str, target: str, response: Response) -> TrilithError:
         kind = OutcomeUnknown
     elif status in (503, 507):
         kind = Unavailable
-    elif status >= 500:
+    elif status >= 500 and status != 501:  # 501: LevelTooLow, NotImplemented
         kind = _by_status(method, status) if body.code == "InternalError" else Corrupt
     message = body.message or f"{method} {path} was answered with {status}"
     return kind(body.code, message, detail=detail, retry_after_s=response.retry_after_s)

@@ -19,12 +19,23 @@ async def read_targets(meta: Metadata, deadline: float) -> tuple[Target, ...]:
         return ()
 
 
-async def reseal_targets(meta: Metadata, sealer: Sealer, deadline: Callable[[], float]) -> int:
-    """Encrypt the credentials of all targets with the current cluster key, and return how many needed that.
+async def reseal_targets(
+    meta: Metadata, sealer: Sealer, deadline: Callable[[], float], warn: Callable[[str], None]
+) -> int:
+    """Encrypt the credentials of all targets with the current cluster key, and return how many needed that. `warn`
+    is told of those that no key decrypts.
 
-    Raises Refused (NoClusterKey, TargetChanged, NoSuchTarget), Unavailable, OutcomeUnknown.
+    Raises Refused (TargetChanged, NoSuchTarget), Unavailable, OutcomeUnknown.
     """
-    stale = [target for target in await read_targets(meta, deadline()) if not sealer.is_current(target.sealed)]
-    for target in stale:
-        await meta.commit(SetTarget(resealed(target, sealer)), deadline=deadline())
-    return len(stale)
+    count = 0
+    for target in await read_targets(meta, deadline()):
+        if sealer.is_current(target.sealed):
+            continue
+        try:
+            command = SetTarget(resealed(target, sealer))
+        except Refused as error:
+            warn(error.message)
+        else:
+            await meta.commit(command, deadline=deadline())
+            count += 1
+    return count

@@ -9,7 +9,7 @@ from cluster.errors import Corrupt, Refused
 from cluster.sealing import Sealer
 from metaraft.protocol.targets import ALL_ACCOUNTS, Target
 
-_ARN = re.compile(r"arn:[^:]+:(?:sqs|sns|lambda|s3):[^:]*:[^:]*:(?:function:)?([^:]+)")
+_ARN = re.compile(r"arn:([^:]+):(?:sqs|sns|lambda|s3):[^:]*:([^:]*):(?:function:)?([^:]+)")
 
 
 def arn_of(target: Target) -> str:
@@ -26,9 +26,15 @@ def queue_arn(name: str) -> str:
 
 
 def name_in(arn: str) -> str | None:
-    """The name of the target that an ARN means, whatever its region and account; None if it is no such ARN."""
+    """The name of the target that an ARN means, whatever its region and account; None if it is no such ARN.
+
+    MinIO's ARNs end in `ID:KIND`, and its first target of each kind has the id `_`.
+    """
     match = _ARN.fullmatch(arn)
-    return match and match[1]
+    if match is None:
+        return None
+    partition, account, name = match.groups()
+    return account if partition == "minio" and account not in ("", "_") else name
 
 
 def is_open_to(target: Target, account: str) -> bool:

@@ -51,11 +51,15 @@ async def load(config: Config, bucket: str, keys: int, folders: int = _FOLDERS) 
             CreateBucket(name=bucket, owner="root", scheme=Replicated(config.copies)), deadline=trio.current_time() + 30
         )
         found = await client.read(GetBucket(name=bucket), deadline=trio.current_time() + 30)
-        names = (key_of(number, keys, folders) for number in range(keys))
-        async with trio.open_nursery() as loaders:
-            for _ in range(_LOADERS):
-                loaders.start_soon(_write_objects, client, found.bucket, names)
+        await write_objects(client, found.bucket, (key_of(number, keys, folders) for number in range(keys)))
         running.cancel_scope.cancel()
+
+
+async def write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]) -> None:
+    """Write empty objects directly to the metadata, many at once."""
+    async with trio.open_nursery() as loaders:
+        for _ in range(_LOADERS):
+            loaders.start_soon(_write_objects, client, bucket, keys)
 
 
 async def _write_objects(client: MetaClient, bucket: Bucket, keys: Iterator[str]) -> None:

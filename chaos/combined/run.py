@@ -14,12 +14,13 @@ from typing import Unpack
 import trio
 
 from chaos.combined import account, faults, losses
-from chaos.combined.checks import compare_usage, wait_recovered
+from chaos.combined.checks import RECOVERED_S_MAX, compare_usage, wait_recovered
 from chaos.combined.encrypted_objects import EncryptedObjects
 from chaos.combined.expiring_objects import ExpiringObjects
 from chaos.combined.faults import Inject
 from chaos.combined.locked_objects import LockedObjects
 from chaos.combined.nodes import change_nodes
+from chaos.combined.notified_objects import NotifiedObjects
 from chaos.combined.permanent_objects import PermanentObjects
 from chaos.combined.shared_contents import SharedContents
 from chaos.combined.site import Site
@@ -40,6 +41,9 @@ KINDS: Mapping[str, tuple[Inject, float]] = {
     "node": (change_nodes, 5),
 }
 """Each kind of fault, and the longest pause between two of them in seconds (chosen)."""
+
+NOTIFIED_S = 0.2
+"""The pause between two writes that cause a notification (chosen)."""
 
 FIRST_WRITES = 100
 FIRST_WRITES_S_MAX = 120.0
@@ -86,12 +90,16 @@ async def run(
         await locked.store()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
+            notified = NotifiedObjects(site.roles.access(), context.run.seed)
+            await nursery.start(notified.webhook.run)
+            await notified.prepare(site.roles.access(operator=True))
             async with trio.open_nursery() as loading:
                 loading.start_soon(context.load.run, interval_s)
                 loading.start_soon(shared.run, interval_s)
                 loading.start_soon(expiring.run)
                 loading.start_soon(locked.run)
                 loading.start_soon(encrypted.run)
+                loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
                 with trio.move_on_after(FIRST_WRITES_S_MAX):
                     while context.load.progress.acknowledged < FIRST_WRITES:
@@ -109,6 +117,8 @@ async def run(
             await expiring.check()
             await locked.check()
             await encrypted.check()
+            for violation in await notified.check(RECOVERED_S_MAX):
+                site.violation(violation)
             await watched.check()
             await check_history(context)
             nursery.cancel_scope.cancel()

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.cli.importing.lifecycle import copyable
+from api.cli.importing import lifecycle, notifications
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.protocol import xml
@@ -58,6 +58,9 @@ WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", BLOCK: ""}
 
 GROUPS = "http://acs.amazonaws.com/groups/"
 
+_COPYABLE = {"lifecycle": lifecycle.copyable, "notification": notifications.copyable}
+"""Settings of which this cluster may accept only a part."""
+
 _ABSENT = ("404", "405", "501")
 """The statuses for a setting that is not set, or that the source does not have."""
 
@@ -77,8 +80,8 @@ class SourceSettings:
     """The settings of one bucket at the source.
 
     `documents` has those that are set, by query parameter. `acl` is None if the source shows none. `unreadable` maps
-    the title of each setting that could not be read to the error's code. `left_out` names the parts of the lifecycle
-    rules that `documents` lacks.
+    the title of each setting that could not be read to the error's code. `left_out` names the parts of the rules
+    that `documents` lacks.
     """
 
     documents: dict[str, bytes] = field(default_factory=dict)
@@ -94,8 +97,9 @@ def read_settings(client: S3Client, bucket: str) -> SourceSettings:
     for name, setting in SETTINGS.items():
         with _reading(setting.title, found.unreadable):
             document = client.call("GET", path_of(bucket), query={name: ""}).body()
-            if name == "lifecycle" and _is_set(document):
-                document, found.left_out = copyable(document)
+            if name in _COPYABLE and _is_set(document):
+                document, left_out = _COPYABLE[name](document)
+                found.left_out += left_out
             if _is_set(document):
                 found.documents[name] = document
     with _reading("its access control list", found.unreadable):

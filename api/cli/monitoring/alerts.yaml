@@ -66,6 +66,13 @@ groups:
         annotations:
           summary: Lifecycle scans do not advance, or take more than a day, so data expires late. Check that a steward runs, and read its log.
           runbook_url: docs/lifecycle.md#watch-it
+      - alert: TrilithNotificationsLate
+        expr: max without (instance) (trilith_notification_lag_seconds) > 300
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "An event has waited {{ $value | humanizeDuration }} for the target {{ $labels.target }}. `trilith target list` shows its last error."
+          runbook_url: docs/notifications.md#a-target-is-down
       - alert: TrilithFeedBacklog
         expr: max without (instance) (trilith_feed_backlog_bytes / trilith_feed_cap_bytes) >= 0.5
         for: 1m

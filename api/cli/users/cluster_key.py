@@ -163,7 +163,7 @@ async def encrypt_again(meta: Metadata, keys: ClusterKeys, config: Config) -> in
         for batch in batched(changed.items(), _BATCH, strict=False):
             await meta.commit(ReplaceSealedSecrets(dict(batch)), deadline=deadline())
         count += len(changed)
-    return count + await reseal_targets(meta, sealer, deadline) + await reseal_named_keys(meta, sealer, deadline)
+    return count + await reseal_targets(meta, sealer, deadline, say) + await reseal_named_keys(meta, sealer, deadline)
 
 
 async def _require_level(meta: AccessMetadata, config: Config) -> None:

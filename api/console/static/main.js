@@ -8,6 +8,7 @@ import { Overview } from "./pages/overview.js";
 import { Policies } from "./pages/policies.js";
 import { Settings } from "./pages/settings.js";
 import { SignIn } from "./pages/sign_in.js";
+import { Targets } from "./pages/targets.js";
 import { Users } from "./pages/users.js";
 import { call, onEnd } from "./parts/api.js";
 import { Problem, useLoaded } from "./parts/fields.js";
@@ -26,6 +27,7 @@ const PAGES = {
   settings: { title: "Settings", view: Settings },
   users: { title: "Users", icon: "users", view: Users, root: true },
   policies: { title: "Policies", icon: "policy", view: Policies, root: true },
+  targets: { title: "Targets", icon: "send", view: Targets, root: true },
 };
 
 const NoPage = () => html`

@@ -79,8 +79,8 @@ class Notifications:
             target = known.get(rule.target)
             is_granted = call.principal.kind == "root" or any(old.target == rule.target for old in before)
             if target is None or not (is_granted or is_open_to(target, bucket.owner)):
-                reason = "no target that the bucket's owner may use; an operator adds one with `trilith target add`"
-                raise invalid(f"{_UNUSABLE}: {rule.arn[:200]} is {reason}", rule.arn[:200], reason)
+                reason = f"there is no target {rule.target!r} that this bucket may use; see `trilith target add`"
+                raise invalid(f"{_UNUSABLE}: {rule.arn}: {reason}", rule.arn, reason)
         return {rule.target: known[rule.target] for rule in rules}
 
     async def _test(self, bucket: str, rules: Sequence[Rule], targets: dict[str, Target], call: Call) -> None:

@@ -121,6 +121,11 @@ def check_rules(rules: Sequence[Rule]) -> None:
             raise invalid(message, "Id", f"{first.id}, {second.id}")
 
 
+def is_supported(event: str) -> bool:
+    """Whether a rule may name a type of event."""
+    return event != "s3:*" and any(selects(event, name) for name in _TYPES)
+
+
 def invalid(message: str, name: str, value: str) -> Refused:
     """The error for the element `name` of a configuration."""
     return Refused("InvalidArgument", message, detail={"ArgumentName": name, "ArgumentValue": value[:600]})
@@ -132,7 +137,7 @@ def _check_rule(rule: Rule) -> None:
     if not 0 < len(rule.events) <= 2 * len(_TYPES):
         raise invalid(f"A configuration has 1 to {2 * len(_TYPES)} events", "Id", rule.id)
     for event in rule.events:
-        if event.count(":") > 2 or event == "s3:*" or not _types(event):
+        if not is_supported(event):
             reads = "; reads cause no events" if event.startswith("s3:ObjectAccessed") else ""
             raise invalid(f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event)
     names = [name.lower() for name, _ in rule.filters]
@@ -144,10 +149,6 @@ def _check_rule(rule: Rule) -> None:
         if len(value.encode()) > KEY_BYTES_MAX:
             message = f"Size of filter rule value cannot exceed {KEY_BYTES_MAX} bytes in UTF-8 representation"
             raise invalid(message, "FilterRule.Value", value)
-
-
-def _types(event: str) -> set[str]:
-    return {name for name in _TYPES if selects(event, name)}
 
 
 def _overlap(first: Rule, second: Rule) -> bool:

@@ -133,6 +133,12 @@ async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
         await cluster.get("/objects/none")
         await cluster.put("/buckets/default/quota", b'{"bytes_max": 1, "objects_max": 1}')
         await cluster.apps.meta.commit(CreateBucket("coded", "root", Coded(2, 1)), deadline=trio.current_time() + 60)
+        rule = b'{"id": "a", "target": "hook", "events": ["s3:ObjectAcl:Put"]}'
+        for path, body in (
+            ("/targets", b'{"name": "hook", "url": "http://127.0.0.1:1"}'),
+            ("/notifications/default", rule),
+        ):
+            await cluster.call("POST", path, body, app=cluster.apps.operator)
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}

@@ -13,6 +13,7 @@ import { Quota } from "./quota.js";
 import { Lifecycle } from "./lifecycle.js";
 import { Website } from "./website.js";
 import { BucketLock } from "./locks.js";
+import { Notifications } from "./targets.js";
 
 const ACCESS = [
   ["private", "Private", "Only those with rights to this bucket"],
@@ -216,6 +217,7 @@ export function Settings({ route, session }) {
       <${Versions} bucket=${bucket} round=${round} />
       <${BucketLock} bucket=${bucket} onChange=${change} />
       <${Lifecycle} bucket=${bucket} />
+      ${session.root && html`<${Notifications} bucket=${bucket} />`}
       <${Copies} bucket=${bucket} />
       <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
       <${Policy} bucket=${bucket} session=${session} round=${round} onChange=${change} />

@@ -44,7 +44,7 @@ async def test_rules_are_read_back_as_written_and_a_refusal_changes_nothing():
         rules = (
             rule("arn:aws:sns:eu-west-1:123456789012:other", service="Topic", name="1", Suffix=".jpg", Prefix=" &lt;")
             + rule(name="2", prefix="a/")
-            + rule("arn:minio:sqs::1:hook", f"{PUT} s3:IntelligentTiering", name="3", prefix="b/")
+            + rule("arn:minio:sqs::hook:webhook", f"{PUT} s3:IntelligentTiering", name="3", prefix="b/")
             + rule("arn:aws:lambda:::function:other", "s3:ObjectRemoved:*", service="CloudFunction", name="4")
             + rule("other", name="5", prefix="a/", suffix=".png")
         )

@@ -1,0 +1,152 @@
+// Targets with the lag of each bucket, and the notification rules in a bucket's settings. Both need the root key.
+
+import { html, useState } from "../vendor/preact.js";
+import { call, query } from "../parts/api.js";
+import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
+import { Badge, Copied, Empty, Waiting, useLoaded } from "../parts/fields.js";
+import { ago, count, duration } from "../parts/format.js";
+import { Icon } from "../parts/icons.js";
+import { failed, notify } from "../parts/notices.js";
+import { to } from "../parts/route.js";
+
+const REFRESH_MS = 5000;
+
+const EVENTS = [
+  ["s3:ObjectCreated:*", "Created", true],
+  ["s3:ObjectRemoved:*", "Deleted", true],
+  ["s3:LifecycleExpiration:*", "Expired", true],
+  ["s3:ObjectTagging:*", "Tags changed", false],
+];
+
+const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}`;
+const useTargets = () => useLoaded(async (signal) => (await call("GET", path("targets"), undefined, { signal })).targets, [], REFRESH_MS);
+
+const State = ({ delivery: { failing, lag, lag_s } }) => html`
+  <${Badge} kind=${failing ? "bad" : "good"}>${failing ? "failing" : "working"}<//>
+  ${lag > 0 && ` ${count(lag)} waiting, the oldest for ${duration(lag_s)}`}
+`;
+
+function NewTarget({ onAdded, onClose }) {
+  async function add(form) {
+    const given = Object.fromEntries([...form].filter(([, value]) => value));
+    onAdded(await call("POST", path("targets"), { ...given, allow: given.allow ? ["*"] : [] }));
+  }
+  return html`
+    <${FormDialog} title="New target" action="Add the target" onSubmit=${add} onClose=${onClose}>
+      <label>Name<input name="name" required maxlength="64" spellcheck="false" autocapitalize="off" /></label>
+      <label>URL<input name="url" required placeholder="https://example.com/hook, or kafka://host/topic" spellcheck="false" autocapitalize="off" /></label>
+      <label>User<input name="user" placeholder="Optional" autocomplete="off" spellcheck="false" autocapitalize="off" /></label>
+      <label>Password or token<input name="secret" type="password" placeholder="Optional" autocomplete="new-password" /></label>
+      <label><input type="checkbox" name="allow" /> All users may send the events of their buckets to it</label>
+    <//>
+  `;
+}
+
+function Target({ target, onChange }) {
+  const [asked, setAsked] = useState(null);
+  const [isTesting, setTesting] = useState(false);
+  async function test() {
+    setTesting(true);
+    await call("POST", path("targets", target.name, "test")).then(({ ok, error }) => (ok ? notify(`${target.name} passed the test.`) : failed(new Error(error))), failed);
+    setTesting(false);
+  }
+  const remove = () => call("DELETE", path("targets", target.name) + query({ force: true })).then(onChange);
+  const skip = () => call("POST", path("targets", target.name, "skip"), { bucket: asked.bucket }).then(onChange);
+  return html`
+    <section class="card">
+      <h2>${target.name} <${Badge}>${target.kind}<//></h2>
+      <${Copied} label="URL" text=${target.url} />
+      <${Copied} label="ARN" text=${target.arn} />
+      ${target.buckets.length > 0 && html`
+        <table class="stacked">
+          <thead><tr><th scope="col">Bucket</th><th scope="col">State</th><th scope="col" class="number">Delivered</th><th scope="col" class="number">Missed</th><th scope="col">Last error</th></tr></thead>
+          <tbody>${target.buckets.map((each) => html`
+            <tr>
+              <th scope="row"><a href=${to(["settings", each.bucket])}>${each.bucket}</a></th>
+              <td data-name="State"><${State} delivery=${each} /></td>
+              <td data-name="Delivered" class="number">${count(each.delivered)}</td>
+              <td data-name="Missed" class="number">${count(each.missed)}</td>
+              <td data-name="Last error">${each.error ? `${each.error} (${ago(each.error_time)})` : "–"}
+                ${each.failing > 0 && html` <button class="link" onClick=${() => setAsked(each)}>Skip the oldest event</button>`}</td>
+            </tr>
+          `)}</tbody>
+        </table>
+      `}
+      <div class="actions">
+        <button class="secondary" aria-busy=${isTesting ? "true" : "false"} disabled=${isTesting} onClick=${test}>Test</button>
+        <button class="secondary" onClick=${() => setAsked("remove")}><${Icon} name="trash" /> Remove</button>
+      </div>
+      ${asked === "remove" && html`<${Confirm} title="Remove the target" action="Remove" onSubmit=${remove} onClose=${() => setAsked(null)}>
+        The target <strong>${target.name}</strong> will be gone, with its notification rules and their undelivered events.<//>`}
+      ${asked?.bucket && html`<${Confirm} title="Skip an event" action="Skip" onSubmit=${skip} onClose=${() => setAsked(null)}>
+        The target will not get the oldest undelivered event of <strong>${asked.bucket}</strong>.<//>`}
+    </section>
+  `;
+}
+
+export function Targets() {
+  const targets = useTargets();
+  const [isAdding, setAdding] = useState(false);
+  const [secret, setSecret] = useState("");
+  const added = (target) => {
+    setSecret(target.signing_secret ?? "");
+    targets.reload();
+  };
+  return html`
+    <main>
+      <header class="title"><h1>Targets</h1><button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New target</button></header>
+      <${Waiting} loaded=${targets}>${(found) => (found.length
+        ? found.map((target) => html`<${Target} key=${target.name} target=${target} onChange=${targets.reload} />`)
+        : html`<${Empty} icon="send" title="No targets"><p>A target is a webhook or a broker for the events of buckets, or another store for their replicas.</p><//>`)}<//>
+      ${isAdding && html`<${NewTarget} onAdded=${added} onClose=${() => setAdding(false)} />`}
+      ${secret && !isAdding && html`
+        <${Dialog} title="The webhook's secret" onClose=${() => setSecret("")}>
+          <p>The webhook verifies the signatures of events with this secret. It is shown only now.</p>
+          <${Copied} label="Signing secret" text=${secret} />
+        <//>
+      `}
+    </main>
+  `;
+}
+
+function NewRule({ targets, onAdd, onClose }) {
+  const add = (form) => onAdd({ ...Object.fromEntries(form), events: form.getAll("events"), id: `${form.get("target")}-${Date.now().toString(36)}` });
+  return html`
+    <${FormDialog} title="New notification" action="Add the notification" onSubmit=${add} onClose=${onClose}>
+      <label>Target<select name="target" required>${targets.map(({ name }) => html`<option>${name}</option>`)}</select></label>
+      <fieldset><legend>Events</legend><div class="choices">
+        ${EVENTS.map(([value, text, isUsual]) => html`<label><input type="checkbox" name="events" value=${value} defaultChecked=${isUsual} /> ${text}</label>`)}
+      </div></fieldset>
+      <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
+      <label>Keys that end with<input name="suffix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
+    <//>
+  `;
+}
+
+const inWords = (events) => events.map((event) => EVENTS.find(([value]) => value === event)?.[1] ?? event).join(", ");
+
+export function Notifications({ bucket }) {
+  const place = path("notifications", bucket);
+  const found = useLoaded((signal) => call("GET", place, undefined, { signal }), [place]);
+  const targets = (useTargets().data ?? []).filter(({ kind }) => kind !== "s3");
+  const [isAdding, setAdding] = useState(false);
+  const deliveryOf = (rule) => targets.find(({ name }) => name === rule.target)?.buckets.findLast((each) => each.bucket === bucket);
+  const remove = ({ id }) => call("DELETE", place + query({ id })).then(found.reload, failed);
+  return html`
+    <section class="card">
+      <h2>Notifications</h2>
+      <${Waiting} loaded=${found}>${({ rules }) => html`
+        ${rules.length === 0 && html`<p class="soft">None. A notification tells a <a href=${to(["targets"])}>target</a> of each change of an object.</p>`}
+        ${rules.map((rule) => html`
+          <div class="inline" key=${rule.id}>
+            <span><strong>${rule.target}</strong>: ${inWords(rule.events)}${(rule.prefix || rule.suffix) && ` in ${rule.prefix}*${rule.suffix}`}
+              ${" "}${deliveryOf(rule) && html`<${State} delivery=${deliveryOf(rule)} />`}</span>
+            <button class="quiet" aria-label=${`Remove the notification to ${rule.target}`} onClick=${() => remove(rule)}><${Icon} name="trash" /></button>
+          </div>
+        `)}
+        ${targets.length > 0 && html`<div class="actions"><button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a notification</button></div>`}
+      `}<//>
+      ${isAdding && html`<${NewRule} targets=${targets} onAdd=${(rule) => call("POST", place, rule).then(found.reload)} onClose=${() => setAdding(false)} />`}
+    </section>
+  `;
+}

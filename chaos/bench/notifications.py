@@ -1,0 +1,129 @@
+"""What notifications cost and how fast they are: the delay of one event, the rate of a backlog, the time of a small PUT
+with and without a feed, and the steward's memory with a short and with a long backlog.
+
+The webhook runs in this process. Compared PUTs alternate, so that their ratio stays valid when the machine's speed
+changes.
+"""
+
+import statistics
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+import trio
+
+from api.cli.session import connected
+from chaos.bench.listings import write_objects
+from chaos.bench.servers import Servers
+from chaos.harness.http_client import Connection
+from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.processes import private_bytes
+from chaos.harness.webhook import Posted, Webhook, subscribe
+from cluster.limits import MIB
+from metaraft.protocol.client import MetaClient
+from metaraft.protocol.commands.feeds import SwitchFeed
+from metaraft.protocol.queries.buckets import GetBucket
+
+_BODY = bytes(1024)
+_IDLE_S = 0.1
+_SETTLE_S = 3.0
+_WAIT_S_MAX = 600.0
+
+
+class Report(msgspec.Struct, kw_only=True):
+    """Times are medians. `steward_mib` is the steward's private memory by the number of waiting events."""
+
+    put_ms_without_feed: float
+    put_ms_with_feed: float
+    put_ratio: float
+    delay_ms: float
+    steward_mib: dict[int, float]
+    events_per_s: int
+    steward_cpu_us_per_event: int
+
+
+class _Arrivals:
+    """When each key's event arrived first."""
+
+    def __init__(self) -> None:
+        self.times: dict[str, float] = {}
+
+    def note(self, posted: Posted) -> int:
+        self.times.setdefault(posted.json["Records"][0]["s3"]["object"]["key"], trio.current_time())
+        return 200
+
+    async def wait_for(self, count: int) -> None:
+        with trio.fail_after(_WAIT_S_MAX):
+            while len(self.times) < count:  # noqa: ASYNC110 - the times are taken on arrival
+                await trio.sleep(0.01)
+
+
+async def run(folder: Path, *, backlog: int, rounds: int, say: Callable[[str], None]) -> Report:
+    """Measure a new cluster in `folder`."""
+    cluster, arrivals = LocalCluster(folder), _Arrivals()
+    webhook = Webhook(arrivals.note)
+    async with cluster.running(), connected(cluster.config) as (meta, _), trio.open_nursery() as nursery:
+        await nursery.start(webhook.run)
+        client = Connection(cluster.access(), s3=True)
+        for bucket in ("plain", "fed", "notified"):
+            await _put(client, f"/{bucket}", b"")
+        await meta.commit(SwitchFeed("fed", on=True), deadline=trio.current_time() + 30)
+        say("small PUTs with and without a feed")
+        plain, fed = await _put_times(client, 10 * rounds)
+        say("single events")
+        await subscribe(Connection(cluster.access(operator=True)), "notified", webhook)
+        delay_s = await _delay(client, arrivals, rounds)
+        say(f"a backlog of {backlog:,} events")
+        arrivals.times.clear()
+        webhook.is_down = True
+        steward = cluster.pid("steward-1") or 0
+        memory = await _memory(meta, steward, backlog)
+        cpu_s, webhook.is_down = Servers((steward,)).cpu_s(), False
+        await arrivals.wait_for(backlog)
+        cpu_s = Servers((steward,)).cpu_s() - cpu_s
+        nursery.cancel_scope.cancel()
+    times = sorted(arrivals.times.values())[backlog // 10 : -backlog // 10]  # without the backoff of failed events
+    return Report(
+        put_ms_without_feed=round(1000 * plain, 2),
+        put_ms_with_feed=round(1000 * fed, 2),
+        put_ratio=round(fed / plain, 3),
+        delay_ms=round(1000 * delay_s, 1),
+        steward_mib=memory,
+        events_per_s=int(len(times) / (times[-1] - times[0])),
+        steward_cpu_us_per_event=int(1e6 * cpu_s / backlog),
+    )
+
+
+async def _put(client: Connection, path: str, body: bytes = _BODY) -> float:
+    began = trio.current_time()
+    response = await client.request("PUT", path, body=body)
+    if response.status != 200:
+        raise RuntimeError(f"PUT {path} returned {response.status}: {response.body!r}")
+    return trio.current_time() - began
+
+
+async def _put_times(client: Connection, rounds: int) -> tuple[float, float]:
+    pairs = [(await _put(client, f"/plain/{key}"), await _put(client, f"/fed/{key}")) for key in range(rounds)]
+    return statistics.median(plain for plain, _ in pairs), statistics.median(fed for _, fed in pairs)
+
+
+async def _delay(client: Connection, arrivals: _Arrivals, rounds: int) -> float:
+    """From the acknowledgement of a PUT to the arrival of its event, after a pause."""
+    delays = []
+    for key in range(rounds):
+        await trio.sleep(_IDLE_S)
+        await _put(client, f"/notified/{key}")
+        acknowledged = trio.current_time()
+        await arrivals.wait_for(key + 1)
+        delays.append(arrivals.times[str(key)] - acknowledged)
+    return statistics.median(delays)
+
+
+async def _memory(meta: MetaClient, steward: int, backlog: int) -> dict[int, float]:
+    bucket = (await meta.read(GetBucket("notified"), deadline=trio.current_time() + 30)).bucket
+    memory = {}
+    for start, stop in ((0, backlog // 4), (backlog // 4, backlog)):
+        await write_objects(meta, bucket, (f"{key:010d}" for key in range(start, stop)))
+        await trio.sleep(_SETTLE_S)
+        memory[stop] = round(private_bytes(steward) / MIB, 1)
+    return memory
