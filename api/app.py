@@ -57,6 +57,7 @@ from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
 from api.operator.targets import notifications_blueprint, targets_blueprint
 from api.operator.users import users_blueprint
+from api.replication.target import probe_target
 from api.router import Router
 from api.s3.composition import S3, compose_s3
 from api.s3.formats.regions import Regions
@@ -225,7 +226,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         metrics_blueprint(metrics),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
-        targets_blueprint(Targets(meta, parts.sealer), config.limits),
+        targets_blueprint(Targets(meta, parts.sealer, probe_target), config.limits),
         notifications_blueprint(Notifications(meta, parts.sealer), config.limits),
         users_blueprint(Users(meta, keyring, parts.sealer, root.access_key), meta, config.limits),
     ]

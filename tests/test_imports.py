@@ -55,6 +55,7 @@ api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
 api.data, api.steward.jobs < api.steward.repair < api.steward
 api.native, api.s3.auth < api.client
+api.client, api.events, api.s3.formats < api.replication < api.steward, api
 api.client, api.iam, api.operator, api.server < api.console
 api.console, api.s3 < api
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli

@@ -24,6 +24,7 @@ _MODULES = {
     "notify": ".events.notify",
     "target": ".events.targets",
     "website": ".objects.website",
+    "replicate": ".objects.replication",
     "sync": ".objects.sync",
     "uploads": ".objects.uploads",
     "watch": ".objects.watch",

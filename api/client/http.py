@@ -269,6 +269,10 @@ class Client:
         """Return the headers for one attempt. A subclass that signs each attempt overrides this method."""
         return headers
 
+    def tls_context(self) -> ssl.SSLContext:
+        """The context for a new connection by HTTPS."""
+        return _context(self._access)
+
     def error_of(self, method: str, target: str, response: Response) -> TrilithError:
         """The error that an error response means."""
         return _error(method, target, response)
@@ -279,7 +283,7 @@ class Client:
         host, port = self._url.hostname or "", self._url.port or _DEFAULT_PORTS[self._url.scheme]
         peer = (host, port) if self._proxy is None else (self._proxy.host, self._proxy.port)
         if self._url.scheme == "https":
-            secure = http.client.HTTPSConnection(*peer, timeout=self._timeout_s, context=_context(self._access))
+            secure = http.client.HTTPSConnection(*peer, timeout=self._timeout_s, context=self.tls_context())
             if self._proxy is not None:
                 secure.set_tunnel(host, port, self._proxy.headers)
             secure.connect()

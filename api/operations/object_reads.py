@@ -148,11 +148,16 @@ class Reads:
         return found
 
     async def digest(
-        self, found: ObjectFound, span: Span, algorithms: Iterable[ChecksumAlgorithm], call: Call
+        self,
+        found: ObjectFound,
+        span: Span,
+        algorithms: Iterable[ChecksumAlgorithm],
+        call: Call,
+        key: ObjectKey | None = None,
     ) -> ContentDigests:
         """Read a span, and return its digests. Raises the errors of the reader."""
         digester = Digester(algorithms)
-        content = self.content(found, span, call)
+        content = self.content(found, span, call, key)
         if isinstance(content, bytes):
             digester.update(content)
             return digester.digests()

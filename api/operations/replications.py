@@ -56,7 +56,7 @@ class Replications:
         """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that tag,
         which is empty if there are none.
 
-        Raises Refused (NoSuchBucket, InvalidRequest, NoSuchTarget, LevelTooLow, RulesChanged).
+        Raises Refused (NoSuchBucket, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow, RulesChanged).
         """
         present, rules = (await self._find(bucket, call)).rules, None if new is None else encode(new)
         if replaces not in (None, _tag(present)) and rules != present:

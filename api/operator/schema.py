@@ -10,6 +10,7 @@ import msgspec
 
 from api.access.rights import Grant, Right
 from api.native.schema import QuotaEntry
+from api.operations.replication.states import LinkState
 from chunkd.protocol.messages import VerifierStatus
 from cluster.volumes import Capacity
 
@@ -254,6 +255,7 @@ class StatusFacts(msgspec.Struct):
     notes: list[str] = []
     clock_unconfirmed_s: int = 0
     lifecycle: LifecycleFacts | None = None
+    replication: list[LinkState] | None = None
     encryption: EncryptionFacts | None = None
     feeds: FeedFacts | None = None
     copies: int = 0

@@ -2,13 +2,18 @@
 
 import os
 import signal
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import trio
 
+from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
+from api.data.reader import Reader
 from api.events.notifications.delivery import Deliveries
+from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
+from api.operations.object_reads import Reads
 from api.steward.cluster_keys import FileSealer
 from api.steward.conversion import BucketConversion
 from api.steward.down_disks import DownDisks
@@ -20,6 +25,7 @@ from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
+from api.steward.replication import Replication
 from api.steward.rewrapping import Rewrapping
 from api.steward.subscriptions import Subscriptions
 from cluster.config import Config, StewardConfig
@@ -56,18 +62,28 @@ async def run_steward(
     meta = MetaClient(config, me)
     nodes = Nodes.of(config, me, meta)
     keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
+    reader = Reader(nodes, meta, BufferPool(config.limits, wait_s=config.timings.memory_wait_s), config)
+    replication = Replication(config, meta, Reads(meta, reader, ObjectKeys(meta, keys)), keys.sealer)
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(keys.run)
         await nursery.start(nodes.run)
+        await nursery.start(reader.run)
+        nursery.start_soon(reader.notes.run)
         task_status.started()
-        await maintain(config, node.name, meta, nodes, keys)
+        await maintain(config, node.name, meta, nodes, keys, [replication.job])
 
 
 async def maintain(
-    config: Config, name: str, meta: TimedMetadata, nodes: Nodes, keys: KeyService | None = None
+    config: Config,
+    name: str,
+    meta: TimedMetadata,
+    nodes: Nodes,
+    keys: KeyService | None = None,
+    more: Sequence[Callable[[int], Job]] = (),
 ) -> None:
-    """Run the jobs of the steward `name` whenever it holds the lease, until cancelled. The simulator has no `keys`."""
+    """Run the jobs of the steward `name` whenever it holds the lease, until cancelled. `more` makes further jobs for
+    an epoch. The simulator has neither these nor `keys`."""
     timings = config.timings
     horizon = Horizon(int(timings.horizon_s * 1000), int(full_s(timings) * 1000))
     garbage = GarbageCollector(meta, nodes, horizon, timings)
@@ -90,6 +106,7 @@ async def maintain(
             subscriptions.job(epoch),
             feed_trimming.job(epoch),
             garbage.job(epoch),
+            *(job(epoch) for job in more),
             *([] if keys is None else Rewrapping(meta, keys, timings).jobs(epoch)),
         ]
         await run_jobs(jobs, timings)

@@ -298,6 +298,7 @@ CAUSES = {
     "TrilithLifecycleBacklog": {"trilith_lifecycle_stalled_seconds": "3600"},
     "TrilithNotificationsLate": {'trilith_notification_lag_seconds{target="hook"}': "3600"},
     "TrilithFeedBacklog": {"trilith_feed_backlog_bytes": "600", "trilith_feed_cap_bytes": "1000"},
+    "TrilithReplicationBehind": {'trilith_replication_lag_seconds{bucket="b",target="t"}': "7200"},
     "TrilithClockUnconfirmed": {"trilith_clock_unconfirmed_seconds": "86400"},
     "TrilithQuotaNearlyFull": {
         'trilith_quota_used_bytes{kind="bucket",name="b"}': "95",

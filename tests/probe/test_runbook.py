@@ -140,3 +140,38 @@ def test_a_slow_node_is_drained_and_removed(folder: Path) -> None:
         cluster.run(remove)
         cluster.wait_ok()
         cluster.wait_for_nodes(3)
+
+
+def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
+    def call(cluster: Site, method: str, key: str, body: bytes | None = None) -> bytes:
+        return Http(cluster.access())(method, f"/buckets/photos/objects/{key}", body).body
+
+    def add_target(line: str, here: Site, there: Site) -> None:
+        access = there.access()
+        (here.folder / "secret.txt").write_text(access.secret_key)
+        here.run(re.sub(r"https://[^/]+", access.endpoint, line).replace("ACCESS_KEY", access.access_key))
+
+    wait, target, back = commands("Switch to the second site")
+    with Site(patient(folder)) as first, Site(patient(folder.parent / "b")) as second:
+        for cluster in (first, second):
+            cluster.run("trilith mb photos && trilith versioning photos enable")
+        add_target(target.replace("add first", "add second"), first, second)
+        first.run("trilith replicate photos second")
+        call(first, "PUT", "k", b"before")
+        first.run(wait)
+        assert call(second, "GET", "k") == b"before"
+        add_target(target, second, first)
+
+        first.run("trilith node stop steward-1")  # the first site fails before it has sent these
+        for key in ("k", "other"):
+            call(first, "PUT", key, b"unsent")
+        first.down()
+        second.run(back)
+        call(second, "PUT", "k", b"during")
+
+        first.up()
+        for line in commands("Switch back to the first site"):
+            second.run(line)
+        first.run(wait)
+        for cluster in (first, second):
+            assert (call(cluster, "GET", "k"), call(cluster, "GET", "other")) == (b"during", b"unsent")

@@ -2,16 +2,15 @@
 
 import contextlib
 from collections.abc import Iterator, Mapping
-from urllib.parse import quote, urlencode
 
 from api.cli.importing.listing import Version
 from api.cli.importing.locks import lock_in
 from api.cli.importing.source_settings import read_acl
 from api.client.http import Response, status_of
 from api.client.s3 import S3Client, forwarded_header, path_of
+from api.client.s3_writes import tagging_document, tagging_header
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
-from api.s3.protocol import xml
 from cluster.errors import Corrupt, Refused
 
 ENCRYPTION = "x-amz-server-side-encryption"
@@ -35,7 +34,7 @@ def describe(
         lost.append("retention and legal holds of objects")
     if given.get("x-amz-tagging-count", "0") != "0":
         with _if_shown("tags of objects", lost):
-            headers["x-amz-tagging"] = urlencode(_tags(client, path, which), quote_via=quote)
+            headers["x-amz-tagging"] = tagging_header(_tags(client, path, which))
     if has_acls:
         with _if_shown("access control lists of objects", lost):
             if read_acl(client, path, which).grants:
@@ -51,8 +50,7 @@ def copy_tags(
     wanted = _tags(source, path, {"versionId": original.version_id} if versioned else {})
     if wanted == _tags(target, path, here):
         return False
-    tags = [xml.group("Tag", xml.element("Key", key), xml.element("Value", value)) for key, value in wanted.items()]
-    target.send("PUT", path, xml.document("Tagging", [xml.group("TagSet", *tags)]), here | {"tagging": ""}).body()
+    target.send("PUT", path, tagging_document(wanted), here | {"tagging": ""}).body()
     return True
 
 

@@ -24,24 +24,25 @@ from api.cli.importing.metadata import ENCRYPTION, describe
 from api.cli.importing.record import Record
 from api.client.http import Response
 from api.client.s3 import S3Client, path_of
-from api.s3.protocol import xml
-from cluster.errors import Corrupt, Refused, Unavailable
-from cluster.limits import GIB, MIB
+from api.client.s3_writes import (
+    LARGE_PART_BYTES,
+    PART_BYTES_MIN,
+    SINGLE_BYTES_MAX,
+    begin_upload,
+    complete_upload,
+    part_element,
+    stored_parts,
+)
+from cluster.errors import Corrupt, Refused
+from cluster.limits import MIB
 
 _MD5 = re.compile(r"[0-9a-f]{32}")
 _IN_PARTS = re.compile(r"[0-9a-f]{32}-([0-9]{1,5})")
 _PART_BYTES = (5 * MIB, 8 * MIB, 10 * MIB, 15 * MIB, 16 * MIB, 32 * MIB, 50 * MIB, 64 * MIB, 100 * MIB, 128 * MIB)
 """Part sizes that clients commonly use. They are tried when the source does not report an object's parts."""
 
-_PART_BYTES_MIN = 5 * MIB
-"""S3's least size for all parts but the last."""
-
 _NO_SUCH_PART = frozenset({"InvalidArgument", "InvalidPart", "InvalidPartNumber", "InvalidRange", "NotImplemented"})
 """Errors for a part that is empty, for parts whose numbers have gaps, and of stores that serve no parts."""
-
-_SINGLE_BYTES_MAX = 5 * GIB
-"""S3's size limit for one request. A larger object is stored in parts of `_LARGE_PART_BYTES`."""
-_LARGE_PART_BYTES = 512 * MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -127,7 +128,7 @@ class Transfer:
             response = self._stores.target.call("DELETE", self._path)
             response.body()
             return Copied(_mark(response, ""))
-        if _IN_PARTS.fullmatch(self._version.etag) or self._version.size > _SINGLE_BYTES_MAX:
+        if _IN_PARTS.fullmatch(self._version.etag) or self._version.size > SINGLE_BYTES_MAX:
             return self._in_parts()
         return self._whole()
 
@@ -238,7 +239,7 @@ class Transfer:
                 etags.append(stored[number])
                 continue
             opened = first if number == 1 else self._get(part)
-            if part.query and number < len(parts) and 0 <= _length(opened) < _PART_BYTES_MIN:
+            if part.query and number < len(parts) and 0 <= _length(opened) < PART_BYTES_MIN:
                 raise _SmallPart
             query = {"partNumber": str(number), "uploadId": upload}
             etags.append(_etag(self._send(self._path, query, {}, opened, partial(self._get, part), None)))
@@ -270,10 +271,10 @@ class Transfer:
     def _ranges(self) -> list[_Part]:
         """Parts of equal size, as most clients make them."""
         size, found = self._version.size, _IN_PARTS.fullmatch(self._version.etag)
-        step = _LARGE_PART_BYTES
+        step = LARGE_PART_BYTES
         if found is not None and (count := max(1, int(found[1]))):
             exact = -(-size // count // MIB) * MIB or MIB
-            step = next((each for each in _PART_BYTES if -(-size // each) == count), max(exact, _PART_BYTES_MIN))
+            step = next((each for each in _PART_BYTES if -(-size // each) == count), max(exact, PART_BYTES_MIN))
         starts = range(0, max(size, 1), step)
         return [
             _Part({}, {"Range": f"bytes={start}-{min(start + step, size) - 1}"} if size else {}) for start in starts
@@ -286,12 +287,11 @@ class Transfer:
         upload = self._record.upload(self._bucket, key, source)
         if upload is not None:
             try:
-                return upload, {number: etag for number, etag, _ in _stored_parts(target, self._path, upload)}
+                return upload, {number: etag for number, etag, _ in stored_parts(target, self._path, upload)}
             except Refused as error:
                 if error.code != "NoSuchUpload":
                     raise
-        response = target.call("POST", self._path, query={"uploads": ""}, headers=headers).body()
-        found = xml.parse(response, "InitiateMultipartUploadResult").value("UploadId") or ""
+        found = begin_upload(target, self._path, headers)
         self._record.set_upload(self._bucket, key, source, found)
         return found, {}
 
@@ -302,7 +302,7 @@ class Transfer:
         (ChecksumMismatch)."""
         if is_md5 and parts == originals:
             raise self._mismatch(f"its parts have the ETag {_etag_of_parts(etags)} instead of {self._version.etag}")
-        sizes = [size for _, _, size in _stored_parts(self._stores.target, self._path, upload)]
+        sizes = [size for _, _, size in stored_parts(self._stores.target, self._path, upload)]
         if sum(sizes) != self._version.size:
             raise self._mismatch(f"its parts have {sum(sizes)} bytes instead of {self._version.size}")
         of_originals: list[str] = []
@@ -330,18 +330,8 @@ class Transfer:
             self._stores.target.call("DELETE", self._path, query={"uploadId": upload}).body()
 
     def _complete(self, upload: str, etags: list[str], etag: str) -> Response:
-        inner = [
-            xml.group("Part", xml.element("PartNumber", number), xml.element("ETag", f'"{part}"'))
-            for number, part in enumerate(etags, 1)
-        ]
-        body = xml.document("CompleteMultipartUpload", inner)
-        response = self._stores.target.send("POST", self._path, body, {"uploadId": upload}, self._condition)
-        answer = response.body()
-        if b"<Error>" in answer:  # after a slow completion the status is 200 even for an error
-            raise Unavailable(
-                "NotCompleted", f"{self._path} was not completed: {answer[:500].decode(errors='replace')}"
-            )
-        stored = (xml.parse(answer, "CompleteMultipartUploadResult").value("ETag") or "").strip('"')
+        parts = [part_element(number, part) for number, part in enumerate(etags, 1)]
+        response, stored = complete_upload(self._stores.target, self._path, upload, parts, self._condition)
         if stored != etag:
             raise self._mismatch(f"this cluster has stored {stored} instead of {etag}")
         return response
@@ -387,19 +377,6 @@ def _read(response: Response) -> str:
 
 def _by_number(number: int) -> _Part:
     return _Part({"partNumber": str(number)}, {})
-
-
-def _stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int, str, int]]:
-    """The number, ETag and size of each part of an upload."""
-    after = "0"
-    while True:
-        page = client.document(path, {"uploadId": upload, "part-number-marker": after})
-        for part in page.all("Part"):
-            number, size = (int(part.value(name) or 0) for name in ("PartNumber", "Size"))
-            yield number, (part.value("ETag") or "").strip('"'), size
-        if page.value("IsTruncated") != "true":
-            return
-        after = page.value("NextPartNumberMarker") or ""
 
 
 def _etag_of_parts(etags: list[str]) -> str:

@@ -80,6 +80,15 @@ groups:
         annotations:
           summary: Undelivered changes take half of the change feeds' cap. At the cap, a target misses changes or its bucket refuses them. Repair or remove the target that lags.
           runbook_url: docs/events.md#retention-and-the-cap
+      - alert: TrilithReplicationBehind
+        expr: >-
+          max without (instance) (trilith_replication_lag_seconds) > 3600
+          or max without (instance) (trilith_replication_failed_versions) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The target {{ $labels.target }} lacks versions of the bucket {{ $labels.bucket }}. `trilith replicate {{ $labels.bucket }}` says why.
+          runbook_url: docs/replication.md#watch-it
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
         for: 5m

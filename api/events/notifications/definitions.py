@@ -24,6 +24,7 @@ _S3 = "s3+"
 _SCHEMES = KINDS | {f"{_S3}http": "s3", f"{_S3}https": "s3"}
 _BUCKET = re.compile(r"/([A-Za-z0-9._-]{1,255})/?")
 _REGION = re.compile(r"[A-Za-z0-9._-]{0,63}")
+_ACCESS_KEY = re.compile(r"[!-~]+")
 
 
 def kind_of(url: str) -> TargetKind:
@@ -56,7 +57,7 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
         destination = replace(destination, signing_secret=new_signing_secret())
     if target.kind != "s3":
         load(target.kind).check(destination)
-    elif not (destination.user and destination.secret):
+    elif not (_ACCESS_KEY.fullmatch(destination.user) and _ACCESS_KEY.fullmatch(destination.secret)):
         raise _invalid("another store needs an access key as the user, and its secret key")
     if destination.ca or destination.certificate:
         tls_context(destination)

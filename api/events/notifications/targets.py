@@ -1,5 +1,6 @@
 """The operator's operations on targets."""
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
 import trio
@@ -12,6 +13,7 @@ from api.events.notifications.lag import deliveries, subscriptions_by_target
 from api.events.notifications.messages import send_test
 from api.events.notifications.schema import Moved, NewTarget, Skip, TargetChange, TargetEntry, Tested
 from api.events.registry import read_targets
+from api.events.senders import Destination
 from api.events.targets import arn_of, destination_of
 from api.http.timestamps import iso_time, parse_iso_ms
 from api.operations.commits import commit, read
@@ -36,8 +38,11 @@ _ROOT = "root"
 class Targets:
     """Operations on targets, for a caller with the root key. Each raises Refused (NoSuchTarget) for an unknown name."""
 
-    def __init__(self, meta: AccessMetadata, sealer: Sealer) -> None:
+    def __init__(
+        self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[None]]
+    ) -> None:
         self._meta = meta
+        self._test_store = test_store
         self._sealer = sealer
 
     async def add(self, new: NewTarget, call: Call) -> TargetEntry:
@@ -73,7 +78,10 @@ class Targets:
         """Send S3's test event from this process, or try out another store."""
         target, began, error = await self._find(name, call), trio.current_time(), ""
         try:
-            await send_test(target, self._sealer, "", call.trace_id)
+            if target.kind == "s3":
+                await self._test_store(target, destination_of(target, self._sealer))
+            else:
+                await send_test(target, self._sealer, "", call.trace_id)
         except TrilithError as failure:
             error = failure.message
         return Tested(not error, round(trio.current_time() - began, 3), error)

@@ -5,6 +5,7 @@ from typing import get_args
 
 from prometheus_client.core import Metric
 
+from api.operations.replication.states import LinkState
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import (
     ChunkdFacts,
@@ -146,6 +147,17 @@ _FEEDS: tuple[Row[FeedFacts], ...] = (
     ("trilith_feed_cap_bytes", "The size at which the largest feeds are trimmed.", lambda one: one.bytes_max),
 )
 
+_REPLICATION: tuple[Row[LinkState], ...] = (
+    ("trilith_replication_lag_versions", "Versions that the target does not have yet.", lambda one: one.waiting),
+    ("trilith_replication_lag_bytes", "Bytes of these versions.", lambda one: one.waiting_bytes),
+    ("trilith_replication_lag_seconds", "How long the oldest of them has waited.", lambda one: one.lag_s),
+    ("trilith_replication_failed_versions", "Of these, the failed ones, which are retried.", lambda one: one.failed),
+    ("trilith_replication_target_up", "Whether the target was usable when last needed.", lambda one: not one.error),
+    ("trilith_replication_sent_versions_total", "Versions that have been replicated.", lambda one: one.sent),
+    ("trilith_replication_sent_bytes_total", "Bytes of these versions.", lambda one: one.sent_bytes),
+    ("trilith_replication_unsendable_versions_total", "Left out: encrypted by SSE-C.", lambda one: one.unsendable),
+)
+
 _LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
     ("trilith_lifecycle_buckets", "Buckets with lifecycle rules.", lambda one: one.buckets),
     ("trilith_lifecycle_backlog_buckets", "Of these, those whose scan is due or in progress.", lambda one: one.backlog),
@@ -223,6 +235,8 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges((), _FEEDS, [] if facts.feeds is None else [((), facts.feeds)])
     yield from gauges((), _LIFECYCLE, [] if facts.lifecycle is None else [((), facts.lifecycle)])
     yield from gauges(("target",), _NOTIFICATIONS, [((one.target,), one) for one in facts.notifications])
+    links = [((one.bucket, one.target), one) for one in facts.replication or ()]
+    yield from gauges(("bucket", "target"), _REPLICATION, links)
     yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])
 
 

@@ -21,6 +21,7 @@ from api.operator.status.codings import coding_facts, coding_reasons, codings
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
 from api.operator.status.feeds import feed_notes, read_feed_facts
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
+from api.operator.status.links import read_link_states, replication_notes
 from api.operator.status.notifications import notification_notes, read_notifications
 from api.operator.status.protection import BucketSchemes, Cluster, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
@@ -91,6 +92,7 @@ class Status:
                 facts.notes.append(space.clock.advice)
             facts.notes += await self._full_quotas()
             await self._add_lifecycle(facts)
+            await self._add_replication(facts)
             degraded += await self._add_encryption(facts, space)
             await self._add_notifications(facts)
             await self._add_feeds(facts)
@@ -161,6 +163,11 @@ class Status:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
         facts.feeds = await read_feed_facts(self._meta, self._config.limits.feed_bytes_max, deadline)
         facts.notes += [] if facts.feeds is None else feed_notes(facts.feeds)
+
+    async def _add_replication(self, facts: StatusFacts) -> None:
+        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
+        facts.replication = await read_link_states(self._meta, deadline)
+        facts.notes += replication_notes(facts.replication or [])
 
     async def _add_lifecycle(self, facts: StatusFacts) -> None:
         timings = self._config.timings

@@ -120,6 +120,7 @@ S3_CODES: dict[str, str] = {
     "NamedKeyDisabled": "KMS.DisabledException",
     "NoObjectLock": "InvalidRequest",
     "NoSpace": "InsufficientStorage",
+    "NoVersioning": "InvalidRequest",
     "NoSuchNamedKey": "KMS.NotFoundException",
     "ObjectLocked": "AccessDenied",
     "Overloaded": "SlowDown",

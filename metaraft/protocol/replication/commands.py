@@ -15,7 +15,7 @@ class SetReplication(Command[Done], frozen=True, tag="set_replication"):
     """Replace the replication rules of a bucket, or remove them (None). A target that stays keeps its backlog.
 
     Unless `replaces` is None, it must equal the present `document`; empty means that there are no rules. Refused:
-    NoSuchBucket, NoSuchTarget, InvalidRequest (no versioning, too large, too many links), RulesChanged.
+    NoSuchBucket, NoSuchTarget, NoVersioning, InvalidRequest (too large, too many links), RulesChanged.
     """
 
     bucket: str
@@ -40,7 +40,7 @@ class AdvanceLink(Command[Done], frozen=True, tag="advance_link"):
 
 class NoteDelivery(Command[Done], frozen=True, tag="note_delivery"):
     """Record an attempt to send a version of the backlog, which had the `turn` then. A version leaves the backlog
-    unless there is an `error`, or it has another turn by now. Refused: StaleSteward."""
+    unless it is still pending, there is an `error`, or it has another turn by now. Refused: StaleSteward."""
 
     key: str
     revision: int

@@ -68,11 +68,13 @@ class VersionOrigin(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Delivery(msgspec.Struct, frozen=True, array_like=True):
-    """The state of a version on one link. `version_id` is that of its replica, once there is one."""
+    """The state of a version on one link. `version_id` is that of its replica, once there is one. Until then,
+    `upload_id` may name an upload that was begun at the target."""
 
     link: int
     state: DeliveryState = "pending"
     version_id: str = ""
+    upload_id: str = ""
 
 
 class Replicas(msgspec.Struct, frozen=True, array_like=True):

@@ -43,7 +43,7 @@ def note_added(
     version = replace(version, replicas=Replicas(VersionOrigin("", version.revision, order_ms)))
     for link in stored.links_of(counters.rows, bucket) if send else ():
         if route_for(counters, bucket, link, key, version) is not None:
-            version = enqueue(counters, bucket, link.link_id, key, version)
+            version = enqueue(counters, bucket, Delivery(link.link_id), key, version)
     return version
 
 
@@ -56,7 +56,7 @@ def note_changed(counters: Counters, bucket: Bucket, key: str, old: Version, new
             delivery.state == "completed"
             or stored.find_waiting(counters.rows, bucket.space, delivery.link, key, new.revision)
         ):
-            new = enqueue(counters, bucket, delivery.link, key, new, delivery.version_id)
+            new = enqueue(counters, bucket, delivery, key, new)
     return new
 
 
@@ -96,15 +96,13 @@ def route_for(counters: Counters, bucket: Bucket, link: Link, key: str, version:
     return None if is_kms and not route.kms else route
 
 
-def enqueue(
-    counters: Counters, bucket: Bucket, link_id: int, key: str, version: Version, version_id: str = ""
-) -> Version:
+def enqueue(counters: Counters, bucket: Bucket, delivery: Delivery, key: str, version: Version) -> Version:
     """Put a version into a backlog, or give it a new turn there. Returns the version as it is to be stored."""
-    old = stored.find_waiting(counters.rows, bucket.space, link_id, key, version.revision)
+    old = stored.find_waiting(counters.rows, bucket.space, delivery.link, key, version.revision)
     since_ms = max(0, counters.state.date_ms) if old is None else old.since_ms
     new = Waiting(key, version.revision, version.null, version.size, since_ms, counters.revision(bucket.space))
-    put_waiting(counters, bucket.space, link_id, old, new)
-    return with_delivery(bucket, version, Delivery(link_id, "pending", version_id))
+    put_waiting(counters, bucket.space, delivery.link, old, new)
+    return with_delivery(bucket, version, replace(delivery, state="pending"))
 
 
 def with_delivery(bucket: Bucket, version: Version, delivery: Delivery) -> Version:

@@ -22,7 +22,7 @@ from metaraft.protocol.replication.commands import (
     RecheckKey,
     SetReplication,
 )
-from metaraft.protocol.replication.model import LINKS_MAX, Link, Route, Rules
+from metaraft.protocol.replication.model import LINKS_MAX, Delivery, Link, Route, Rules
 from metaraft.protocol.results import MESSAGE_CHARACTERS_MAX, Failed, Result, refused
 from metaraft.rows import replication as stored
 from metaraft.rows.encoding import encode_row
@@ -87,7 +87,7 @@ def drop_replication(counters: Counters, bucket: Bucket) -> None:
 def _invalid(counters: Counters, bucket: Bucket, rules: Rules, new_links: int) -> Failed | None:
     if bucket.versioning != "enabled":
         message = "Versioning must be 'Enabled' on the bucket to apply a replication configuration"
-        return refused("InvalidRequest", message)
+        return refused("NoVersioning", message)
     if not rules.targets or len(encode_row(rules)) > RULES_BYTES_MAX:
         return refused("InvalidRequest", f"replication rules name a target, and have at most {RULES_BYTES_MAX} bytes")
     for name in rules.targets:
@@ -140,7 +140,9 @@ def _search(counters: Counters, bucket: Bucket, link: Link, cursor: bytes) -> by
             if version.revision <= link.scan_began:
                 cursor = base + key + b"\x01"
         elif (route := route_for(counters, bucket, link, key.decode(), version)) and route.existing:
-            counters.rows.put(row_key, encode_row(enqueue(counters, bucket, link.link_id, key.decode(), version)))
+            counters.rows.put(
+                row_key, encode_row(enqueue(counters, bucket, Delivery(link.link_id), key.decode(), version))
+            )
     return cursor
 
 
@@ -161,7 +163,7 @@ def note_delivery(counters: Counters, space: int, command: NoteDelivery) -> Resu
         put_link(counters, space, replace(link, sent=link.sent + 1, sent_bytes=link.sent_bytes + waiting.size))
     if waiting.turn != command.turn:
         delivery = replace(delivery, state="pending")
-    elif command.error:
+    elif command.error or delivery.state == "pending":
         error = command.error[:MESSAGE_CHARACTERS_MAX]
         put_waiting(
             counters, space, link.link_id, waiting, replace(waiting, error=error, failed=delivery.state == "failed")
@@ -191,7 +193,7 @@ def recheck_key(counters: Counters, space: int, command: RecheckKey) -> Result:
         version = _decode_version(value)
         delivery = None if version.replicas is None else version.replicas.on(link.link_id)
         if delivery is not None and delivery.state in ("pending", "completed"):
-            version = enqueue(counters, place.bucket, link.link_id, command.key, version, delivery.version_id)
+            version = enqueue(counters, place.bucket, replace(delivery, version_id=""), command.key, version)
             counters.rows.put(version_key(place.versions, version.revision), encode_row(version))
             break
     return Done(revision)

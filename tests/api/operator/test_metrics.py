@@ -19,6 +19,9 @@ from cluster.identity import NodeIdentity, make_ca, make_token, write_cluster_ke
 from cluster.sealing import ClusterKeys
 from metaraft.protocol.commands.buckets import CreateBucket
 from metaraft.protocol.model import Coded
+from metaraft.protocol.replication.commands import SetReplication
+from metaraft.protocol.replication.model import Rules
+from metaraft.protocol.targets import SetTarget, Target
 from tests.api.native.test_native import LARGE, SMALL
 from tests.api.operations.test_users import ANN, add_ann_and_bob, operator
 from tests.api.whole_cluster import WholeCluster, refused, running_cluster
@@ -139,6 +142,10 @@ async def test_the_page_on_monitoring_has_every_metric_and_no_other() -> None:
             ("/notifications/default", rule),
         ):
             await cluster.call("POST", path, body, app=cluster.apps.operator)
+        await cluster.apps.meta.commit(SetTarget(Target("far", "s3", "")), deadline=trio.current_time() + 60)
+        await cluster.call("PUT", "/buckets/coded/versioning", b'{"versioning": "enabled"}')
+        rules = SetReplication("coded", Rules(b"", ("far",), ()))
+        await cluster.apps.meta.commit(rules, deadline=trio.current_time() + 60)
         make_ca(Path(cluster.config.base, "tls"), "test")
         await cluster.start("steward-1")
         found: dict[str, set[str]] = {}

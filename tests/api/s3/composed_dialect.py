@@ -6,7 +6,7 @@ recorded.
 
 from collections import defaultdict
 from collections.abc import AsyncGenerator, ItemsView, Iterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -23,9 +23,11 @@ from api.s3.composition import s3_components
 from api.s3.dialect import S3Dialect
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.request import Handler, S3Request
+from cluster.errors import Refused
 from cluster.identity import Credentials
 from cluster.limits import Limits
 from cluster.sealing import Sealer
+from metaraft.protocol.targets import SetTarget, Target
 from tests.api.local_operations import LocalOperations, running_operations
 from tests.api.s3.example_requests import LIMITS, Example, configure, prepare
 from tests.api.s3.local_dialect import LocalDialect
@@ -58,6 +60,10 @@ class Composed(LocalDialect):
     async def prepare(self) -> None:
         """Create everything that `tests.api.s3.example_requests` needs, or what is missing of it."""
         self.words = await prepare(self)
+        with suppress(Refused):  # it exists already
+            await self.do.meta.commit(
+                SetTarget(Target("far", "s3", "", accounts=("*",))), deadline=trio.current_time() + 60
+            )
         await configure(self)
 
     async def ask(self, ask: Example) -> HttpResponse:

@@ -22,6 +22,10 @@ ENCRYPTION = (
     "<ServerSideEncryptionConfiguration><Rule><ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
     "</ApplyServerSideEncryptionByDefault></Rule></ServerSideEncryptionConfiguration>"
 )
+REPLICATION = (
+    "<ReplicationConfiguration><Role/><Rule><Prefix>far/</Prefix><Status>Enabled</Status>"
+    "<Destination><Bucket>arn:aws:s3:::far</Bucket></Destination></Rule></ReplicationConfiguration>"
+)
 DELETE = "<Delete><Object><Key>key</Key></Object></Delete>"
 PART = "/bucket/key?partNumber=1&uploadId=UPLOAD"
 WHOLE = "/bucket/key?uploadId=UPLOAD"
@@ -69,11 +73,12 @@ async def prepare(s3: Caller) -> dict[str, str]:
 
 
 async def configure(s3: Caller) -> None:
-    """Set tags, CORS rules, lifecycle rules, a website, a policy and the encryption of the bucket."""
+    """Set tags, CORS rules, lifecycle and replication rules, a website, a policy and the encryption of the bucket."""
     for name in (
         "PutBucketTagging",
         "PutBucketCors",
         "PutBucketLifecycleConfiguration",
+        "PutBucketReplication",
         "PutBucketWebsite",
         "PutBucketPolicy",
         "PutBucketEncryption",
@@ -113,6 +118,7 @@ _MORE: dict[str, Example] = {
     ),
     "PutBucketTagging": Example("PUT", "/bucket?tagging", TAGS.format("a")),
     "PutBucketLifecycleConfiguration": Example("PUT", "/bucket?lifecycle", LIFECYCLE),
+    "PutBucketReplication": Example("PUT", "/bucket?replication", REPLICATION),
     "PutBucketNotificationConfiguration": Example("PUT", "/bucket?notification", "<NotificationConfiguration/>"),
     "PutBucketEncryption": Example("PUT", "/bucket?encryption", ENCRYPTION),
     "PutBucketCors": Example("PUT", "/bucket?cors", CORS),

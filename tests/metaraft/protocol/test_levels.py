@@ -185,7 +185,7 @@ FIELDS_OF_3 = {
     "Route": [*Route.__struct_fields__],
     "AdvanceLink": ["link", "epoch"],
     "NoteDelivery": ["key", "revision", "turn", "delivery", "error", "epoch"],
-    "Delivery": ["link", "state", "version_id"],
+    "Delivery": ["link", "state", "version_id", "upload_id"],
     "NoteLinkError": ["link", "error", "epoch"],
     "RecheckKey": ["link", "key"],
     "VersionOrigin": ["source", "revision", "order_ms"],

@@ -57,7 +57,7 @@ PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Rol
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
 Change=13 Feed=11 FeedNews=3 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=7 Trimmed=1
 DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
-Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=3 VersionOrigin=3
+Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=4 VersionOrigin=3
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
 Encryption=7 WrappedKey=4 BucketEncryption=4

@@ -1,0 +1,102 @@
+// The replication of a bucket to other stores: the lag of each target, its rules, and a form for a new rule.
+
+import { html, useState } from "../vendor/preact.js";
+import { bucketPath, call } from "../parts/api.js";
+import { Confirm, FormDialog } from "../parts/dialog.js";
+import { Badge, Waiting, useLoaded } from "../parts/fields.js";
+import { count, duration, plural, size } from "../parts/format.js";
+import { Icon } from "../parts/icons.js";
+import { notify } from "../parts/notices.js";
+
+const NONE = { config: { Rules: [] }, tag: "", links: [] };
+const ARN = "arn:aws:s3:::";
+
+const targetOf = (rule) => rule.Destination.Bucket.slice(ARN.length);
+const switched = (isOn) => ({ Status: isOn ? "Enabled" : "Disabled" });
+
+function scope(rule) {
+  const { Prefix, Tag, Tags = Tag ? [Tag] : [] } = rule.Filter?.And ?? rule.Filter ?? rule;
+  return [
+    Prefix ? `Objects in ${Prefix}` : "All objects",
+    ...Tags.map(({ Key, Value = "" }) => `with the tag ${Key}=${Value}`),
+    (!rule.Filter || rule.DeleteMarkerReplication?.Status === "Enabled") && "and their deletions",
+  ].filter(Boolean).join(" ");
+}
+
+function lag(link) {
+  const behind = link.waiting > 0 && `${plural(link.waiting, "version")} (${size(link.waiting_bytes)}) and ${duration(link.lag_s)} behind`;
+  return [link.searching && "searching for existing versions", behind].filter(Boolean).join(", ") || "up to date";
+}
+
+// Rules of S3's first schema cannot stand beside a new one, so they are rewritten.
+function withRule(rules, form) {
+  const before = rules.map(({ Prefix, ...rule }, index) => (
+    rule.Filter ? rule : { ...rule, Priority: index, Filter: { Prefix }, DeleteMarkerReplication: switched(true) }
+  ));
+  return [...before, {
+    Priority: Math.max(0, ...before.map(({ Priority = 0 }) => Priority)) + 1,
+    Filter: { Prefix: form.get("prefix") },
+    Status: "Enabled",
+    Destination: { Bucket: ARN + form.get("target").trim() },
+    ExistingObjectReplication: switched(form.has("existing")),
+    DeleteMarkerReplication: switched(form.has("markers")),
+  }];
+}
+
+function Failures({ path, link }) {
+  const found = useLoaded((signal) => call("GET", `${path}/failures`, undefined, { signal }), [path, link.failed]);
+  return html`
+    <p class="problem"><${Icon} name="alert" /> ${plural(link.failed, "version has", "versions have")} failed. They are retried.</p>
+    ${found.data?.failures.filter(({ target }) => target === link.target).map(({ key, error }) => html`<p class="soft" key=${key}>${key}: ${error}</p>`)}
+  `;
+}
+
+export function Replication({ bucket }) {
+  const path = bucketPath(bucket, "/replication");
+  const found = useLoaded((signal) => call("GET", path, undefined, { signal }).catch((error) => {
+    if (error.code !== "NoSuchRule") throw error;
+    return NONE;
+  }), [path], 5000);
+  const [isAdding, setAdding] = useState(false);
+  const [removing, setRemoving] = useState(null);
+  async function save(change) {
+    const { config, tag } = found.data;
+    const Rules = change(config.Rules);
+    const options = { headers: { "if-match": `"${tag}"` } }; // so that another person's change is not lost
+    await (Rules.length ? call("PUT", path, { ...config, Rules }, options) : call("DELETE", path, undefined, options)).finally(found.reload);
+    notify("The replication rules are saved.");
+  }
+  return html`
+    <section class="card">
+      <h2>Replication</h2>
+      <${Waiting} loaded=${found}>${({ config, links }) => html`
+        ${links.length === 0 && html`<p class="soft">Not replicated. With versions on, this bucket can keep a copy of itself in another store.</p>`}
+        ${links.map((link) => html`
+          <div key=${link.target}>
+            <p><strong>To ${link.target}</strong>: ${lag(link)} <small class="soft">${count(link.sent)} sent</small></p>
+            ${link.error && html`<p class="problem"><${Icon} name="alert" /> The target cannot be used: ${link.error}</p>`}
+            ${link.failed > 0 && html`<${Failures} path=${path} link=${link} />`}
+            ${link.unsendable > 0 && html`<p class="soft">Left out, because only their clients have the keys: ${plural(link.unsendable, "version")}.</p>`}
+            ${config.Rules.filter((rule) => targetOf(rule) === link.target).map((rule) => html`
+              <div class="inline" key=${rule.ID}>
+                <span>${scope(rule)} <small class="soft">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}</span>
+                <button class="quiet" aria-label=${`Remove the replication rule ${rule.ID}`} onClick=${() => setRemoving(rule)}><${Icon} name="trash" /></button>
+              </div>
+            `)}
+          </div>
+        `)}
+        <div class="actions"><button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Replicate to a target</button></div>
+      `}<//>
+      ${isAdding && html`
+        <${FormDialog} title="Replicate to a target" action="Replicate" onSubmit=${(form) => save((rules) => withRule(rules, form))} onClose=${() => setAdding(false)}>
+          <label>Target<input name="target" required spellcheck="false" autocapitalize="off" /><small>An operator defines it with <code>trilith target add</code>.</small></label>
+          <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
+          <label><input type="checkbox" name="existing" checked /> Also the objects that exist already</label>
+          <label><input type="checkbox" name="markers" checked /> Also deletions</label>
+        <//>
+      `}
+      ${removing && html`<${Confirm} title="Remove the rule" action="Remove" onSubmit=${() => save((rules) => rules.filter(({ ID }) => ID !== removing.ID))} onClose=${() => setRemoving(null)}>
+        ${scope(removing)} will not go to ${targetOf(removing)} any more. The replicas there stay.<//>`}
+    </section>
+  `;
+}

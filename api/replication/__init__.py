@@ -1,0 +1,1 @@
+"""Sends the backlogs of replicated buckets to their targets. The steward runs it."""

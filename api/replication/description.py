@@ -1,0 +1,102 @@
+"""The headers and parts with which a version is sent, so that its replica equals it. Pure."""
+
+import re
+from base64 import b64encode
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+
+from api.client.s3 import forwarded_header
+from api.client.s3_writes import LARGE_PART_BYTES, PART_BYTES_MIN, SINGLE_BYTES_MAX, tagging_header
+from api.encryption.choice import Choice
+from api.encryption.headers import encryption_headers
+from api.http.digests import DIGESTS
+from api.http.ranges import Span
+from api.http.timestamps import parse_iso_ms
+from api.s3.formats.headers import METADATA, object_headers
+from api.s3.formats.locks import lock_headers
+from api.s3.protocol.checksums import HEADERS
+from metaraft.protocol.locks import Lock, Retention
+from metaraft.protocol.model import Checksum, ChecksumAlgorithm, PartHead, Version
+from metaraft.protocol.replication.model import Route
+
+_MD5 = re.compile(r"[0-9a-f]{32}")
+
+_RETENTION_MS_MIN = 60_000
+"""A retention that ends sooner is not sent, because a target refuses a date that has passed by its clock."""
+
+
+@dataclass(frozen=True, slots=True)
+class Piece:
+    """The bytes of one request: a whole object (`number` 0) or a part. `md5` is None if it must be computed."""
+
+    number: int
+    span: Span
+    md5: bytes | None = None
+    checksums: dict[ChecksumAlgorithm, Checksum] = field(default_factory=dict)
+
+
+def pieces_of(version: Version, heads: Sequence[PartHead]) -> list[Piece]:
+    """The parts of a version as they are, so that the ETag stays, unless S3 does not allow their sizes."""
+    shows_md5 = version.encryption is None or version.encryption.mode == "s3"
+    if not heads and version.size <= SINGLE_BYTES_MAX:
+        is_md5 = shows_md5 and _MD5.fullmatch(version.etag)
+        return [Piece(0, Span(0, version.size), bytes.fromhex(version.etag) if is_md5 else None, version.checksums)]
+    pieces, start = [], 0
+    for head in heads:
+        pieces.append(
+            Piece(head.number, Span(start, start + head.size), head.md5 if shows_md5 else None, head.checksums)
+        )
+        start += head.size
+    sizes = [head.size for head in heads]
+    if sizes and min(sizes[:-1], default=PART_BYTES_MIN) >= PART_BYTES_MIN and max(sizes) <= SINGLE_BYTES_MAX:
+        return pieces
+    starts = enumerate(range(0, max(version.size, 1), LARGE_PART_BYTES), 1)
+    return [Piece(number, Span(start, min(start + LARGE_PART_BYTES, version.size))) for number, start in starts]
+
+
+def algorithm_of(version: Version, pieces: Sequence[Piece]) -> ChecksumAlgorithm | None:
+    """The first of the version's checksums that the target can verify and keep."""
+    for algorithm, checksum in version.checksums.items():
+        types = DIGESTS[algorithm].types if pieces and pieces[0].number else ("FULL_OBJECT",)
+        if algorithm in HEADERS and checksum.type in types and all(algorithm in piece.checksums for piece in pieces):
+            return algorithm
+    return None
+
+
+def object_description(version: Version, route: Route, now_ms: float, *, raw: bool) -> dict[str, str]:
+    """The headers that give a replica the metadata, tags, lock and encryption of a version. With `raw`, user metadata
+    is sent in UTF-8 as it is stored."""
+    shown = dict(object_headers(version))
+    shown.pop("x-amz-tagging-count", None)
+    if raw:
+        shown |= {METADATA + name: value for name, value in version.user_metadata.items()}
+    headers = dict(forwarded_header(name, value.encode().decode("latin-1")) for name, value in shown.items())
+    if version.tags:
+        headers["x-amz-tagging"] = tagging_header(version.tags)
+    if route.storage_class:
+        headers["x-amz-storage-class"] = route.storage_class
+    if version.lock is not None:
+        headers.update(lock_headers(Lock(retention_of(version, now_ms), version.lock.hold or None)))
+    if (encryption := version.encryption) is not None:
+        choice = Choice(encryption.mode, route.kms_key if encryption.mode == "kms" else "", encryption.context)
+        headers.update(encryption_headers(choice, with_context=True))
+    return headers
+
+
+def retention_of(version: Version, now_ms: float) -> Retention | None:
+    """The retention of a version, unless it is over."""
+    retention = version.lock and version.lock.retention
+    return retention if retention and retention.until_ms > now_ms + _RETENTION_MS_MIN else None
+
+
+def stronger(retention: Retention | None, mode: str, until: str) -> Retention | None:
+    """The retention to give to a replica that shows this mode and date, if any. A replica's is never weakened."""
+    until_ms = parse_iso_ms(until) or 0
+    if retention is None or (retention.until_ms <= until_ms and mode in (retention.mode, "COMPLIANCE")):
+        return None
+    return Retention("COMPLIANCE" if mode == "COMPLIANCE" else retention.mode, max(until_ms, retention.until_ms))
+
+
+def md5_header(md5: bytes) -> dict[str, str]:
+    """The header with which the target verifies a body."""
+    return {"content-md5": b64encode(md5).decode()}

@@ -1,0 +1,201 @@
+"""Works off the backlog of one link: keys in parallel, and the versions of each key in order.
+
+After an error the target is probed. If it cannot be used, the whole link waits, and no version counts as failed.
+Otherwise only that key is held back, and is retried with backoff.
+"""
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+
+import trio
+from msgspec.structs import replace
+
+from api.access.call import Call
+from api.access.principal import Principal
+from api.operations.object_reads import Reads
+from api.replication.target import Remote
+from api.replication.transfer import Transfer
+from cluster.errors import Corrupt, Refused, TrilithError
+from cluster.limits import Timings
+from cluster.log import get_logger
+from metaraft.protocol.base import Command, Query
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.replication.commands import NoteDelivery, NoteLinkError, RecheckKey
+from metaraft.protocol.replication.model import Delivery, Link, Route, Waiting, route_of
+from metaraft.protocol.replication.queries import GetReplication, ListBacklog
+
+PROBE_S_MAX = 10.0
+"""The longest backoff for a target that cannot be used (chosen)."""
+
+RETRY_S_MAX = 60.0
+"""The longest backoff for keys that have failed (chosen)."""
+
+_RECHECK_S = 2.0
+"""How long a steward that stops waits to report a request that may be late."""
+
+_STEWARD = Principal("", "root", "steward")
+
+_log = get_logger("steward")
+
+
+@dataclass(frozen=True, slots=True)
+class Cluster:
+    """This cluster, as the steward of one epoch sees it."""
+
+    cluster_id: str
+    meta: Metadata
+    reads: Reads
+    timings: Timings
+    epoch: int
+
+    def deadline(self) -> float:
+        return trio.current_time() + self.timings.metadata_deadline_s
+
+    def new_call(self) -> Call:
+        return Call(_STEWARD, self.deadline(), "")
+
+    async def read[A](self, query: Query[A]) -> A:
+        return await self.meta.read(query, deadline=self.deadline())
+
+    async def commit(self, command: Command[object]) -> None:
+        await self.meta.commit(command, deadline=self.deadline())
+
+
+class LinkSender:
+    """Sends the backlog of a link. `open_remote` gives its target, and may raise a TrilithError."""
+
+    def __init__(self, cluster: Cluster, link: Link, open_remote: Callable[[], Remote]) -> None:
+        self._cluster = cluster
+        self._link = link
+        self._open_remote = open_remote
+        self._error = link.error
+        self._is_usable = False
+        self._routes: tuple[Route, ...] = ()
+        self._busy: set[str] = set()
+        self._retry_at, self._retry_s = 0.0, 0.0
+
+    async def run(self, wait_for_work: Callable[[], Awaitable[None]]) -> None:
+        """Pass over the backlog whenever `wait_for_work` returns, until cancelled."""
+        backoff_s = 0.0
+        async with trio.open_nursery() as nursery:
+            while True:
+                await wait_for_work()
+                try:
+                    if self._is_usable or await self._probe():
+                        await self._pass(nursery)
+                        backoff_s = 0.0
+                        continue
+                except TrilithError as error:
+                    self._log_failure(error)
+                backoff_s = min(PROBE_S_MAX, 2 * backoff_s or self._cluster.timings.reconnect_s)
+                await trio.sleep(backoff_s)
+
+    async def _probe(self) -> bool:
+        """Whether the target can be used. Records each change of the reason why not."""
+        try:
+            await self._open_remote().probe()
+            error = ""
+        except TrilithError as failure:
+            error = failure.message
+        self._is_usable &= not error
+        if error != self._error:
+            await self._cluster.commit(NoteLinkError(self._link.link_id, error, self._cluster.epoch))
+            self._error = error
+            _log.info("replication_target", bucket=self._link.bucket, target=self._link.target, error=error)
+        self._is_usable = not error
+        return self._is_usable
+
+    async def _pass(self, nursery: trio.Nursery) -> None:
+        """Start a task for each key that has none. A pass does not wait for them, so a large object delays no other."""
+        remote, start, has_errors = self._open_remote(), "", False
+        retries = trio.current_time() >= self._retry_at
+        while self._is_usable:
+            began = trio.current_time()
+            page = (await self._cluster.read(ListBacklog(self._link.link_id, start))).waiting
+            if not page:
+                break
+            rules = (await self._cluster.read(GetReplication(self._link.bucket))).rules
+            self._routes = () if rules is None else rules.routes
+            await trio.sleep(trio.current_time() - began)  # a backlog of failed keys must not occupy the leader
+            for waiting in page:
+                has_errors |= bool(waiting.error)
+                if self._is_usable and waiting.key not in self._busy and (retries or not waiting.error):
+                    await nursery.start(self._send_key, remote, waiting.key)
+            start = page[-1].key + "\x01"
+        if retries or not has_errors:
+            first_s = self._cluster.timings.reconnect_s
+            self._retry_s = min(RETRY_S_MAX, 2 * self._retry_s or first_s) if has_errors else 0.0
+            self._retry_at = trio.current_time() + self._retry_s
+
+    async def _send_key(self, remote: Remote, key: str, *, task_status: trio.TaskStatus[None]) -> None:
+        async with remote.slots:
+            self._busy.add(key)
+            task_status.started()
+            try:
+                while self._is_usable:
+                    page = (await self._cluster.read(ListBacklog(self._link.link_id, key, 1))).waiting
+                    if not page or page[0].key != key or not await self._send(remote, page[0]):
+                        break
+            except TrilithError as error:
+                self._log_failure(error)
+            finally:
+                self._busy.remove(key)
+
+    async def _send(self, remote: Remote, waiting: Waiting) -> bool:
+        """Send a version and record the result. Returns whether the key's next version may follow."""
+        cluster, link, key = self._cluster, self._link, waiting.key
+        found = await cluster.read(GetObject(link.bucket, key, which=Which(None if waiting.null else waiting.revision)))
+        delivery = found.version.replicas and found.version.replicas.on(link.link_id)
+        if delivery is None:  # the bucket has just been created again, or has other rules
+            return False
+        note = partial(self._note, waiting)
+        route = route_of(self._routes, link.target, key, found.version.tags) or Route(link.target)
+        transfer = Transfer(
+            remote,
+            cluster.reads,
+            cluster.new_call,
+            note,
+            cluster_id=cluster.cluster_id,
+            key=key,
+            found=found,
+            route=route,
+            delivery=delivery,
+        )
+        try:
+            try:
+                result = await transfer.run()
+            except TrilithError as error:
+                if error.code == "StaleSteward":
+                    raise
+                await self._note_failure(waiting, transfer.delivery, error)
+                return False
+            await note(result)
+        except BaseException:
+            if transfer.has_written and not remote.is_trilith:
+                await self._recheck(key)
+            raise
+        return True
+
+    async def _note(self, waiting: Waiting, delivery: Delivery, error: str = "") -> None:
+        command = NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery, error, self._cluster.epoch)
+        await self._cluster.commit(command)
+
+    async def _note_failure(self, waiting: Waiting, delivery: Delivery, error: TrilithError) -> None:
+        """Only an error that a retry is unlikely to cure makes a version FAILED."""
+        if await self._probe():
+            state = "failed" if isinstance(error, Refused | Corrupt) else "pending"
+            await self._note(waiting, replace(delivery, state=state), f"{error.code}: {error.message}")
+
+    async def _recheck(self, key: str) -> None:
+        """Another steward may have sent newer versions before this one's request arrived, and not every store refuses
+        such a request. The next steward then sends the newest version again."""
+        with trio.move_on_after(_RECHECK_S, shield=True), suppress(TrilithError):
+            await self._cluster.commit(RecheckKey(self._link.link_id, key))
+
+    def _log_failure(self, error: TrilithError) -> None:
+        if error.code not in ("NoSuchVersion", "NoSuchBucket"):  # it was deleted meanwhile
+            _log.warning("replication_interrupted", bucket=self._link.bucket, code=error.code, reason=error.message)

@@ -1,0 +1,192 @@
+"""The connections to one S3 target, and its bandwidth limit.
+
+Requests go through the blocking `S3Client`, each in a thread. A cancelled request is interrupted, and is never begun
+afterwards.
+"""
+
+import math
+import ssl
+import threading
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, suppress
+from email.message import Message
+from http.client import HTTPException
+
+import trio
+
+from api.client.endpoint import Access
+from api.client.http import PIECE_BYTES, status_of
+from api.client.s3 import S3Client, path_of
+from api.events.senders import Destination
+from api.events.senders.tls import tls_context
+from api.http.messages import Buffer
+from api.s3.auth.signer import DEFAULT_REGION
+from api.s3.formats.replication import ACCEPTS_REPLICAS
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import KIB
+from metaraft.protocol.targets import Target
+
+PARALLEL = 16
+"""Keys that are sent to one target at once (chosen: 300 small objects a second across 50 ms)."""
+
+SILENCE_S = 30.0
+"""The longest silence on a connection (chosen)."""
+
+_IDLE_S = 4.0
+"""An older idle connection is not used, because many servers close theirs after 5 s."""
+
+_REASONS = {
+    "301": "it is in another region",
+    "400": "the region may be wrong",
+    "403": "the key is wrong, or lacks the right s3:ListBucket",
+    "404": "it does not exist",
+}
+
+type Body = AbstractAsyncContextManager[AsyncIterator[Buffer]]
+
+
+class _Client(S3Client):
+    def __init__(self, target: Target, destination: Destination) -> None:
+        access = Access(destination.url, destination.user, destination.secret)
+        super().__init__(access, region=target.region or DEFAULT_REGION)
+        self._timeout_s, self._attempts = SILENCE_S, 1
+        self._destination = destination
+        self.abandoned = threading.Event()
+
+    def tls_context(self) -> ssl.SSLContext:
+        return tls_context(self._destination)
+
+    def sign(self, method: str, target: str, headers: dict[str, str]) -> dict[str, str]:
+        if self.abandoned.is_set():  # `interrupt` cannot stop a client that is still connecting
+            raise Unavailable("Interrupted", "the request was cancelled")
+        return super().sign(method, target, headers)
+
+
+class _Pipe:
+    """The body of a request: a task writes it, and the client's thread reads it."""
+
+    def __init__(self) -> None:
+        self.writer, self._reader = trio.open_memory_channel[bytes](1)
+        self.error: TrilithError = Unavailable("Interrupted", "the request was cancelled")
+
+    def read(self, _size: int, /) -> bytes:
+        try:
+            return trio.from_thread.run(self._reader.receive)
+        except (trio.EndOfChannel, trio.Cancelled, trio.RunFinishedError):
+            raise self.error from None
+
+
+class Remote:
+    """One target. Its methods raise the errors of `S3Client`.
+
+    `is_trilith` is known after `probe`. `lacks` has the optional features of S3 that the target has refused.
+    """
+
+    def __init__(self, target: Target, destination: Destination) -> None:
+        self.target = target
+        self.slots = trio.Semaphore(PARALLEL)
+        self.is_trilith = False
+        self.lacks: set[str] = set()
+        self._destination = destination
+        self._idle: list[tuple[float, _Client]] = []
+        self._threads = trio.CapacityLimiter(math.inf)  # `slots` limits them, for each target alone
+        self._send_at = -math.inf
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        while self._idle:
+            self._idle.pop()[1].close()
+
+    async def probe(self) -> None:
+        """Check that the bucket can be reached with the key."""
+        try:
+            response = await self.request("HEAD", path_of(self.target.bucket))
+        except Refused as error:
+            reason = _REASONS.get(status_of(error), error.message)
+            if region := (error.detail or {}).get("region") if status_of(error) in ("301", "400") else None:
+                reason = f"it is in the region {region}"
+            message = f"the bucket {self.target.bucket!r} at {self.target.url} cannot be used: {reason}"
+            raise Refused("BadTarget", message) from error
+        self.is_trilith = ACCEPTS_REPLICAS in response
+
+    async def request(
+        self,
+        method: str,
+        path: str,
+        query: dict[str, str] | None = None,
+        headers: dict[str, str] | None = None,
+        body: Body | None = None,
+        size: int | None = None,
+    ) -> Message:
+        """Send one request, with a `body` of `size` bytes within the bandwidth limit. Returns the headers of the
+        response. Also raises the errors of the body."""
+        pipe = _Pipe()
+
+        def call(client: S3Client) -> Message:
+            source = None if body is None else lambda: pipe
+            response = client.call(method, path, query=query, headers=headers, body=source, size=size)
+            response.body()
+            return response.headers
+
+        async with trio.open_nursery() as nursery:
+            if body is not None:
+                nursery.start_soon(self._fill, pipe, body)
+            try:
+                return await self.run(call)
+            except TrilithError as error:
+                failure = error
+            finally:
+                nursery.cancel_scope.cancel()
+        await trio.lowlevel.checkpoint()
+        raise failure  # outside the nursery, which would wrap it in a group
+
+    async def run[T](self, call: Callable[[S3Client], T]) -> T:
+        """Call a function with a client, in a thread."""
+        if self._idle and self._idle[-1][0] < trio.current_time() - _IDLE_S:
+            self.close()
+        client = self._idle.pop()[1] if self._idle else _Client(self.target, self._destination)
+
+        def in_thread() -> T:
+            try:
+                return call(client)
+            except (ValueError, OSError, HTTPException) as error:  # no response may end the steward
+                raise Unavailable("BadAnswer", f"the exchange with the target has failed: {error!r}") from error
+            finally:
+                if client.abandoned.is_set():
+                    client.close()
+
+        try:
+            result = await trio.to_thread.run_sync(in_thread, abandon_on_cancel=True, limiter=self._threads)
+        except BaseException:
+            client.abandoned.set()
+            client.interrupt()
+            with suppress(Exception):  # the thread may be closing it too
+                client.close()
+            raise
+        self._idle.append((trio.current_time(), client))
+        return result
+
+    async def _fill(self, pipe: _Pipe, body: Body) -> None:
+        rate = self.target.bytes_per_s or math.inf
+        step = int(min(PIECE_BYTES, max(KIB, rate / PARALLEL)))  # each connection sends about once a second
+        with pipe.writer:
+            try:
+                async with body as pieces:
+                    async for piece in pieces:
+                        whole = bytes(piece)  # the reader takes back a piece that is held for long
+                        for start in range(0, len(whole), step):
+                            some = whole[start : start + step]
+                            self._send_at = max(self._send_at, trio.current_time()) + len(some) / rate
+                            await trio.sleep_until(self._send_at)
+                            await pipe.writer.send(some)
+            except TrilithError as error:
+                pipe.error = error
+
+
+async def probe_target(target: Target, destination: Destination) -> None:
+    """Raises Refused or Unavailable unless the target's bucket can be reached with its key."""
+    remote = Remote(target, destination)
+    try:
+        await remote.probe()
+    finally:
+        remote.close()

@@ -1,0 +1,134 @@
+"""Replicates buckets: runs a sender for each link that has a backlog, and the searches for existing versions.
+
+Each link has tasks of its own, so a target that is down or slow delays no other.
+"""
+
+from collections.abc import Collection
+from functools import partial
+
+import trio
+
+from api.events.registry import read_targets
+from api.events.targets import destination_of
+from api.operations.object_reads import Reads
+from api.operations.replication.states import read_links
+from api.replication.link import Cluster, LinkSender
+from api.replication.target import Remote
+from api.steward.jobs import Job
+from api.steward.repair.throttle import throttled
+from cluster.config import Config
+from cluster.errors import TrilithError
+from cluster.log import get_logger
+from cluster.sealing import Sealer
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.replication.commands import AdvanceLink
+from metaraft.protocol.replication.model import Link
+from metaraft.protocol.targets import Target
+
+POLL_S = 0.25
+"""How often the steward reads the links (chosen). It bounds the delay of a version in an idle link."""
+
+IDLE_POLL_S = 2.0
+"""The same while the cluster has no links."""
+
+SLEEP_PER_STEP = 1.0
+"""The search for existing versions works half of the time, because new versions of the keys ahead wait for it."""
+
+_log = get_logger("steward")
+
+
+class Replication:
+    """The replication job of one steward."""
+
+    def __init__(self, config: Config, meta: Metadata, reads: Reads, sealer: Sealer) -> None:
+        self._cluster_of = partial(Cluster, config.cluster_id, meta, reads, config.timings)
+        self._sealer = sealer
+
+    def job(self, epoch: int) -> Job:
+        """The job for the steward of that epoch."""
+        return Job("replication", _Links(self._cluster_of(epoch), self._sealer).run, IDLE_POLL_S)
+
+
+class _Links:
+    """The tasks of all links."""
+
+    def __init__(self, cluster: Cluster, sealer: Sealer) -> None:
+        self._cluster = cluster
+        self._sealer = sealer
+        self._links: dict[int, Link] = {}
+        self._polled = trio.Event()
+        self._tasks: dict[int, tuple[Target, trio.CancelScope]] = {}
+        self._remotes: dict[Target, Remote] = {}
+
+    async def run(self) -> float:
+        """Work until the metadata fails. All transfers stop then, because another steward may take over."""
+        try:
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(self._advance)
+                try:
+                    while True:
+                        await self._poll(nursery)
+                        await trio.sleep(POLL_S if self._links else IDLE_POLL_S)
+                except TrilithError as error:
+                    failure = error
+                    nursery.cancel_scope.cancel()
+        finally:
+            self._tasks.clear()
+            self._close_remotes(())
+        raise failure
+
+    async def _poll(self, nursery: trio.Nursery) -> None:
+        """Start the senders of new links, and stop those whose link or target has changed."""
+        cluster = self._cluster
+        links = {link.link_id: link for link, _ in (await read_links(cluster.meta, cluster.deadline())).links}
+        targets = {one.name: one for one in await read_targets(cluster.meta, cluster.deadline())} if links else {}
+        wanted = {
+            one.link_id: targets[one.target] for one in links.values() if not one.removed and one.target in targets
+        }
+        self._links = links
+        for link_id, (target, scope) in list(self._tasks.items()):
+            if wanted.get(link_id) != target:
+                scope.cancel()
+        for link_id in wanted.keys() - self._tasks.keys():
+            self._tasks[link_id] = wanted[link_id], trio.CancelScope()
+            nursery.start_soon(self._send, links[link_id])
+        self._close_remotes({target for target, _ in self._tasks.values()})
+        self._polled.set()
+        self._polled = trio.Event()
+
+    async def _send(self, link: Link) -> None:
+        target, scope = self._tasks[link.link_id]
+        with scope:
+            sender = LinkSender(self._cluster, link, partial(self._remote, target))
+            await sender.run(partial(self._wait_for_work, link.link_id))
+        del self._tasks[link.link_id]
+
+    async def _wait_for_work(self, link_id: int) -> None:
+        while True:
+            await self._polled.wait()
+            if (link := self._links.get(link_id)) is not None and (link.waiting or link.error):
+                return
+
+    def _remote(self, target: Target) -> Remote:
+        """The links to one target share its connections and its bandwidth. Raises Refused (NoClusterKey)."""
+        if target not in self._remotes:
+            self._remotes[target] = Remote(target, destination_of(target, self._sealer))
+        return self._remotes[target]
+
+    def _close_remotes(self, but: Collection[Target]) -> None:
+        for target in self._remotes.keys() - but:
+            self._remotes.pop(target).close()
+
+    async def _advance(self) -> None:
+        """Search for existing versions, and delete the backlogs of removed links."""
+        while True:
+            due = [link for link in self._links.values() if link.removed or link.scan is not None]
+            try:
+                for link in due:
+                    async with throttled(SLEEP_PER_STEP):
+                        await self._cluster.commit(AdvanceLink(link.link_id, self._cluster.epoch))
+            except TrilithError as error:
+                _log.warning("replication_interrupted", code=error.code, reason=error.message)
+                await trio.sleep(IDLE_POLL_S)
+            if not due:
+                await self._polled.wait()

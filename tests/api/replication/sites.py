@@ -1,0 +1,173 @@
+"""Two whole clusters in one process, and a link between them that a test can cut."""
+
+import re
+from collections.abc import Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+import trio
+
+from api.events.targets import seal_credentials
+from api.s3.protocol import xml
+from cluster.sealing import ClusterKeys
+from metaraft.protocol.targets import GetTarget, SetTarget, Target
+from tests.api.s3.local_dialect import completion
+from tests.api.s3.signed_client import Client
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, running_cluster
+from tests.polling import PATIENCE_S, until
+
+ENABLED = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
+
+_REQUEST = re.compile(rb"^(?:GET|HEAD|PUT|POST|DELETE) /\S* HTTP/1.1")
+
+
+def rule(target="far", scope="", *, priority=1, markers="Enabled", existing="Enabled"):
+    return (
+        f"<Rule><Priority>{priority}</Priority><Filter>{scope}</Filter><Status>Enabled</Status>"
+        f"<ExistingObjectReplication><Status>{existing}</Status></ExistingObjectReplication>"
+        f"<Destination><Bucket>arn:aws:s3:::{target}</Bucket></Destination>"
+        f"<DeleteMarkerReplication><Status>{markers}</Status></DeleteMarkerReplication></Rule>"
+    )
+
+
+def document(*rules):
+    return f"<ReplicationConfiguration><Role></Role>{''.join(rules)}</ReplicationConfiguration>".encode()
+
+
+async def _never(_line):
+    return False
+
+
+@dataclass
+class Wire:
+    """Forwards connections to a port. While it `is_foreign`, the store behind it does not say that it is Trilith.
+
+    `drops` and `drops_response` get the first line of each request, and may also delay it.
+    """
+
+    port: int
+    is_foreign: bool = False
+    is_cut: bool = False
+    drops: Callable = _never
+    drops_response: Callable = _never
+    responses: int = 0
+    requests: list[str] = field(default_factory=list)
+
+    async def forward(self, near):
+        line = ""
+
+        async def up():
+            nonlocal line
+            async for data in near:
+                if found := _REQUEST.match(data):
+                    line = found[0].decode().removesuffix(" HTTP/1.1")
+                    self.requests.append(line)
+                if self.is_cut or (found and await self.drops(line)):
+                    return
+                await far.send_all(data)
+            await trio.sleep_forever()  # a request is delivered even if its sender has gone
+
+        async def down():
+            async for data in far:
+                self.responses += 1
+                if await self.drops_response(line):
+                    return
+                await near.send_all(
+                    data.replace(b"x-trilith-accepts", b"x-another-accepts") if self.is_foreign else data
+                )
+
+        async def until_closed(pump):
+            with suppress(trio.BrokenResourceError):
+                await pump()
+            nursery.cancel_scope.cancel()
+
+        async with near, await trio.open_tcp_stream("127.0.0.1", self.port) as far, trio.open_nursery() as nursery:
+            nursery.start_soon(until_closed, up)
+            nursery.start_soon(until_closed, down)
+
+
+class Site:
+    """A cluster with the versioned bucket `data`. Other sites reach it at `url`, through `wire`."""
+
+    def __init__(self, cluster, access, wire, url):
+        self.cluster, self.access, self.wire, self.url = cluster, access, wire, url
+        self.s3 = Client(cluster, ACCESS, SECRET)
+
+    async def ok(self, method, target, body=b"", headers=None):
+        answer = await self.s3(method, target, body, headers)
+        assert answer.status < 300, answer.body
+        return answer
+
+    async def put(self, key, body=b"", **headers):
+        """Returns the id of the new version."""
+        sent = {name.replace("_", "-"): value for name, value in headers.items()}
+        return (await self.ok("PUT", f"/data/{key}", body, sent)).headers["x-amz-version-id"]
+
+    async def upload(self, key, parts, headers=None):
+        """`parts` has the bodies by their numbers."""
+        begun = await self.ok("POST", f"/data/{key}?uploads", b"", headers)
+        query = f"uploadId={xml.parse(begun.body, 'InitiateMultipartUploadResult').value('UploadId')}"
+        etags = [
+            (number, (await self.ok("PUT", f"/data/{key}?partNumber={number}&{query}", body)).headers["etag"])
+            for number, body in parts.items()
+        ]
+        await self.ok("POST", f"/data/{key}?{query}", completion(*etags).encode())
+
+    async def add_target(self, other, name="far", *, key=(ACCESS, SECRET), bucket="data", **fields):
+        sealed = seal_credentials(self.cluster.apps.sealer, name, key[1])
+        target = Target(name, "s3", other.url, key[0], sealed, bucket=bucket, **fields)
+        await self.cluster.apps.meta.commit(SetTarget(target), deadline=trio.current_time() + PATIENCE_S)
+
+    async def change_target(self, name):
+        meta, deadline = self.cluster.apps.meta, trio.current_time() + PATIENCE_S
+        (target,) = (await meta.read(GetTarget(name), deadline=deadline)).targets
+        await meta.commit(SetTarget(target), deadline=deadline)
+
+    async def replicate(self, *rules):
+        """Set the rules, and start the steward."""
+        await self.ok("PUT", "/data?replication", document(*rules or [rule()]))
+        await self.cluster.start("steward-1")
+
+    async def link(self):
+        return (await self.cluster.get("/buckets/data/replication")).json["links"][0]
+
+    async def caught_up(self):
+        return await until(self.link, lambda link: not link["waiting"] and not link["searching"])
+
+    async def status(self, key):
+        return (await self.ok("HEAD", f"/data/{key}")).headers.get("x-amz-replication-status")
+
+    async def history(self):
+        """The ETags of each key's versions, the newest first. A delete marker has None."""
+        listed = xml.parse((await self.ok("GET", "/data?versions")).body, "ListVersionsResult")
+        found = {}
+        for node in listed.children:
+            if node.name in ("Version", "DeleteMarker"):
+                found.setdefault(node.value("Key"), []).append(node.value("ETag"))
+        return found
+
+
+@asynccontextmanager
+async def site(*, foreign=False, **options):
+    async with running_cluster(stewards=1, **options) as cluster, served(cluster) as access:
+        key_file = cluster.config.path(cluster.config.identity.cluster_key)
+        key_file.touch(0o600)
+        key_file.write_bytes(ClusterKeys(CLUSTER_KEY).encode())
+        wire = Wire(int(access.endpoint.rpartition(":")[2]), foreign)
+        async with trio.open_nursery() as nursery:
+            (listener,) = await nursery.start(partial(trio.serve_tcp, wire.forward, 0, host="127.0.0.1"))
+            found = Site(cluster, access, wire, f"http://127.0.0.1:{listener.socket.getsockname()[1]}")
+            await found.ok("PUT", "/data")
+            await found.ok("PUT", "/data?versioning", ENABLED)
+            yield found
+            nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def two_sites(*, foreign=False, **target):
+    """The first has the second as its target `far`."""
+    async with site(foreign=foreign) as far, site() as near:
+        await near.add_target(far, **target)
+        yield near, far

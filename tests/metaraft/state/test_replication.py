@@ -1,0 +1,164 @@
+"""The backlog of a link: what enters it, what leaves it, and that its counters are exact."""
+
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
+from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
+from metaraft.protocol.commands.objects import DeleteObject, SetTags
+from metaraft.protocol.model import Which
+from metaraft.protocol.queries.objects import GetObject, ListVersions
+from metaraft.protocol.replication.commands import AdvanceLink, NoteDelivery, RecheckKey, SetReplication
+from metaraft.protocol.replication.model import Delivery, Route, Rules, VersionOrigin
+from metaraft.protocol.replication.queries import ListBacklog, ListLinks
+from metaraft.protocol.targets import RemoveTarget, SetTarget, Target
+from metaraft.rows.schema import Kind, prefix, successor
+from metaraft.state.replication import links
+from tests.metaraft.metadata import COPIES, Metadata, put
+
+
+class Replicated(Metadata):
+    """The versioned bucket `b`, and the target `t`."""
+
+    def __init__(self):
+        super().__init__()
+        self.do(CreateBucket("b", "", COPIES))
+        self.do(SetVersioning("b", "enabled"))
+        self.do(SetTarget(Target("t", "s3", "http://t")))
+
+    def route(self, *routes):
+        self.do(SetReplication("b", Rules(b"x", ("t",), routes)))
+
+    @property
+    def link(self):
+        return self.ask(ListLinks()).links[-1][0]
+
+    def heads(self):
+        return self.ask(ListBacklog(self.link.link_id)).waiting
+
+    def note(self, waiting, state="completed", error=""):
+        delivery = Delivery(self.link.link_id, state, "id" if state == "completed" else "")
+        self.do(NoteDelivery(waiting.key, waiting.revision, waiting.turn, delivery, error))
+
+    def drain(self):
+        """The keys and revisions in the order in which they are sent."""
+        while self.link.scan is not None:
+            self.do(AdvanceLink(self.link.link_id))
+        sent = []
+        while heads := self.heads():
+            sent.append((heads[0].key, heads[0].revision))
+            self.note(heads[0])
+        return sent
+
+    def count(self, kind):
+        return len(list(self.rows.scan(prefix(kind), successor(prefix(kind)))))
+
+
+@pytest.fixture(autouse=True)
+def _short_steps(monkeypatch):
+    monkeypatch.setattr(links, "ROWS_MAX", 2)
+
+
+def test_the_first_matching_route_decides_at_the_time_of_the_write():
+    meta = Replicated()
+    meta.route(Route("t", "a/keep/"), Route("t", "a/", markers=True), Route("t", tags={"x": "1"}))
+    for key in ("a/keep/1", "a/2", "c"):
+        meta.do(put(key))
+        meta.do(DeleteObject("b", key))
+    meta.do(replace(put("d"), tags={"x": "1", "y": "2"}))
+    meta.do(put("e"))
+    meta.do(SetTags("b", "e", {"x": "1"}))
+    meta.do(replace(put("a/replica"), origin=VersionOrigin("far", 1, 1)))
+    assert [key for key, _ in meta.drain()] == ["a/2", "a/2", "a/keep/1", "d"]
+
+
+def test_existing_versions_go_before_new_ones_and_never_after_one_that_was_sent():
+    meta = Replicated()
+    old = [meta.do(put(key)).revision for key in "aaabbb"]
+    meta.route(Route("t"))
+    meta.do(put("a"))
+    meta.drain()
+    meta.route(Route("t", existing=True))
+    new = meta.do(put("b")).revision
+    for _ in range(2):
+        assert meta.heads() == ()
+        meta.do(AdvanceLink(meta.link.link_id))
+    assert meta.drain() == [("b", revision) for revision in (*old[3:], new)]
+
+
+def test_a_change_during_a_transfer_keeps_the_version_waiting():
+    meta = Replicated()
+    meta.route(Route("t"))
+    meta.do(put("k"))
+    (before,) = meta.heads()
+    meta.do(SetTags("b", "k", {"a": "b"}))
+    meta.note(before)
+    assert meta.ask(GetObject("b", "k")).version.replicas.deliveries == (Delivery(meta.link.link_id, "pending", "id"),)
+    assert meta.drain() == [("k", before.revision)]
+    assert meta.link.sent == 1
+    meta.do(RecheckKey(meta.link.link_id, "k"))
+    assert meta.drain() == [("k", before.revision)]
+
+
+def test_lifecycle_waits_for_replication_and_its_marker_stays_here():
+    meta = Replicated()
+    revision = meta.do(put("k")).revision
+    meta.route(Route("t", markers=True, existing=True))
+    expire = Expire("b", meta.do(SetLifecycle("b", b"rules")).revision, (Expiry("current", "k", 0, revision),))
+    assert meta.do(expire).skipped == 1  # the search has not found it yet
+    meta.do(AdvanceLink(meta.link.link_id))
+    meta.note(*meta.heads(), "failed", "refused")
+    assert meta.do(expire).skipped == 1
+    meta.drain()
+    assert meta.do(expire).expired == 1
+    assert meta.drain() == []
+
+
+def test_a_write_after_a_replica_is_newer_even_if_this_clock_is_late():
+    meta = Replicated()
+    ahead = VersionOrigin("far", 5, meta.now_ms + 60_000)
+    meta.do(replace(put("k"), origin=ahead))
+    assert meta.code(replace(put("k"), origin=ahead)) == "ReplicaSuperseded"
+    meta.do(put("k"))
+    assert meta.ask(GetObject("b", "k")).version.origin.follows(ahead)
+    assert meta.code(DeleteObject("b", "k", origin=ahead)) == "ReplicaSuperseded"
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_counters_agree_with_the_versions_and_no_row_outlives_the_rules(seed):
+    meta, draw = Replicated(), Random(seed)
+    meta.route(Route("t", markers=True))
+    for _ in range(100):
+        meta.now_ms += 1
+        key, heads, versions = draw.choice("abc"), meta.heads(), meta.ask(ListVersions("b")).versions
+        match draw.randrange(8):
+            case 0 | 1:
+                meta.do(put(key, bytes(draw.randrange(9))))
+            case 2:
+                meta.do(draw.choice([DeleteObject("b", key), SetTags("b", key, {"n": str(meta.now_ms)})]))
+            case 3 if versions:
+                one = draw.choice(versions)
+                meta.do(DeleteObject("b", one.key, which=Which(one.revision)))
+            case 4 | 5 if heads:
+                meta.note(draw.choice(heads), *draw.choice([(), (), ("failed", "no"), ("pending", "later")]))
+            case 6:
+                meta.route(Route("t", draw.choice(["", "a"]), markers=True, existing=draw.random() < 0.3))
+            case _:
+                meta.do(draw.choice([AdvanceLink(meta.link.link_id), RecheckKey(meta.link.link_id, key)]))
+        link, waiting = meta.link, []
+        for one in meta.ask(ListVersions("b")).versions:
+            delivery = meta.ask(GetObject("b", one.key, which=Which(one.revision))).version.replicas.on(link.link_id)
+            if delivery is not None and delivery.state != "completed":
+                waiting.append((one.size, delivery.state == "failed"))
+        assert (link.waiting_bytes, link.failed) == tuple(map(sum, zip((0, 0), *waiting, strict=True)))
+        assert 2 * link.waiting == 2 * len(waiting) == meta.count(Kind.BACKLOG)
+    assert meta.code(RemoveTarget("t")) == "TargetInUse"
+    meta.do(SetReplication("b", None))
+    for one in meta.ask(ListVersions("b")).versions:
+        meta.do(DeleteObject("b", one.key, which=Which(one.revision)))
+    meta.do(DeleteBucket("b"))
+    while meta.count(Kind.REPLICATION):
+        meta.do(AdvanceLink(meta.link.link_id))
+    assert meta.count(Kind.BACKLOG) == 0
