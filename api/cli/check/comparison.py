@@ -17,10 +17,10 @@ from api.cli.check.reading import Read, Reading
 from api.cli.check.replicas import Fault, ReplicaCheck
 from api.cli.check.trace import trace
 from api.cli.session import silent
+from api.data.chunk_rows import Place
 from api.data.layout import WrongZone
 from api.data.nodes import Nodes
 from api.http.version_ids import version_id
-from api.steward.repair.rows import Place
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata

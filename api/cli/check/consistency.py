@@ -23,12 +23,12 @@ import msgspec
 import trio
 
 from api.cli.check.trace import trace
+from api.data.chunk_rows import Place
 from api.http.version_ids import version_id
 from api.steward.repair.located import Located
 from api.steward.repair.rebuild import find_quarantined
 from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
-from api.steward.repair.rows import Place
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Refused

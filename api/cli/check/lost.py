@@ -19,8 +19,8 @@ import trio
 from api.cli.check.comparison import Affected, affected
 from api.cli.check.replicas import ReplicaCheck
 from api.cli.check.trace import trace
+from api.data.chunk_rows import Place
 from api.data.nodes import Nodes
-from api.steward.repair.rows import Place
 from api.steward.repair.throttle import throttled
 from cluster.errors import Refused, Unavailable
 from cluster.limits import Timings

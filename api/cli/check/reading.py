@@ -21,11 +21,11 @@ import trio
 from api.cli.output import human_bytes, say
 from api.client.names import Name
 from api.client.progress import Meter
+from api.data.chunk_rows import Place, read_rows
 from api.data.nodes import Nodes
 from api.steward.repair.decoding import fragments_of, read_stripe
 from api.steward.repair.located import Located
 from api.steward.repair.repair import REST_PER_COPY
-from api.steward.repair.rows import Place, read_rows
 from api.steward.repair.throttle import throttled
 from chunkd.protocol.client import ChunkClient, Verdict
 from cluster.errors import Refused, TrilithError, Unavailable

@@ -20,6 +20,7 @@ import msgspec
 import trio
 
 from api.cli.session import silent
+from api.data.chunk_rows import Place, batches, read_rows
 from api.data.layout import Layout, Shared
 from api.data.nodes import Nodes
 from api.steward.repair.decoding import read_stripe
@@ -28,7 +29,6 @@ from api.steward.repair.rebuild import find_quarantined, read_chunk
 from api.steward.repair.reconciler import SETTLE_S
 from api.steward.repair.repair import Repair
 from api.steward.repair.replicas import find_replicas
-from api.steward.repair.rows import Place, batches, read_rows
 from api.steward.repair.throttle import throttled
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata

@@ -5,7 +5,7 @@ from collections.abc import Set as AbstractSet
 
 import trio
 
-from api.steward.repair.rows import Place
+from api.data.chunk_rows import Place
 from api.steward.repair.throttle import throttled
 from cluster.limits import Timings
 from metaraft.protocol.client import Metadata

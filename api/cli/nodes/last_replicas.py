@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from itertools import batched
 
 from api.cli.nodes.movement import deadline
-from api.steward.repair.rows import read_rows
+from api.data.chunk_rows import read_rows
 from api.steward.repair.throttle import throttled
 from cluster.config import Config
 from metaraft.protocol.client import Metadata

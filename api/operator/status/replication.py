@@ -17,10 +17,10 @@ from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice
 
+from api.data.chunk_rows import read_named
 from api.data.layout import Layout
 from api.data.space import disks_in_use, is_absent
 from api.operator.schema import UnderReplicatedFacts
-from api.steward.repair.rows import read_named
 from chunkd.protocol.messages import NodeStatus
 from cluster.errors import TrilithError
 from metaraft.protocol.client import Metadata

@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Set
 from dataclasses import dataclass, field
 
+from api.data.chunk_rows import Place
 from api.steward.repair.located import Located
 from api.steward.repair.replica_plan import ChunkPlan
-from api.steward.repair.rows import Place
 
 
 @dataclass(slots=True)

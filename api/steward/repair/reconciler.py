@@ -31,6 +31,7 @@ from typing import Any
 import msgspec
 import trio
 
+from api.data.chunk_rows import batches, read_named, read_rows
 from api.data.layout import Layout
 from api.data.nodes import Nodes
 from api.steward.jobs import Job
@@ -39,7 +40,6 @@ from api.steward.repair.count_triggers import CountTriggers
 from api.steward.repair.repair import Repair
 from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.replicas import Replicas, Work
-from api.steward.repair.rows import batches, read_named, read_rows
 from api.steward.repair.short_reports import restore_short
 from api.steward.repair.throttle import throttled
 from cluster.errors import Refused

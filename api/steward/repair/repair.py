@@ -20,12 +20,12 @@ from typing import Literal
 
 import trio
 
+from api.data.chunk_rows import QUERIED_MAX, Place
 from api.data.space import disks_in_use
 from api.steward.repair.decoding import decode_fragments
 from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import rebuild
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
-from api.steward.repair.rows import QUERIED_MAX, Place
 from api.steward.repair.stripe_plan import plan_chunk
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, TrilithError
