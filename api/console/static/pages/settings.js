@@ -218,11 +218,8 @@ export function Settings({ route, session }) {
       <${Versions} bucket=${bucket} round=${round} />
       <${BucketLock} bucket=${bucket} onChange=${change} />
       <${Lifecycle} bucket=${bucket} />
-<<<<<<< HEAD
       ${session.root && html`<${Notifications} bucket=${bucket} />`}
-=======
       <${Replication} bucket=${bucket} />
->>>>>>> 9f15a8ca (steward: send the versions of replicated buckets to their targets)
       <${Copies} bucket=${bucket} />
       <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
       <${Policy} bucket=${bucket} session=${session} round=${round} onChange=${change} />
