@@ -1,4 +1,4 @@
-"""What an object has besides its bytes: headers, tags and lock are copied, and other features are reported."""
+"""What an object has besides its bytes: headers, tags, lock and encryption are copied; the rest is reported."""
 
 import contextlib
 from collections.abc import Iterator, Mapping
@@ -27,6 +27,7 @@ def describe(
     given = {name.lower(): value for name, value in response.headers.items()}
     names = ("content-type", *CONTENT_HEADERS, REDIRECT)
     headers = dict(forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA))
+    headers |= _encryption(given)
     lost, lock = list(_lost(given)), lock_headers(lock_in(given))
     if has_lock:
         headers.update(lock)
@@ -74,10 +75,18 @@ def _tags(client: S3Client, path: str, which: dict[str, str]) -> dict[str, str]:
     return {tag.value("Key") or "": tag.value("Value") or "" for tag in (() if tags is None else tags.children)}
 
 
+def _encryption(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers that ask for the source's mode, key and context. DSSE-KMS becomes SSE-KMS."""
+    if ENCRYPTION not in headers:
+        return {}
+    if not headers[ENCRYPTION].startswith("aws:kms"):
+        return {ENCRYPTION: "AES256"}
+    names = (f"{ENCRYPTION}-{name}" for name in ("aws-kms-key-id", "context", "bucket-key-enabled"))
+    return {ENCRYPTION: "aws:kms"} | {name: headers[name] for name in names if name in headers}
+
+
 def _lost(headers: Mapping[str, str]) -> Iterator[str]:
     """Features of an object that this cluster does not have."""
-    if ENCRYPTION in headers:
-        yield "server-side encryption of objects"
     if "x-amz-missing-meta" in headers:
         yield "user metadata that the source cannot send in headers"
     if headers.get("x-amz-storage-class", "STANDARD") != "STANDARD":

@@ -8,6 +8,8 @@ compares it with the source's ETag.
 Some ETags cannot be computed: those of encrypted objects, and of objects whose parts cannot be read one by one. Such an
 object is read a second time, and both reads must give the same bytes. That detects damage in transit, but not damage on
 the source's disks.
+
+A copy under SSE-KMS has no MD5 as its ETag. So each of its parts is read twice, and sent with Content-MD5.
 """
 
 import contextlib
@@ -113,12 +115,20 @@ class Transfer:
         self._which = {"versionId": version.version_id} if versioned else {}
         self._condition = condition
         self._on_bytes = on_bytes
+        self._stays_plain = False
 
     def run(self) -> Copied:
         """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
         `NoSuchKey` means that the version differs from its listing."""
         try:
-            return self._run()
+            try:
+                return self._run()
+            except Refused as error:
+                if "encryption needs feature level" not in error.message:
+                    raise
+                self._stores.source.close()
+                self._stays_plain = True  # this cluster is at a feature level without encryption
+                return self._run()
         except BaseException:
             self._stores.source.close()  # a response may be unread
             raise
@@ -191,14 +201,30 @@ class Transfer:
         response.body()
         if not size:
             readings[-1].read(1)  # http.client must read the empty body before the next request
-        if _etag(response) != readings[-1].md5:
+        is_verified = expected is not None and response.headers.get(ENCRYPTION) == "aws:kms"
+        if not is_verified and _etag(response) != readings[-1].md5:
             raise self._mismatch(f"this cluster has stored {_etag(response)} for the MD5 {readings[-1].md5}")
         return response
 
     def _description(self, response: Response) -> tuple[dict[str, str], list[str]]:
-        return describe(
+        headers, lost = describe(
             response, self._stores.extra, self._path, self._which, has_acls=self._has_acls, has_lock=self._has_lock
         )
+        if self._stays_plain:
+            headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
+            lost.append("server-side encryption of objects")
+        return headers, lost
+
+    def _hides_md5(self, headers: Mapping[str, str]) -> bool:
+        """Whether a copy with these headers gets SSE-KMS, if only by the default of its bucket."""
+        if ENCRYPTION in headers:
+            return headers[ENCRYPTION] == "aws:kms"
+        try:
+            return (
+                b">aws:kms<" in self._stores.target.call("GET", path_of(self._bucket), query={"encryption": ""}).body()
+            )
+        except Refused:
+            return False
 
     def _mismatch(self, why: str) -> Corrupt:
         return Corrupt("ChecksumMismatch", f"{self._bucket}/{self._version.key} was not copied: {why}")
@@ -233,20 +259,24 @@ class Transfer:
         upload, stored = self._open_upload(headers, source)
         if 1 in stored:
             self._stores.source.close()  # `first` is not read
-        etags = []
+        etags, md5s, hides_md5 = [], [], self._hides_md5(headers)
         for number, part in enumerate(parts, 1):
             if number in stored:
                 etags.append(stored[number])
+                md5s.append(_read(self._get(part)) if hides_md5 else stored[number])
                 continue
             opened = first if number == 1 else self._get(part)
             if part.query and number < len(parts) and 0 <= _length(opened) < PART_BYTES_MIN:
                 raise _SmallPart
-            query = {"partNumber": str(number), "uploadId": upload}
-            etags.append(_etag(self._send(self._path, query, {}, opened, partial(self._get, part), None)))
+            query, again = {"partNumber": str(number), "uploadId": upload}, partial(self._get, part)
+            md5 = _read(opened) if hides_md5 else None
+            etags.append(_etag(self._send(self._path, query, {}, again() if md5 else opened, again, md5)))
+            md5s.append(md5 or etags[-1])
         etag, is_md5 = _etag_of_parts(etags), self._has_md5_of(originals, first)
-        if etag != self._version.etag:
+        is_equal = _etag_of_parts(md5s) == self._version.etag
+        if not is_equal:
             try:
-                self._verify(parts, etags, originals, upload, is_md5=is_md5)
+                self._verify(parts, md5s, originals, upload, is_md5=is_md5)
             except Corrupt:
                 self._abort(source)
                 raise
@@ -258,7 +288,7 @@ class Transfer:
         if "x-amz-version-id" not in response.headers:  # the header is missing after a slow completion
             copy = head(self._stores.target, self._bucket, self._version.key)
             mark = mark if copy is None or copy.etag != etag else mark_of_copy(copy.version_id, etag)
-        return Copied(mark, lost, read_twice=etag != self._version.etag and not is_md5)
+        return Copied(mark, lost, read_twice=not is_equal and not is_md5)
 
     def _has_md5_of(self, parts: list[_Part], first: Response) -> bool:
         """Whether the source's ETag was computed from exactly these parts. Compression does not matter, because MinIO

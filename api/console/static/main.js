@@ -3,6 +3,7 @@
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
 import { Changes } from "./pages/changes.js";
+import { Keys } from "./pages/encryption.js";
 import { Objects } from "./pages/objects.js";
 import { Overview } from "./pages/overview.js";
 import { Policies } from "./pages/policies.js";
@@ -28,6 +29,7 @@ const PAGES = {
   users: { title: "Users", icon: "users", view: Users, root: true },
   policies: { title: "Policies", icon: "policy", view: Policies, root: true },
   targets: { title: "Targets", icon: "send", view: Targets, root: true },
+  encryption: { title: "Encryption", icon: "key", view: Keys, root: true },
 };
 
 const NoPage = () => html`

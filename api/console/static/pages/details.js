@@ -8,6 +8,7 @@ import { fullTime, lastName, plural, size } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { Deletion } from "./deletion.js";
+import { modeText } from "./encryption.js";
 import { Bypass, ObjectLock } from "./locks.js";
 import { Preview } from "./preview.js";
 
@@ -130,7 +131,7 @@ const FACTS = [
   ["Size", ({ size: bytes }) => size(bytes) + (bytes >= 1024 ? ` (${plural(bytes, "byte")})` : "")],
   ["Type", ({ content_type }) => content_type],
   ["Changed", ({ created }) => fullTime(created)],
-  ["Encryption", ({ encryption }) => encryption && encryption.mode + (encryption.key ? ` with the key ${encryption.key}` : "")],
+  ["Encryption", ({ encryption }) => encryption && modeText(encryption)],
   ["SHA-256", ({ sha256 }) => sha256],
   ["ETag", ({ etag, sha256 }) => (sha256 ? "" : etag)],
 ];

@@ -9,6 +9,7 @@ import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
 import { go, to } from "../parts/route.js";
+import { BucketEncryption } from "./encryption.js";
 import { Quota } from "./quota.js";
 import { Lifecycle } from "./lifecycle.js";
 import { Website } from "./website.js";
@@ -217,6 +218,7 @@ export function Settings({ route, session }) {
       <${Access} bucket=${bucket} round=${round} onChange=${change} />
       <${Versions} bucket=${bucket} round=${round} />
       <${BucketLock} bucket=${bucket} onChange=${change} />
+      <${BucketEncryption} bucket=${bucket} />
       <${Lifecycle} bucket=${bucket} />
       ${session.root && html`<${Notifications} bucket=${bucket} />`}
       <${Replication} bucket=${bucket} />

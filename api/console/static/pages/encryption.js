@@ -1,0 +1,169 @@
+// Encryption: the page of named keys, and the section of a bucket's settings.
+
+import { html, useState } from "../vendor/preact.js";
+import { bucketPath, call, query } from "../parts/api.js";
+import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
+import { Badge, Copied, Empty, Waiting, useLoaded } from "../parts/fields.js";
+import { fullTime, plural } from "../parts/format.js";
+import { Icon } from "../parts/icons.js";
+import { failed, notify } from "../parts/notices.js";
+import { go, to } from "../parts/route.js";
+import { Rows } from "../parts/rows.js";
+
+const KEYS_MS = 5000;
+const COLUMNS = [{ name: "Name" }, { name: "State", className: "wide" }, { name: "Objects", className: "number" }, { name: "Version", className: "number" }];
+
+const keyPath = (name, rest = "") => `/operator/kms/${encodeURIComponent(name)}${rest}`;
+const usersIn = (form) => form.get("users").split(/[\s,]+/).filter(Boolean);
+
+const KeepClusterKey = () => html`
+  <p class="problem"><${Icon} name="alert" /> Encrypted objects are lost without the file cluster.key. Keep a copy of it away from the cluster.</p>
+`;
+
+const UsersField = ({ users = [] }) => html`
+  <label>Users who may use it without a policy
+    <input name="users" defaultValue=${users.join(", ")} placeholder="ann, bob" spellcheck="false" autocapitalize="off" />
+    <small>* stands for everybody who may read or write the object.</small>
+  </label>
+`;
+
+function State({ entry: { enabled, problem, outdated } }) {
+  if (!enabled) return html`<${Badge} kind="warn">disabled<//>`;
+  if (problem) return html`<${Badge} kind="warn">cannot be used<//>`;
+  return outdated ? `${plural(outdated, "object")} to be rewrapped` : "enabled";
+}
+
+function Key({ entry, onChange, onClose }) {
+  const { name, arn, enabled, vault, users, problem, versions, uploads, created, rotated } = entry;
+  const [dialog, setDialog] = useState(null);
+  const close = () => setDialog(null);
+  const change = (body) => call("PUT", keyPath(name), body).then(onChange);
+  const uses = versions + uploads;
+  async function rotate() {
+    const { version, warning } = await call("POST", keyPath(name, "/rotate"));
+    notify(`The key has version ${version}.${warning ? ` ${warning}.` : ""}`);
+    onChange();
+  }
+  async function remove(form) {
+    if (uses && form.get("name") !== name) throw new Error("That is not the name of the key.");
+    await call("DELETE", keyPath(name, query({ in_use: uses ? "true" : undefined })));
+    onChange();
+    onClose();
+  }
+  const facts = [
+    ["State", html`<${State} entry=${entry} />`],
+    ["Kept in", vault ? `Vault at ${vault.url}, as ${vault.mount}/${vault.key}` : "the cluster"],
+    ["Used by", `${plural(versions, "object")}, ${plural(uploads, "upload")}`],
+    ["Users", name === "default" ? "everybody" : users.join(", ") || "root, and those whom a policy allows it"],
+    ["Created", fullTime(created)],
+    ["Rotated", rotated ? fullTime(rotated) : "never"],
+  ];
+  return html`
+    <${Dialog} side title=${name} onClose=${onClose}>
+      ${problem && html`<p class="problem" role="alert"><${Icon} name="alert" /> ${problem}</p>`}
+      <dl class="facts">${facts.map(([title, value]) => html`<div><dt>${title}</dt><dd>${value}</dd></div>`)}</dl>
+      <${Copied} label="ARN" text=${arn} />
+      <footer>
+        <button class="secondary" disabled=${!enabled} onClick=${() => rotate().catch(failed)}>Rotate</button>
+        ${name !== "default" && html`
+          <button class="secondary" onClick=${() => setDialog("users")}>Change the users</button>
+          <button class="secondary" onClick=${() => (enabled ? setDialog("disable") : change({ enabled: true }).catch(failed))}>${enabled ? "Disable" : "Enable"}</button>
+          <button class="danger" onClick=${() => setDialog("remove")}>Remove</button>
+        `}
+      </footer>
+      ${dialog === "users" && html`
+        <${FormDialog} title="Users of the key" action="Save" onSubmit=${(form) => change({ users: usersIn(form) })} onClose=${close}><${UsersField} users=${users} /><//>
+      `}
+      ${dialog === "disable" && html`
+        <${Confirm} title="Disable the key" action="Disable" onSubmit=${() => change({ enabled: false })} onClose=${close}>Nobody can read or write objects under <strong>${name}</strong> until you enable it again.<//>
+      `}
+      ${dialog === "remove" && html`
+        <${FormDialog} danger title="Remove the key" action="Remove for good" onSubmit=${remove} onClose=${close}>
+          ${uses ? html`
+            <p>Without <strong>${name}</strong>, ${plural(uses, "object")} can never be read again.</p>
+            <label>Type the name of the key to confirm <input name="name" required autocomplete="off" spellcheck="false" autocapitalize="off" /></label>
+          ` : html`<p>No object uses <strong>${name}</strong>.</p>`}
+        <//>
+      `}
+    <//>
+  `;
+}
+
+export function Keys({ route }) {
+  const found = useLoaded((signal) => call("GET", "/operator/kms", undefined, { signal }), [], KEYS_MS);
+  const [isAdding, setAdding] = useState(false);
+  const keys = found.data?.keys ?? [];
+  const open = keys.find(({ name }) => name === route.query.show);
+  const add = (form) => call("POST", "/operator/kms", { name: form.get("name").trim(), users: usersIn(form) }).then(found.reload);
+  const row = (index) => {
+    const entry = keys[index];
+    return html`
+      <td><a class="main name" href=${to(["encryption"], { show: entry.name })}><${Icon} name="key" /><span>${entry.name}</span></a></td>
+      <td class="wide"><${State} entry=${entry} /></td>
+      <td class="number">${entry.versions.toLocaleString()}</td>
+      <td class="number">${entry.version}</td>
+    `;
+  };
+  return html`
+    <main class="full">
+      <header class="title">
+        <h1>Encryption</h1>
+        <button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New key</button>
+      </header>
+      <${Waiting} loaded=${found}>${({ unreadable }) => html`
+        ${Object.entries(unreadable).map(([name, count]) => html`
+          <p class="problem"><${Icon} name="alert" /> The removed key ${name} has left ${plural(count, "unreadable object")}.</p>
+        `)}
+        ${keys.length ? html`
+          <${Rows} label="Keys" columns=${COLUMNS} count=${keys.length} row=${row} keyOf=${(index) => keys[index].name} />
+          <footer class="foot"><span>${plural(keys.length, "key")}</span></footer>
+        ` : html`<${Empty} icon="key" title="No keys yet"><p>Turn on encryption in the settings of a bucket. A key of your own also decides who can decrypt.</p><//>`}
+      `}<//>
+      ${isAdding && html`
+        <${FormDialog} title="New key" action="Create" onSubmit=${add} onClose=${() => setAdding(false)}>
+          <label>Name<input name="name" required maxlength="128" autocapitalize="off" spellcheck="false" autofocus /></label>
+          <${UsersField} />
+          <${KeepClusterKey} />
+        <//>
+      `}
+      ${open && html`<${Key} key=${open.name} entry=${open} onChange=${found.reload} onClose=${() => go(["encryption"])} />`}
+    </main>
+  `;
+}
+
+// How an object is encrypted, or the new objects of a bucket.
+export const modeText = ({ mode, key }) => (mode === "SSE-KMS" ? `${mode}, with the key ${key || "default"}` : mode);
+
+export function BucketEncryption({ bucket }) {
+  const path = bucketPath(bucket, "/encryption");
+  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path]);
+  const [isEditing, setEditing] = useState(false);
+  async function save(form) {
+    const key = form.get("key").trim();
+    const mode = form.get("on") ? (key ? "SSE-KMS" : "SSE-S3") : null;
+    await call("PUT", path, { ...found.data, mode, key: mode === "SSE-KMS" ? key : null });
+    notify("Encryption is saved.");
+    found.reload();
+  }
+  return html`
+    <section class="card">
+      <h2>Encryption</h2>
+      <${Waiting} loaded=${found}>${(present) => html`
+        <div class="inline">
+          <span>${present.mode ? `New objects are encrypted: ${modeText(present)}.` : "Off. An object is encrypted only if its client asks for that."}</span>
+          <button class="secondary" onClick=${() => setEditing(true)}>${present.mode ? "Change the encryption" : "Turn on encryption"}</button>
+        </div>
+        ${isEditing && html`
+          <${FormDialog} title="Encryption" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
+            <label><input type="checkbox" name="on" role="switch" defaultChecked /> Encrypt new objects</label>
+            <label>Named key
+              <input name="key" defaultValue=${present.mode === "SSE-KMS" ? present.key || "default" : ""} spellcheck="false" autocapitalize="off" />
+              <small>Leave it empty for the default key. Existing objects do not change.</small>
+            </label>
+            <${KeepClusterKey} />
+          <//>
+        `}
+      `}<//>
+    </section>
+  `;
+}
