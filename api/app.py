@@ -158,6 +158,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         clock=clock,
         commit_s=commit_s,
         day_s=config.timings.lifecycle_day_s,
+        new_bucket_key=config.s3.new_bucket_encryption,
     )
     return DataPath(meta, nodes, buffers, writer, reader, operations, keyring, sealer, key_uses, keys)
 

@@ -28,6 +28,9 @@ FORMAT = 1
 FILE_NAME = "cluster.toml"
 
 _DOMAIN = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
+"""The name of a named key."""
+
 _REGION = re.compile(r"[a-z0-9-]{1,63}")
 _ISSUER = re.compile(r"https?://[A-Za-z0-9.:-]+(/[!-~]*)?")
 JWKS_URL = re.compile(r"(https://[A-Za-z0-9.:-]+|http://(127\.0\.0\.1|localhost)(:[0-9]+)?)(/[!-~]*)?")
@@ -144,6 +147,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     * `trusted_proxies` lists the addresses and networks whose `X-Forwarded-For` gives the address of a client.
     * `public_url` is the URL at which browsers reach the object port.
     * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
+    * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
     """
 
     domains: tuple[str, ...] = ("s3.localhost",)
@@ -153,6 +157,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     trusted_proxies: tuple[str, ...] = ()
     public_url: str = ""
     new_buckets: Literal["policies", "acls"] = "policies"
+    new_bucket_encryption: str = ""
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
@@ -340,6 +345,8 @@ def _invalid_s3(section: S3Config) -> str | None:
             return f"s3.websites has {name!r}; it must be like www.example.com or *.example.com, and not in s3.domains"
     if section.region is not None and not _REGION.fullmatch(section.region):
         return f"s3.region is {section.region!r}; it must be 1 to 63 lower-case letters, digits and hyphens"
+    if section.new_bucket_encryption and not KEY_NAME.fullmatch(section.new_bucket_encryption):
+        return f"s3.new_bucket_encryption is {section.new_bucket_encryption!r}; it must be `default` or a key's name"
     if section.public_url and not _ORIGIN.fullmatch(section.public_url):
         return f"s3.public_url is {section.public_url!r}; it must be like https://s3.example.com, without a path"
     for network in section.trusted_proxies:

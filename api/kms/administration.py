@@ -11,6 +11,7 @@ from api.kms.problems import WRONG_CLUSTER_KEY, KeyProblems
 from api.kms.registry import read_keys
 from api.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody, VaultBody, VaultEntry
 from api.kms.service import KeyService
+from cluster.config import KEY_NAME
 from cluster.errors import Corrupt, Refused, Unavailable
 from cluster.ports import is_loopback
 from metaraft.protocol.base import Command, Done
@@ -24,7 +25,7 @@ from metaraft.protocol.commands.named_keys import (
 )
 from metaraft.protocol.iam.model import Entity
 from metaraft.protocol.iam.queries import GetEntity
-from metaraft.protocol.named_keys import EVERYBODY, KEY_NAME, NamedKey, VaultKey, invalid_name
+from metaraft.protocol.named_keys import EVERYBODY, NamedKey, VaultKey, invalid_name
 from metaraft.protocol.queries.named_keys import GetNamedKey, ListedKey
 from metaraft.protocol.queries.users import GetUser
 

@@ -6,8 +6,11 @@ the account in an ARN are ignored, because all keys belong to the cluster.
 
 import re
 
+from cluster.config import KEY_NAME
 from cluster.errors import Refused
-from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_NAME
+from metaraft.protocol.named_keys import DEFAULT_KEY
+
+KEEP_CLUSTER_KEY = "encrypted objects are lost without cluster.key: keep a copy of that file away from the cluster"
 
 _KEY_ID = re.compile(
     rf"(?:alias/|arn:aws[a-z-]*:kms:(?:[^:]*:[^:]*:(?:key|alias)/)?)?(?P<name>aws/s3|{KEY_NAME.pattern})"
@@ -21,3 +24,8 @@ def key_name(key_id: str) -> str:
     if found is None:
         raise Refused("NoSuchNamedKey", f"{key_id[:200]!r} is neither the name of a key, nor alias/NAME, nor its ARN")
     return DEFAULT_KEY if found["name"] == "aws/s3" else found["name"]
+
+
+def no_such_key(name: str) -> Refused:
+    """The refusal of a write under a key that does not exist."""
+    return Refused("NoSuchNamedKey", f"there is no key {name!r}; `trilith kms add {name}` creates it")

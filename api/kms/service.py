@@ -17,7 +17,7 @@ from api.access.keyring import Keyring
 from api.access.principal import account_id, denied
 from api.encryption.sealing import KEY_BYTES, binding, seal, unseal
 from api.kms.material import VaultCredentials, credentials_of, new_key_id, new_version, version_bytes
-from api.kms.names import key_name
+from api.kms.names import KEEP_CLUSTER_KEY, key_name, no_such_key
 from api.kms.rights import Use, decide_key
 from api.kms.vault import Vault
 from cluster.errors import Corrupt, Refused
@@ -29,8 +29,6 @@ from metaraft.protocol.encryption import Encryption, EncryptionMode
 from metaraft.protocol.iam.changes import named_key_subject
 from metaraft.protocol.named_keys import DEFAULT_KEY, KeyVersion, NamedKey, VaultKey, WrappedKey
 from metaraft.protocol.queries.named_keys import GetNamedKey
-
-KEEP_CLUSTER_KEY = "encrypted objects are lost without cluster.key: keep a copy of that file away from the cluster"
 
 _VAULTS_MAX = 64
 """Servers and credentials that one process keeps connections for (chosen)."""
@@ -206,7 +204,7 @@ class KeyService:
         if found.key is None and not create:
             raise _removed(name)
         if found.key is None:
-            raise Refused("NoSuchNamedKey", f"there is no key {name!r}; `trilith kms add {name}` creates it")
+            raise no_such_key(name)
         if len(self._known) >= NAMED_KEYS_MAX:
             self._known.clear()
         known = self._known[name] = _Known(found.key, found.access_revision)

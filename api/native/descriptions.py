@@ -143,6 +143,7 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
         bucket.versioning,
         locked,
         bucket.feed or msgspec.UNSET,
+        (bucket.encryption is not None and bucket.encryption.mode is not None) or msgspec.UNSET,
     )
 
 

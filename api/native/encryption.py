@@ -32,6 +32,7 @@ class EncryptionHandlers:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"mode": "SSE-S3"}')
         if body.key and body.mode != "SSE-KMS":
             raise Refused("InvalidArgument", "only the mode SSE-KMS has a key")
+        await self.buckets.require_key(body.key or "", request.call)
         blocks = body.block_customer_keys or None
         match body.mode:
             case None:

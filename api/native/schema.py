@@ -113,7 +113,8 @@ class ObjectStored(msgspec.Struct):
 
 
 class BucketEntry(msgspec.Struct):
-    """A bucket in a listing, and after it was created. It has `object_lock` and `feed` only if they are enabled."""
+    """A bucket in a listing, and after it was created. It has `object_lock`, `feed` and `encrypted` only if they are
+    enabled."""
 
     name: str
     created: str
@@ -122,6 +123,7 @@ class BucketEntry(msgspec.Struct):
     versioning: str = "off"
     object_lock: bool | msgspec.UnsetType = msgspec.UNSET
     feed: bool | msgspec.UnsetType = msgspec.UNSET
+    encrypted: bool | msgspec.UnsetType = msgspec.UNSET
 
 
 class BucketMetadata(BucketEntry, kw_only=True):

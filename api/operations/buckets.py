@@ -7,7 +7,7 @@ from typing import Literal
 import trio
 
 from api.access.call import Call
-from api.kms.names import key_name
+from api.kms.names import key_name, no_such_key
 from api.operations.commits import commit, read
 from api.operations.names import check_bucket, may_exist
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -26,6 +26,7 @@ from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
 from metaraft.protocol.model import Bucket, Replicated, Scheme, Upload
+from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
     BucketFound,
@@ -37,6 +38,7 @@ from metaraft.protocol.queries.buckets import (
     ListBuckets,
 )
 from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.named_keys import GetNamedKey
 from metaraft.protocol.queries.objects import ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
@@ -56,9 +58,13 @@ _ABORTS_AT_ONCE = 16
 class Buckets:
     """Operations on buckets. Their rows are cached for writes; reads always query the metadata."""
 
-    def __init__(self, meta: Metadata, scheme: Scheme, clock: Callable[[], float]) -> None:
+    def __init__(self, meta: Metadata, scheme: Scheme, clock: Callable[[], float], key: str = "") -> None:
+        """New buckets get the `scheme`, and are encrypted with the named `key` if there is one."""
         self._meta = meta
         self._scheme = scheme
+        self._encryption: BucketEncryption | None = None
+        if key:
+            self._encryption = BucketEncryption("s3") if key == DEFAULT_KEY else BucketEncryption("kms", key)
         self._clock = clock
         self._cache: dict[str, tuple[float, Bucket]] = {}
 
@@ -78,7 +84,9 @@ class Buckets:
         Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a region, settings or a lock).
         """
         check_bucket(name)
-        command = CreateBucket(name, call.principal.name, scheme or self._scheme, region, settings or {}, lock)
+        command = CreateBucket(
+            name, call.principal.name, scheme or self._scheme, region, settings or {}, lock, self._encryption
+        )
         content: object = (command.scheme, region) if region else command.scheme
         content = content if lock is None else (content, lock)
         done = await commit(self._meta, command, call, call.commit_key("CreateBucket", name, "", content))
@@ -156,6 +164,12 @@ class Buckets:
         commit_key = call.commit_key("SetBucketEncryption", name, "", encryption)
         await commit(self._meta, SetBucketEncryption(name, encryption), call, commit_key)
         await trio.sleep(CACHE_S)
+
+    async def require_key(self, key_id: str, call: Call) -> None:
+        """Raises Refused (NoSuchNamedKey) unless writes could find this key."""
+        name = key_name(key_id)
+        if name != DEFAULT_KEY and (await read(self._meta, GetNamedKey(name), call)).key is None:
+            raise no_such_key(name)
 
     async def has_lock(self, name: str, call: Call) -> bool:
         """Whether a bucket has object lock. It never loses that, so only a cached row without it is read again."""

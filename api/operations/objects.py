@@ -13,7 +13,7 @@ import msgspec
 
 from api.access.call import Call
 from api.data.writer import Stored
-from api.encryption.choice import chosen
+from api.encryption.choice import Choice, chosen
 from api.http.conditions import NO_CONDITION, precondition_failed, with_header, write_must_fail
 from api.http.digests import ExpectedDigests
 from api.http.messages import RequestBody
@@ -26,6 +26,7 @@ from api.operations.values import Deleted, NewObject, Written, done_version
 from cluster.errors import Refused, Unavailable
 from cluster.limits import KIB
 from metaraft.protocol.commands.locks import SetLegalHold, SetRetention
+from metaraft.protocol.commands.named_keys import SetObjectKey
 from metaraft.protocol.commands.objects import (
     Condition,
     DeleteObject,
@@ -221,8 +222,24 @@ class Objects(Copies):
         command = SetLegalHold(name.bucket, name.key, hold, name.which)
         return await self._set(command, call, call.commit_key("SetLegalHold", name.bucket, name.key, command))
 
+    async def set_key(self, name: ObjectName, key_id: str, call: Call, *, bucket_key: bool) -> str | None:
+        """Wrap the key of an encrypted version with another named key. Result and errors as `set_tags`, and
+        InvalidRequest, ObjectLocked, and those of `KeyService`."""
+        version = (await self.find(name.bucket, name.key, call, version=name.which)).version
+        old, place = version.encryption, (name.bucket, name.key)
+        if old is None or old.mode == "customer":
+            raise Refused("InvalidRequest", "only an object under SSE-S3 or SSE-KMS can change its key")
+        key = await self._keys.open_version(version, place, None, call)
+        new = await self._keys.new(Choice("kms", key_id, old.context, bucket_key), place, call, key)
+        command = SetObjectKey(name.bucket, name.key, old.key, new.encryption.key, bucket_key, name.which)
+        commit_key = call.commit_key("SetObjectKey", name.bucket, name.key, (key_id, bucket_key, name.which))
+        return await self._set(command, call, commit_key)
+
     async def _set(
-        self, command: SetTags | SetAcl | SetRetention | SetLegalHold, call: Call, commit_key: bytes | None
+        self,
+        command: SetTags | SetAcl | SetRetention | SetLegalHold | SetObjectKey,
+        call: Call,
+        commit_key: bytes | None,
     ) -> str | None:
         version = command.which
         try:

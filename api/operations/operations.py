@@ -50,13 +50,14 @@ class Operations:
         clock: Callable[[], float],
         commit_s: float,
         day_s: float = Timings().lifecycle_day_s,
+        new_bucket_key: str = "",
     ) -> "Operations":
         """Compose the operations.
 
         `scheme` is the default for new buckets. `commit_s` is the time that a commit gets after its body is stored.
-        `day_s` is the length of a day in lifecycle rules.
+        `day_s` is the length of a day in lifecycle rules. `new_bucket_key` names the key that encrypts new buckets.
         """
-        buckets = Buckets(meta, scheme, clock)
+        buckets = Buckets(meta, scheme, clock, new_bucket_key)
         commits = Commits(meta, clock, commit_s)
         objects = Objects(meta, buckets, writer, reader, commits, keys)
         reads = UploadReads(meta, keys)

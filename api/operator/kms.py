@@ -8,13 +8,16 @@ POST /kms/{name}/rotate
 DELETE /kms/{name}?in_use=true  204; without `in_use` a key that objects use is not removed
 """
 
+from dataclasses import replace
+
 from quart import Blueprint, ResponseReturnValue, jsonify
 
 from api.http.messages import parse_query
 from api.kms.administration import KeyAdministration
+from api.kms.names import KEEP_CLUSTER_KEY
 from api.kms.schema import KeyChangeBody, NewKeyBody
-from api.kms.service import KEEP_CLUSTER_KEY
-from api.operator.adapter import NO_STORE, request
+from api.native.errors import error_response
+from api.operator.adapter import NO_STORE, request, to_quart
 from api.operator.users import begin, read_body
 from cluster.errors import Refused
 from cluster.limits import Limits
@@ -23,6 +26,12 @@ from cluster.limits import Limits
 def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
     """The routes of named keys."""
     blueprint = Blueprint("kms", __name__)
+
+    @blueprint.errorhandler(Refused)
+    async def refuse(error: Refused) -> ResponseReturnValue:
+        response = error_response(error, request.message.request_id)
+        # The object port answers 400, because there a 404 would mean that the object is missing.
+        return to_quart(replace(response, status=404) if error.code == "NoSuchNamedKey" else response)
 
     @blueprint.get("/kms")
     async def list_keys() -> ResponseReturnValue:

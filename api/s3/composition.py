@@ -25,6 +25,7 @@ from api.s3.formats.regions import Regions
 from api.s3.objects.attributes import AttributesHandler
 from api.s3.objects.copy import CopyHandler
 from api.s3.objects.delete_many import DeleteObjectsHandler
+from api.s3.objects.encryption import ObjectKeyHandler
 from api.s3.objects.get import DownloadHandlers
 from api.s3.objects.locks import LockHandlers
 from api.s3.objects.parts import PartHandlers
@@ -151,6 +152,7 @@ def object_handlers(
         "GetObjectTagging": tagging.get,
         "PutObjectTagging": tagging.put,
         "DeleteObjectTagging": tagging.delete,
+        "UpdateObjectEncryption": ObjectKeyHandler(operations.objects).put,
         "GetObjectAcl": object_acls.get,
         "PutObjectAcl": object_acls.put,
         "CreateMultipartUpload": uploads.create,

@@ -11,8 +11,6 @@ DEFAULT_KEY = "default"
 """The key of SSE-S3, and of an SSE-KMS request that names none. Its first use creates it. It is held by the
 cluster, and can be neither disabled nor removed."""
 
-KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
-
 KEY_ID = re.compile(r"[0-9a-f]{32}")
 """The permanent id of a key. It is random, so a later key of the same name has another one."""
 

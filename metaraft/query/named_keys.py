@@ -2,10 +2,10 @@
 
 import msgspec
 
+from cluster.config import KEY_NAME
 from metaraft.protocol.commands.named_keys import REWRAPS_MAX
 from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.model import Upload, Version
-from metaraft.protocol.named_keys import KEY_NAME
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.named_keys import (
     FindOutdatedKeys,

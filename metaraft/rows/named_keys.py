@@ -9,8 +9,9 @@ from operator import itemgetter
 
 import msgspec
 
+from cluster.config import KEY_NAME
 from cluster.limits import KEY_BYTES_MAX
-from metaraft.protocol.named_keys import KEY_NAME, KeyUse, NamedKey
+from metaraft.protocol.named_keys import KeyUse, NamedKey
 from metaraft.protocol.queries.named_keys import ListedKey
 from metaraft.rows.schema import UPLOAD_ID_BYTES, VERSION_HEAD_BYTES, Kind, Reader, prefix, successor
 

@@ -9,6 +9,7 @@ Rules:
 
 from msgspec.structs import replace
 
+from cluster.config import KEY_NAME
 from metaraft.protocol.base import Done
 from metaraft.protocol.commands.named_keys import (
     KEY_USERS_MAX,
@@ -20,7 +21,7 @@ from metaraft.protocol.commands.named_keys import (
     ResealNamedKey,
     RotateNamedKey,
 )
-from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID, KEY_NAME, NamedKey, invalid_name
+from metaraft.protocol.named_keys import DEFAULT_KEY, KEY_ID, NamedKey, invalid_name
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.named_keys import find_named_key, key_uses, named_key_key, named_key_rows

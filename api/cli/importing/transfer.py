@@ -220,11 +220,10 @@ class Transfer:
         if ENCRYPTION in headers:
             return headers[ENCRYPTION] == "aws:kms"
         try:
-            return (
-                b">aws:kms<" in self._stores.target.call("GET", path_of(self._bucket), query={"encryption": ""}).body()
-            )
+            default = self._stores.target.call("GET", path_of(self._bucket), query={"encryption": ""}).body()
         except Refused:
             return False
+        return b">aws:kms<" in default
 
     def _mismatch(self, why: str) -> Corrupt:
         return Corrupt("ChecksumMismatch", f"{self._bucket}/{self._version.key} was not copied: {why}")

@@ -6,6 +6,7 @@ from typing import Any
 import click
 import msgspec
 
+from api.cli.objects.bucket_encryption import describe_encryption, set_encryption, takes_default_encryption
 from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, command, human_bytes, print_json
@@ -194,6 +195,8 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
         found |= _if_allowed(client, f"{bucket_path(name)}/access")
         if found.get("feed"):
             found["feed"] = _if_allowed(client, f"{bucket_path(name)}/feed") or {"feed": True, "switched": True}
+        if found.get("encrypted") and (encryption := _if_allowed(client, f"{bucket_path(name)}/encryption")):
+            found["encryption"] = encryption
         if found.get("object_lock"):
             found["lock"] = {"enabled": True} | _if_allowed(client, f"{bucket_path(name)}/lock")
     if as_json:
@@ -204,6 +207,8 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
     _print_feed(found)
+    if "encryption" in found:
+        click.echo(f"  {describe_encryption(found['encryption'])}")
     if "lock" in found:
         click.echo(f"  {describe_lock(found['lock'])}")
     if "access" in found:
@@ -237,6 +242,7 @@ def describe_lock(found: dict[str, Any]) -> str:
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
 @click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
+@takes_default_encryption
 @takes_quota
 @reaches_cluster
 @command
@@ -245,24 +251,30 @@ def set_bucket(
     copies: int | None,
     access: str | None,
     feed: bool | None,
+    encrypt: bool | None,
+    key: str | None,
     quota: int | None,
     quota_objects: int | None,
     directory: str | None,
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Change the number of copies of bucket NAME, its quota, or who may read it, while it is in use.
+    """Change the number of copies of bucket NAME, its encryption, its quota, or who may read it.
 
     public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
     stay; the output names those that keep the bucket public.
     """
     limits = quota_body(quota, quota_objects)
-    if copies is None and access is None and feed is None and not limits:
-        raise click.UsageError("nothing to change; give --copies, --access, --feed, --quota or --quota-objects")
+    if key is not None and not encrypt:
+        raise click.UsageError("--key needs --encrypt")
+    if copies is None and encrypt is None and access is None and feed is None and not limits:
+        raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
     found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
         if limits:
             found |= decode(put_json(client, f"{bucket_path(name)}/quota", **limits), dict[str, Any])
+        if encrypt is not None:
+            found["encryption"] = set_encryption(client, name, encrypt=encrypt, key=key)
         if access is not None:
             found |= decode(put_json(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
         if feed is not None:
@@ -277,6 +289,8 @@ def set_bucket(
         click.echo("  no quota")
     _print_quotas(found)
     _print_feed(found)
+    if encrypt is not None:
+        click.echo(f"  {describe_encryption(found['encryption'])}")
     if access is not None:
         _print_access(found)
     if copies is not None:

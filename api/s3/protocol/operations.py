@@ -324,6 +324,19 @@ OPERATIONS: tuple[Operation, ...] = (
         errors=("InvalidTag", *_DOCUMENT_ERRORS, *_VERSION_ERRORS),
     ),
     _object("DeleteObjectTagging", "DELETE", "tagging", parameters=("versionId",), errors=_VERSION_ERRORS),
+    _object(
+        "UpdateObjectEncryption",
+        "PUT",
+        "encryption",
+        parameters=("versionId",),
+        understood=_DIGESTS,
+        errors=(
+            "InvalidRequest",
+            "KMS.NotFoundException",
+            *_DOCUMENT_ERRORS,
+            *_VERSION_ERRORS,
+        ),
+    ),
     _object("GetObjectAcl", "GET", "acl", parameters=("versionId",), errors=_VERSION_ERRORS),
     _object(
         "PutObjectAcl",

@@ -90,5 +90,4 @@ UNIMPLEMENTED: tuple[Operation, ...] = (
     _unsupported("RenameObject", "PUT", "object", "renameObject"),
     _unsupported("RestoreObject", "POST", "object", "restore"),
     _unsupported("SelectObjectContent", "POST", "object", "select"),
-    _unsupported("UpdateObjectEncryption", "PUT", "object", "encryption"),
 )

@@ -54,7 +54,7 @@ class Example:
 
 
 async def prepare(s3: Caller) -> dict[str, str]:
-    """Create a locked object `key`, a deleted one `gone`, uploads of both with parts, and another bucket.
+    """Create a locked object `key`, an encrypted and deleted one `gone`, uploads of both, and another bucket.
 
     Returns the values of the placeholders."""
     await s3.versioning()
@@ -62,7 +62,8 @@ async def prepare(s3: Caller) -> dict[str, str]:
     for name in ("PutObjectLockConfiguration", "PutObjectRetention", "PutObjectLegalHold"):
         ask = EXAMPLES[name]
         assert (await s3.call(ask.method, ask.target, ask.body)).status == 200
-    words["FORMER"] = (await s3.put("gone", "content")).headers["x-amz-version-id"]
+    former = await s3.call("PUT", "/bucket/gone", "content", {"x-amz-server-side-encryption": "AES256"})
+    words["FORMER"] = former.headers["x-amz-version-id"]
     words["MARKER"] = (await s3.delete("gone")).headers["x-amz-version-id"]
     words["UPLOAD"], words["OTHER"] = await s3.begin("key"), await s3.begin("gone")
     for number in (1, 2):
@@ -105,6 +106,8 @@ LOCK = "<ObjectLockConfiguration><ObjectLockEnabled>Enabled</ObjectLockEnabled>{
 RETENTION = "<Retention><Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate></Retention>"
 HOLD = "<LegalHold><Status>{}</Status></LegalHold>"
 
+OBJECT_KEY = "<ObjectEncryption><SSE-KMS><KMSKeyArn>default</KMSKeyArn></SSE-KMS></ObjectEncryption>"
+
 _DELETE_NEW = DELETE.replace("key", "new")
 _COPY = {"x-amz-copy-source": "bucket/key"}
 
@@ -144,6 +147,7 @@ _MORE: dict[str, Example] = {
         "GET", "/bucket/key?attributes", headers={"x-amz-object-attributes": "ObjectParts,Checksum"}
     ),
     "PutObjectTagging": Example("PUT", "/bucket/key?tagging", TAGS.format("a")),
+    "UpdateObjectEncryption": Example("PUT", "/bucket/gone?encryption&versionId=FORMER", OBJECT_KEY),
     "PutObjectAcl": Example("PUT", "/bucket/key?acl", headers={"x-amz-acl": "private"}),
     "PutObjectLockConfiguration": Example("PUT", "/bucket?object-lock", LOCK.format("")),
     "PutObjectRetention": Example(

@@ -189,5 +189,6 @@ async def test_each_operation_on_a_version_accepts_its_id(tmp_path: Path) -> Non
             ask = EXAMPLES[name]
             joint = "&" if "?" in ask.target else "?"
             target = f"{ask.target}{joint}versionId={version}".replace("/new", "/key")
+            target = ask.target if "versionId=" in ask.target else target
             assert (await s3.ask(replace(ask, target=target))).status in (200, 204), name
         assert (await s3.get("key")).code == "NoSuchKey"

@@ -36,6 +36,7 @@ SEEN = (
     "users",
     "policies",
     "targets",
+    "encryption",
 )
 
 
@@ -176,6 +177,41 @@ def watch_changes(visitor: Visitor) -> None:
     visitor.see("The change feed of this bucket is off")
 
 
+def encrypt_an_object(visitor: Visitor) -> None:
+    """A key is added, becomes the default of a bucket, and is rotated, disabled and removed."""
+    visitor.go("encryption")
+    visitor.press("New key")
+    visitor.field("Name").fill("pay")
+    visitor.audit()
+    visitor.finish("New key", "Create")
+    visitor.go("buckets")
+    visitor.press("New bucket")
+    visitor.page.locator("dialog[open] input[name=name]").fill("salaries")
+    visitor.finish("New bucket", "Create")
+    visitor.go("settings/salaries")
+    visitor.press("Turn on encryption")
+    visitor.page.get_by_label("Named key").fill("pay")
+    visitor.finish("Encryption", "Save")
+    visitor.see("New objects are encrypted: SSE-KMS, with the key pay.")
+    put = "() => fetch('api/rest/buckets/salaries/objects/k', {method: 'PUT', headers: {'x-console': '1'}, body: 'x'})"
+    visitor.page.evaluate(put)
+    visitor.go("buckets/salaries/?show=k")
+    visitor.see("SSE-KMS, with the key pay")
+    visitor.go("encryption?show=pay")
+    visitor.see("1 object, 0 uploads")
+    visitor.audit()
+    visitor.press("Rotate")
+    visitor.see("The key has version 2.")
+    visitor.press("Disable")
+    visitor.finish("Disable the key", "Disable")
+    visitor.press("Enable")
+    visitor.press("Remove")
+    visitor.page.get_by_label("Type the name of the key").fill("pay")
+    visitor.finish("Remove the key", "Remove for good")
+    visitor.see("The removed key pay has left 1 unreadable object.")
+    visitor.go("buckets")
+
+
 def add_user(visitor: Visitor) -> tuple[str, str]:
     """A user who may only read and list one bucket. Returns the key, which is shown once."""
     visitor.go("users")
@@ -297,6 +333,7 @@ def main(url: str, large: str, count: str) -> None:
             ("overview", lambda: watch_cluster(root)),
             ("time axis", lambda: read_time_axis(root)),
             ("scrubs", lambda: read_scrubs(root)),
+            ("encryption", lambda: encrypt_an_object(root)),
             ("object lock", lambda: lock_an_object(root)),
             ("live changes", lambda: watch_changes(root)),
             ("targets", lambda: notify_a_target(root)),

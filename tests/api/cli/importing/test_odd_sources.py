@@ -13,6 +13,7 @@ from api.cli.importing.s3_command import s3
 from api.client.endpoint import Access
 from api.client.s3 import S3Client
 from tests.api.cli.importing.odd_source import Stored, odd_source
+from tests.api.kms.keyed_cluster import KEY_ID, SSE, Keyed, under
 from tests.api.served_cluster import served
 from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
 from tests.seeded import random_bytes
@@ -106,17 +107,15 @@ async def test_each_object_is_verified() -> None:
             found = json.loads(done.stdout)
             assert set(found["errors"]) == {"odd/unstable", "odd/unstable parts", "odd/wrong"}, found
             assert all("ChecksumMismatch" in reason for reason in found["errors"].values())
-            assert (done.exit_code, found["copied"], found["not_copied"]) == (
-                8,
-                5,
-                ["server-side encryption of objects (2 objects)"],
-            )
+            assert (done.exit_code, found["copied"], found["not_copied"]) == (8, 5, [])
             assert found["read_twice"] == 2
             stored = {key: versions[0] for key, versions in keys(client, "odd")}
             assert list(stored) == ["broken", "encrypted", "encrypted parts", "parts", "umlaut"]
             assert stored["parts"].etag == of_parts
             for key in stored:
                 assert client.call("GET", f"/odd/{key.replace(' ', '%20')}").body() == objects[key].body
+                mode = client.call("HEAD", f"/odd/{key.replace(' ', '%20')}").headers["x-amz-server-side-encryption"]
+                assert mode == ("aws:kms" if key.startswith("encrypted") else None)
             name = client.call("GET", "/odd/umlaut").headers["x-amz-meta-name"]
             assert name == "=?UTF-8?B?w7w=?="
             assert json.loads(run(source, target).stdout)["equal"] == 5
@@ -152,3 +151,37 @@ async def test_parts_that_are_damaged_at_the_source_are_not_stored() -> None:
 
     async with running_cluster() as cluster, served(cluster) as target:
         await trio.to_thread.run_sync(test, target)
+
+
+async def test_an_encrypted_object_waits_for_its_key_and_parts_are_verified_under_a_default_key(monkeypatch) -> None:
+    monkeypatch.setattr("api.operations.buckets.CACHE_S", 0)
+    etag = md5(hashlib.md5(b"right").digest())
+    objects = {
+        "damaged": Stored(b"wrong", f"{etag}-1", parts=(b"wrong",)),
+        "good": Stored(b"right", f"{etag}-1", parts=(b"right",)),
+        "named": Stored(b"named", "f" * 32, under("arn:aws:kms:pay", team="blue")),
+        "s3": Stored(b"s3", md5(b"s3"), {SSE: "AES256"}),
+        "whole": Stored(b"whole", md5(b"whole")),
+    }
+    async with running_cluster() as cluster, served(cluster) as target:
+        keyed = Keyed(cluster)
+        await cluster.put("/buckets/odd")
+        await cluster.put("/buckets/odd/encryption", b'{"mode": "SSE-KMS"}')
+        with odd_source(objects) as source:
+            found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
+            assert (set(found["errors"]), found["read_twice"]) == ({"odd/damaged", "odd/named"}, 0)
+            assert "`trilith kms add pay`" in found["errors"]["odd/named"]
+            arn = (await keyed.add("pay"))["arn"]
+            found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
+            assert (set(found["errors"]), found["copied"], found["equal"]) == ({"odd/damaged"}, 1, 3)
+        for key in ("good", "named", "s3", "whole"):
+            answer = await keyed.root("GET", f"/odd/{key}")
+            assert (answer.body, answer.headers[SSE]) == (objects[key].body, "AES256" if key == "s3" else "aws:kms")
+            assert (answer.headers.get(KEY_ID) == arn) == (key == "named")
+
+
+async def test_below_level_3_an_encrypted_object_is_stored_plain_and_reported() -> None:
+    async with running_cluster(level=2) as cluster, served(cluster) as target:
+        with odd_source({"x": Stored(b"x", md5(b"x"), {SSE: "AES256"})}) as source:
+            found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
+        assert (found["copied"], found["not_copied"]) == (1, ["server-side encryption of objects (1 object)"])

@@ -10,12 +10,13 @@ from api.s3.protocol.errors import STATUS
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.operations import BY_NAME, Operation
 from tests.api.local_metadata import access_over
-from tests.api.s3.example_requests import DELETE, HOLD, LIMITS, LOCK, PART, TAGS, WHOLE, Example, prepare
+from tests.api.s3.example_requests import DELETE, HOLD, LIMITS, LOCK, OBJECT_KEY, PART, TAGS, WHOLE, Example, prepare
 from tests.api.s3.local_dialect import DOMAINS, completion, md5, running_dialect
 from tests.api.s3.objects.test_locks import default
 
 ACL = "<AccessControlPolicy><Owner>{}</Owner><AccessControlList/></AccessControlPolicy>"
 NO_DAYS = default("<Mode>GOVERNANCE</Mode><Days>0</Days>")
+NO_KEY = OBJECT_KEY.replace("default", "missing")
 NO_VERSION = "00000000000000ff"
 
 
@@ -223,6 +224,12 @@ EXAMPLES: dict[str, dict[str, Example]] = {
     "GetObjectLegalHold": lock_read_errors("legal-hold"),
     "PutObjectRetention": lock_write_errors("retention", "<Retention/>") | {
         "AccessDenied": Example("PUT", "/bucket/key?retention", "<Retention/>"),
+    },
+    "UpdateObjectEncryption": version_errors("PUT", "encryption", OBJECT_KEY)
+    | document_errors("PUT", "/bucket/key?encryption", OBJECT_KEY)
+    | {
+        "InvalidRequest": Example("PUT", "/bucket/key?encryption", OBJECT_KEY),
+        "KMS.NotFoundException": Example("PUT", "/bucket/gone?encryption&versionId=FORMER", NO_KEY),
     },
     "PutObjectLegalHold": lock_write_errors("legal-hold", HOLD.format("ON")),
     "ListParts": {

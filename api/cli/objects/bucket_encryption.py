@@ -1,0 +1,40 @@
+"""The options that set the default encryption of a bucket, and the line that shows it."""
+
+from collections.abc import Callable
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.options import TEXT
+from api.cli.output import say
+from api.client.http import Client, decode
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.kms.names import KEEP_CLUSTER_KEY
+
+
+def takes_default_encryption[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """The options `encrypt` and `key`."""
+    encrypt = click.option("--encrypt/--no-encrypt", default=None, help="Encrypt its new objects.")
+    key = click.option("--key", type=TEXT, metavar="NAME", help="With --encrypt: a key of `trilith kms`.")
+    return encrypt(key(function))
+
+
+def set_encryption(client: Client, bucket: str, *, encrypt: bool, key: str | None) -> dict[str, Any]:
+    """Replace the mode and the key, and return the bucket's default encryption."""
+    path = f"{bucket_path(bucket)}/encryption"
+    mode = None if not encrypt else "SSE-KMS" if key else "SSE-S3"
+    body = decode(client.call("GET", path), dict[str, Any]) | {"mode": mode, "key": key}
+    found = decode(client.send_json("PUT", path, msgspec.json.encode(body)), dict[str, Any])
+    if encrypt:
+        say(f"warning: {KEEP_CLUSTER_KEY}")
+    return found
+
+
+def describe_encryption(found: dict[str, Any]) -> str:
+    """One line for the default encryption of a bucket."""
+    line = "no encryption" if found["mode"] is None else f"encryption {found['mode']}"
+    if found["mode"] == "SSE-KMS":
+        line += f", key {found['key'] or 'default'}"
+    return shown(line + ("; SSE-C is refused" if found["block_customer_keys"] else ""))

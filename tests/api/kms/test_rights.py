@@ -1,0 +1,73 @@
+"""Who may use a named key."""
+
+from api.access.policies.condition_keys import SUPPLIED, family_of
+from tests.api.kms.keyed_cluster import SSE, Keyed, get, put, under
+from tests.api.s3.signed_client import code
+from tests.api.whole_cluster import running_cluster
+
+DENIED = "AccessDenied"
+OF_ROOT = {"buckets": ["default"], "rights": ["read", "write"]}
+
+
+def statement(effect: str, action: str, key: str = "pay", **conditions: dict) -> dict:
+    found = {"Effect": effect, "Action": action, "Resource": f"arn:aws:kms:*:*:key/{key}"}
+    return found | ({"Condition": conditions} if conditions else {})
+
+
+async def test_a_user_needs_each_action_on_each_key_but_the_default() -> None:
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        ann = await keyed.user("ann", **OF_ROOT)
+        for name in ("pay", "other"):
+            await keyed.add(name)
+        for headers in ({SSE: "AES256"}, {SSE: "aws:kms"}):
+            assert await put(ann, "open", headers) == await get(ann, "open") == ""
+        assert await put(ann, "k", under("pay")) == DENIED
+        await keyed.set_policy("ann", statement("Allow", "kms:GenerateDataKey"))
+        assert (await put(ann, "k", under("alias/pay")), await get(ann, "k")) == ("", DENIED)
+        assert code(await ann("PUT", "/default/copy", headers={"x-amz-copy-source": "default/k"})) == DENIED
+        assert await put(ann, "k", under("other")) == DENIED
+        await keyed.set_policy("ann", statement("Allow", "kms:Decrypt"))
+        assert (await put(ann, "k", under("pay")), await get(ann, "k")) == (DENIED, "")
+
+
+async def test_the_users_of_a_key_need_no_policy_unless_one_denies() -> None:
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        ann, bob = await keyed.user("ann", **OF_ROOT), await keyed.user("bob")
+        await bob("PUT", "/bobs")
+        await keyed.add("pay")
+        for users, of_ann, of_bob in (
+            ([], DENIED, DENIED),
+            (["ann"], "", DENIED),
+            (["bob"], DENIED, ""),
+            (["*"], "", ""),
+        ):
+            assert (await keyed.done("PUT", "/kms/pay", {"users": users}))["users"] == users
+            assert (await put(ann, "k", under("pay")), await put(bob, "k", under("pay"), "bobs")) == (of_ann, of_bob)
+        await keyed.set_policy("ann", statement("Deny", "kms:*"))
+        assert (await get(ann, "k"), await get(bob, "k", "bobs")) == (DENIED, "")
+        await keyed.done("PUT", "/kms/pay", {"users": []})
+        assert await get(bob, "k", "bobs") == DENIED
+
+
+async def test_each_condition_key_has_its_value() -> None:
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        ann, arn = await keyed.user("ann", **OF_ROOT), (await keyed.add("pay"))["arn"]
+        values = {
+            "kms:EncryptionContext:team": "blue",
+            "kms:EncryptionContext:aws:s3:arn": "arn:aws:s3:::default/k",
+            "kms:EncryptionContextKeys": "team",
+            "kms:ViaService": "s3.us-east-1.amazonaws.com",
+            "kms:CallerAccount": arn.split(":")[4],
+            "aws:SourceIp": "127.0.0.1",
+            "aws:username": "ann",
+        }
+        assert {family_of(key.lower()) for key in values} >= {key for key in SUPPLIED if key.startswith("kms:")}
+        for key, value in values.items():
+            for wanted, error in ((value, ""), ("another", DENIED)):
+                await keyed.set_policy(
+                    "ann", statement("Allow", "kms:*", **{"ForAnyValue:StringEquals": {key: wanted}})
+                )
+                assert await put(ann, "k", under("pay", team="blue")) == await get(ann, "k") == error, (key, wanted)
