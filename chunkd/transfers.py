@@ -23,6 +23,7 @@ from chunkd.store.writer import ChunkWriter
 from chunkd.threads import Threads
 from cluster.config import ChunkdConfig, Config
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import BLOCK_BYTES
 from cluster.rpc.server import Request, TransferStream
 from cluster.rpc.shared_memory import map_passed_file
 
@@ -72,7 +73,10 @@ class Transfers:
                 # if all threads are busy, the chunk's memory would be held until one is free
                 as_file = body.as_file and stream.passes_files and self._threads.can_write
                 await stream.send_response(_encode(messages.PutResponse(needed=True, as_file=as_file)))
-                await (self._receive_shared if as_file else self._receive)(stream, writer, body.seen)
+                if as_file:
+                    await self._receive_shared(stream, writer, body)
+                else:
+                    await self._receive(stream, writer, body.seen)
             finally:
                 await self.discard(writer)
             await stream.send_response(b"")
@@ -116,11 +120,11 @@ class Transfers:
                 piece = coming
             await self._threads.write(self._write_last, writer, piece, seen)
 
-    async def _receive_shared(self, stream: TransferStream, writer: ChunkWriter, seen: int) -> None:
+    async def _receive_shared(self, stream: TransferStream, writer: ChunkWriter, body: messages.PutRequest) -> None:
         """Receive the client's shared memory, and write the chunk from that memory in one thread call."""
         file = await stream.receive_file()
         try:
-            await self._threads.write(self._write_shared, writer, file, seen)
+            await self._threads.write(self._write_shared, writer, file, body)
         finally:
             os.close(file)
 
@@ -130,13 +134,18 @@ class Transfers:
         except TrilithError as error:
             failures.append(error)
 
-    def _write_shared(self, writer: ChunkWriter, file: int, seen: int) -> None:
+    def _write_shared(self, writer: ChunkWriter, file: int, body: messages.PutRequest) -> None:
         """Write a chunk from the client's memory."""
-        data = memoryview(map_passed_file(file, writer.length))
-        step = PIECE_BYTES if writer.cached else writer.length  # each direct write waits for the disk
-        for start in range(0, writer.length, step):
+        shared = writer.length - len(body.tail)
+        if shared <= 0 or (body.tail and shared % BLOCK_BYTES):
+            raise Refused("BadMemory", f"a tail must follow whole blocks, not {shared} bytes")
+        data = memoryview(map_passed_file(file, shared, body.file_offset))
+        step = PIECE_BYTES if writer.cached else shared  # each direct write waits for the disk
+        for start in range(0, shared, step):
             writer.write(data[start : start + step])
-        self._store.finish(writer, seen)
+        if body.tail:
+            writer.write(memoryview(body.tail))
+        self._store.finish(writer, body.seen)
 
     def _write_last(self, writer: ChunkWriter, piece: memoryview, seen: int) -> None:
         writer.write(piece)

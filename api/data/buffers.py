@@ -7,6 +7,7 @@ Rules:
   least one small buffer. Small buffers take at most half of the pool.
 * Piece buffers are for downloads while memory is plentiful, and take at most a quarter.
 * The rest is for whole-chunk buffers. A task that holds one needs no more memory to finish, so there is no deadlock.
+  Those for stripes are larger, because they also hold the parity. All sizes wait in one queue.
 
 Buffers are memory mappings. They are reused, because page faults make a fresh one up to ten times as expensive
 (measured). A mapping that was not needed between two calls of `trim` is unmapped, which returns its memory to the
@@ -66,7 +67,7 @@ class Buffer:
 
     async def prepare(self) -> None:
         """Prepare a whole-chunk buffer for its first use. Fresh memory takes some milliseconds, so a thread does it."""
-        is_fresh = not self._pool._large.spare
+        is_fresh = not self._pool._kinds[self.size].spare
         memory = self.view.obj
         if is_fresh and isinstance(memory, SharedMemory):
             await trio.to_thread.run_sync(memory.use_huge_pages)
@@ -99,17 +100,20 @@ class Buffer:
 class _Kind:
     """The buffers of one size: bytes that may be lent, unused mappings, waiting tasks."""
 
-    def __init__(self, size: int, bytes_max: int) -> None:
+    def __init__(self, size: int, bytes_max: int, waiting: "_Queue | None" = None) -> None:
         self.size = size
         self.bytes_max = bytes_max
         self.lent = 0
         self.spare: list[mmap.mmap] = []
         self.unused = 0  # how many mappings at the start of `spare` were not needed since the last trim
-        self.waiting: OrderedDict[trio.lowlevel.Task, None] = OrderedDict()
+        self.waiting: _Queue = OrderedDict() if waiting is None else waiting
 
     def take_spare(self) -> mmap.mmap:
         self.unused = min(self.unused, len(self.spare) - 1)
         return self.spare.pop()
+
+
+type _Queue = OrderedDict[trio.lowlevel.Task, _Kind]
 
 
 class BufferPool:
@@ -130,11 +134,7 @@ class BufferPool:
         self._piece = _Kind(PIECE_BYTES, total // 4)
         self._kinds = {kind.size: kind for kind in (self._small, self._piece, self._large)}
         self.on_shortage: Callable[[], None] = lambda: None
-
-    @property
-    def lent_bytes(self) -> int:
-        """Bytes that are lent now."""
-        return self._small.lent + self._piece.lent + self._large.lent
+        self.lent_bytes = 0
 
     @property
     def waiting(self) -> int:
@@ -142,16 +142,16 @@ class BufferPool:
         return len(self._large.waiting)
 
     async def acquire(self, size: int) -> Buffer:
-        """A buffer of SMALL_BYTES, PIECE_BYTES or CHUNK_BYTES, with the caller as its only user.
+        """A buffer of SMALL_BYTES, PIECE_BYTES, or CHUNK_BYTES or more, with the caller as its only user.
 
         Raises Unavailable (SlowDown) if no buffer became free within `wait_s`.
         """
-        kind = self._kinds[size]
+        kind = self._kind(size)
         if not kind.waiting and self._has_room(kind):
             return self._lend(kind)
         task = trio.lowlevel.current_task()
-        kind.waiting[task] = None
-        if kind is self._large:
+        kind.waiting[task] = kind
+        if size >= CHUNK_BYTES:
             self.on_shortage()
 
         def abort(_raise: object) -> trio.lowlevel.Abort:
@@ -172,7 +172,7 @@ class BufferPool:
 
     def maybe_acquire_nowait(self, size: int) -> Buffer | None:
         """A buffer, if there is one at once and no task waits."""
-        kind = self._kinds[size]
+        kind = self._kind(size)
         return self._lend(kind) if not kind.waiting and self._has_room(kind) else None
 
     async def trim(self) -> None:
@@ -185,11 +185,20 @@ class BufferPool:
         if unused:  # in a thread, because this may free the whole pool page by page
             await trio.to_thread.run_sync(unused.clear)
 
+    def _kind(self, size: int) -> _Kind:
+        if size not in self._kinds:
+            assert size > CHUNK_BYTES, "only whole-chunk buffers have several sizes"
+            if size > self.bytes_max:
+                raise Refused("BadConfig", f"limits.transfer_memory_bytes_max must be at least {size} for this coding")
+            self._kinds[size] = _Kind(size, self.bytes_max, self._large.waiting)
+        return self._kinds[size]
+
     def _has_room(self, kind: _Kind) -> bool:
         return kind.lent + kind.size <= kind.bytes_max and self.lent_bytes + kind.size <= self.bytes_max
 
     def _lend(self, kind: _Kind) -> Buffer:
         kind.lent += kind.size
+        self.lent_bytes += kind.size
         for each in self._kinds.values():
             while each.spare and self.lent_bytes + self._spare_bytes() - kind.size * bool(kind.spare) > self.bytes_max:
                 each.take_spare()
@@ -199,7 +208,7 @@ class BufferPool:
         kind = self._kinds[size]
         if kind.spare:
             return kind.take_spare()
-        if size == CHUNK_BYTES:
+        if size >= CHUNK_BYTES:
             with suppress(OSError):  # a sandbox may forbid shared memory, and an old C library may lack the call
                 return SharedMemory(size)
         return mmap.mmap(-1, size)
@@ -210,9 +219,10 @@ class BufferPool:
     def _returned(self, size: int, memory: mmap.mmap | None) -> None:
         kind = self._kinds[size]
         kind.lent -= size
+        self.lent_bytes -= size
         if memory is not None:
             kind.spare.append(memory)
-        for waiting in (self._large, self._small, self._piece):  # whole chunks first: those tasks need no more memory
-            while waiting.waiting and self._has_room(waiting):
-                task, _ = waiting.waiting.popitem(last=False)
-                trio.lowlevel.reschedule(task, outcome.Value(self._lend(waiting)))
+        for each in (self._large, self._small, self._piece):  # whole chunks first: those tasks need no more memory
+            while each.waiting and self._has_room(next(iter(each.waiting.values()))):
+                task, wanted = each.waiting.popitem(last=False)
+                trio.lowlevel.reschedule(task, outcome.Value(self._lend(wanted)))

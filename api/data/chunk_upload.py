@@ -1,29 +1,30 @@
-"""Replicates one chunk: sends it to N disks, W of which must store it.
+"""Stores one chunk: what the schemes have in common. `ReplicaUpload` and `StripeUpload` choose the disks.
 
-Another disk replaces one that fails (`api.data.write_targets`). The chunk is stored once the disks that have fsynced it
-in this request make it durable: they are W, and survive the loss of a zone (`metaraft.protocol.zones`). Replicas that
-are still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they are dropped when an upload
-waits for memory. A committed chunk that ends with fewer than N replicas, or with replicas that share a zone, is
-reported to the steward.
+A chunk is stored in files, which are its replicas or its fragments. Another disk replaces one that fails. The chunk is
+stored once the files that were fsynced in this request make it durable (`metaraft.protocol.zones`). Files that are
+still in flight at that point are stragglers. Stragglers hold the chunk's buffer, so they are dropped when an upload
+waits for memory. A committed chunk whose files are not where they belong is reported to the steward.
 """
 
-import math
+import abc
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import trio
 
 from api.data.buffers import Buffer, BufferPool
+from api.data.coding.fragments import Fragment
 from api.data.late_acks import LateAcks, ShortReports
 from api.data.nodes import Nodes
-from api.data.write_targets import next_target, refusal
+from api.data.write_targets import refusal
 from api.http.records import record
 from chunkd.protocol.client import ChunkClient
 from cluster.config import Config
 from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
-from cluster.placement import cached_at
 from metaraft.protocol.commands.chunks import Ack, StoredChunk
-from metaraft.protocol.model import Replicated, SpaceInfo
+from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.zones import Zones
 
 _log = get_logger("writer")
@@ -33,9 +34,9 @@ _log = get_logger("writer")
 class Resources:
     """What all uploads of a process share.
 
-    `threads` limits the threads that compute chunk ids. `digesting` limits those that compute digests; it leaves a core
-    for chunk ids and for receiving, because the disks wait for both. `stragglers` has the stored chunks with replicas
-    still in flight, oldest first.
+    `threads` limits the threads that compute chunk ids and parity. `digesting` limits those that compute digests; it
+    leaves a core for chunk ids and for receiving, because the disks wait for both. `stragglers` has the stored chunks
+    with files still in flight, oldest first.
     """
 
     nodes: Nodes
@@ -51,53 +52,59 @@ class Resources:
 
 @record
 class NamedChunk:
-    """A chunk's id, hash list and bytes."""
+    """A chunk's id, hash list and bytes. For a coded scheme `PendingChunks.store` adds the `fragments`."""
 
     chunk_id: bytes
     hashes: bytes
     buffer: Buffer
     size: int
+    fragments: Sequence[Fragment] = ()
 
 
-class ChunkUpload:
+class Put(NamedTuple):
+    """One file on one disk. `number` is the index of a fragment, and 0 for a replica."""
+
+    number: int
+    disk_id: bytes
+
+
+class ChunkUpload(abc.ABC):
     """The upload of one chunk to its disks, under the revision and with the disks of `info`.
 
-    `acks` maps disk id to the `seen` that the replica was stored under. The tasks run in the nursery that all uploads
-    share, and hold the buffer.
+    `files` has the id and size of each distinct file. `acks` maps each put to the `seen` that it was stored under. The
+    tasks run in the nursery that all uploads share, and hold the buffer.
     """
 
     def __init__(
-        self, shared: Resources, chunk: NamedChunk, scheme: Replicated, info: SpaceInfo, *, space: int, trace_id: str
+        self, shared: Resources, chunk: NamedChunk, scheme: Scheme, info: SpaceInfo, *, space: int, trace_id: str
     ) -> None:
         self.chunk_id = chunk.chunk_id
-        self.acks: dict[bytes, int] = {}
+        self.files = [(one.fragment_id, one.size) for one in chunk.fragments] or [(chunk.chunk_id, chunk.size)]
+        self.acks: dict[Put, int] = {}
         self._size = chunk.size
         self._shared = shared
         self._chunk: NamedChunk | None = chunk
         self._scheme = scheme
         self._zones = Zones.of(info.disks)
-        self._order = {node.disk_id: node for node in shared.nodes.for_put(chunk.chunk_id, info)}
-        self._failing = {disk_id for disk_id, node in self._order.items() if shared.nodes.is_failing(node)}
-        self._cached_at: bytes | None = None
+        self._usable = {node.disk_id: node for node in shared.nodes.for_put(chunk.chunk_id, info)}
+        self._failing = {disk_id for disk_id, node in self._usable.items() if shared.nodes.is_failing(node)}
         self._seen = info.revision
         self._space = space
         self._deadline = trio.current_time() + shared.config.timings.request_deadline_s
         self._trace_id = trace_id
-        self._running: dict[bytes, trio.CancelScope] = {}
+        self._running: dict[Put, trio.CancelScope] = {}
         self._errors: list[str] = []
         self._full: list[bytes] = []
-        self._fastest_s = math.inf
         self._decided = trio.Event()
         self._failure: Unavailable | None = None
-        self._in_commit: frozenset[bytes] = frozenset()
+        self._in_commit: frozenset[Put] = frozenset()
         self._committed = False
 
     def start(self) -> None:
-        """Send the chunk to N disks. Keeps the buffer until all transfers have ended."""
+        """Send the files to their disks. Keeps the buffer until all transfers have ended."""
         assert self._chunk is not None
         self._chunk.buffer.keep()
         self._proceed()
-        self._cached_at = cached_at(self.chunk_id, self._size, self._running)
 
     async def wait_stored(self) -> None:
         """Wait until the chunk is durable. Raises Unavailable (NoSpace, TooFewDisks) once that is impossible."""
@@ -107,135 +114,149 @@ class ChunkUpload:
 
     @property
     def is_straggling(self) -> bool:
-        """Whether the outcome is decided while further replicas are still in flight."""
+        """Whether the outcome is decided while further files are still in flight."""
         return self._decided.is_set() and bool(self._running)
 
     def drop(self) -> None:
         """Cancel the transfers in flight, and start no others."""
-        self._order.clear()
+        self._usable.clear()
         for scope in self._running.values():
             scope.cancel()
 
     def for_commit(self) -> StoredChunk:
         """The chunk with all acknowledgements so far."""
         self._in_commit = frozenset(self.acks)
-        return self._stored(*self.acks)
+        return self._stored()
 
     def committed(self) -> None:
         """Note that the last `for_commit()` is committed. All later acknowledgements are reported as late ones."""
         self._committed = True
-        for disk_id in self.acks.keys() - self._in_commit:
-            self._shared.late_acks.add(self._scheme, self._stored(disk_id))
+        for put in self.acks.keys() - self._in_commit:
+            self._report_late(put)
         self._maybe_report_short()
 
     def abandon(self, *, is_refused: bool) -> None:
         """Cancel the transfers, because the upload has failed.
 
-        Unless the upload was refused, its commit may still have taken effect. The chunk is then reported if that commit
-        had fewer than N acknowledgements.
+        Unless the upload was refused, its commit may still have taken effect. The chunk is then reported if files were
+        missing in that commit.
         """
         self.drop()
-        if not is_refused and 0 < len(self._in_commit) < self._scheme.n:
-            self._shared.short.add(self.chunk_id)
+        if not is_refused and self._in_commit and not self._is_whole(self._in_commit):
+            self._shared.short.add(self.files[0][0])
+
+    # ---- what a scheme decides
+
+    @abc.abstractmethod
+    def is_durable(self, zones: Zones, puts: Collection[Put]) -> bool:
+        """Whether these files let the chunk be acknowledged."""
+
+    @abc.abstractmethod
+    def lack(self, zones: Zones, puts: Collection[Put]) -> str:
+        """What is left of a chunk that these files do not make durable, like `1 of 2 required replicas`."""
+
+    @abc.abstractmethod
+    def _is_whole(self, puts: Collection[Put]) -> bool:
+        """Whether these files leave nothing to do for the steward."""
+
+    @abc.abstractmethod
+    def _further(self, chosen: list[Put]) -> Iterable[Put]:
+        """The puts to start, on `_usable` disks. `chosen` are acknowledged or running."""
+
+    @abc.abstractmethod
+    def _too_few(self, chosen: list[Put]) -> tuple[str, list[bytes]]:
+        """Why the chunk cannot become durable, and the disks that have taken or would take a file."""
+
+    @abc.abstractmethod
+    async def _send(self, node: ChunkClient, chunk: NamedChunk, put: Put) -> None:
+        """Store one file. Raises as `ChunkClient.put`."""
+
+    @abc.abstractmethod
+    def _note_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
+        """Note that a put has succeeded, or was cancelled."""
+
+    @abc.abstractmethod
+    def _stored(self) -> StoredChunk:
+        """The chunk with `acks`, as a commit names it."""
+
+    # ---- transfers
+
+    def _acks_of(self, number: int) -> tuple[Ack, ...]:
+        return tuple(Ack(put.disk_id, seen) for put, seen in self.acks.items() if put.number == number)
+
+    def _report_late(self, put: Put) -> None:
+        late = StoredChunk(*self.files[put.number], (Ack(put.disk_id, self.acks[put]),))
+        self._shared.late_acks.add(self._scheme, late)
 
     def _maybe_report_short(self) -> None:
-        if not self._committed or self._running:
-            return
-        if len(self.acks) < self._scheme.n or self._zones.is_crowded(self._scheme, self.acks):
-            self._shared.short.add(self.chunk_id)
-
-    def _stored(self, *disk_ids: bytes) -> StoredChunk:
-        acks = tuple(Ack(disk_id=disk_id, seen=self.acks[disk_id]) for disk_id in disk_ids)
-        return StoredChunk(chunk_id=self.chunk_id, size=self._size, acks=acks)
+        if self._committed and not self._running and not self._is_whole(self.acks):
+            self._shared.short.add(self.files[0][0])
 
     def _proceed(self) -> None:
-        """Start missing replicas, decide the outcome if possible, and release the buffer when no transfer runs."""
-        chosen = [*self.acks, *self._running]
-        while len(chosen) < self._scheme.n and self._order:
-            node = self._order.pop(next_target(self._zones, self._scheme, chosen, [*self._order], self._failing))
-            chosen.append(node.disk_id)
-            self._running[node.disk_id] = scope = trio.CancelScope()
-            self._shared.nursery.start_soon(self._put, node, scope)
+        """Start missing files, decide the outcome if possible, and release the buffer when no transfer runs."""
+        for put in self._further([*self.acks, *self._running]) if self._usable else ():
+            self._running[put] = scope = trio.CancelScope()
+            self._shared.nursery.start_soon(self._put, self._usable[put.disk_id], put, scope)
         if not self._decided.is_set():
-            if self._zones.is_durable(self._scheme, self.acks):
+            if self.is_durable(self._zones, self.acks):
                 self._decided.set()
                 if self._shared.buffers.waiting:
                     self.drop()
                 else:
                     self._shared.stragglers[self] = None
-            elif not self._zones.is_durable(self._scheme, chosen):
-                self._failure = self._too_few(chosen)
+            elif not self.is_durable(self._zones, chosen := [*self.acks, *self._running]):
+                text, disks = self._too_few(chosen)
+                with_space = self._zones.is_durable(self._scheme, disks + self._full)
+                reasons = "; ".join(self._errors) or "no other disk is up"
+                self._failure = refusal(f"{text}: {reasons}", with_space=with_space)
                 self._decided.set()
                 self.drop()
         if not self._running and self._chunk is not None:
+            self._usable.clear()
             self._chunk.buffer.release()
             self._chunk = None
             self._shared.stragglers.pop(self, None)
 
-    def _too_few(self, chosen: list[bytes]) -> Unavailable:
-        reasons = "; ".join(self._errors) or "no other disk is up"
-        if len(chosen) < self._scheme.write_quorum:
-            text = f"a chunk is stored on {len(self.acks)} of the {self._scheme.write_quorum} disks it needs"
-        else:
-            text = f"a chunk needs disks in more than one zone, and only zone {self._zones.by_disk[chosen[0]]} takes it"
-        return refusal(f"{text}: {reasons}", with_space=self._zones.is_durable(self._scheme, chosen + self._full))
-
-    async def _put(self, node: ChunkClient, scope: trio.CancelScope) -> None:
+    async def _put(self, node: ChunkClient, put: Put, scope: trio.CancelScope) -> None:
         assert self._chunk is not None
         chunk = self._chunk
         acked = failed = False  # both stay false if the put is cancelled
         began = trio.current_time()
         try:
             with scope:
-                acked = await self._try_put(node, chunk)
+                acked = await self._try_put(node, chunk, put)
                 failed = not acked
         finally:
-            del self._running[node.disk_id]
-            if not failed:
-                self._time_put(node, trio.current_time() - began, acked=acked)
+            del self._running[put]
+            if failed:
+                self._usable.pop(put.disk_id, None)
+            else:
+                self._note_put(node, trio.current_time() - began, acked=acked)
             if acked:
-                self.acks[node.disk_id] = self._seen
+                self.acks[put] = self._seen
             elif not failed:
-                self._order.clear()
+                self._usable.clear()
             if not acked and node.on_this_host:
                 chunk.buffer.keep_contents()  # the daemon may still read the shared memory
             self._proceed()
             self._maybe_report_short()
         if acked and self._committed:
-            self._shared.late_acks.add(self._scheme, self._stored(node.disk_id))
+            self._report_late(put)
 
-    def _time_put(self, node: ChunkClient, took_s: float, *, acked: bool) -> None:
-        """Report the duration of a put for the detection of slow disks, if the chunk has other puts to compare."""
-        if acked:
-            self._fastest_s = min(self._fastest_s, took_s)
-        if self._scheme.n > 1:
-            self._shared.nodes.note_put(node, took_s, self._fastest_s, complete=acked)
-
-    async def _try_put(self, node: ChunkClient, chunk: NamedChunk) -> bool:
-        """Whether the node has made the chunk durable; errors are noted."""
+    async def _try_put(self, node: ChunkClient, chunk: NamedChunk, put: Put) -> bool:
+        """Whether the node has made the file durable; errors are noted."""
+        name = self.files[put.number][0]
         try:
-            await node.put(
-                chunk.chunk_id,
-                chunk.hashes,
-                chunk.buffer.view[: chunk.size],
-                seen=self._seen,
-                deadline=self._deadline,
-                trace_id=self._trace_id,
-                space=self._space,
-                file=chunk.buffer.file if node.on_this_host else None,
-                cached=self._cached_at in (None, node.disk_id),
-            )
+            await self._send(node, chunk, put)
         except TrilithError as error:
             self._shared.nodes.back_off(node)
             self._errors.append(f"{node.name}: {error.code}: {error.message}")
             if error.code == "DiskFull":
                 self._full.append(node.disk_id)
-            _log.warning(
-                "put_failed", node=node.name, chunk=chunk.chunk_id.hex(), code=error.code, reason=error.message
-            )
+            _log.warning("put_failed", node=node.name, chunk=name.hex(), code=error.code, reason=error.message)
             return False
-        except Exception as error:  # noqa: BLE001 - a bug that one replica meets must not end all requests of the process
+        except Exception as error:  # noqa: BLE001 - a bug that one file meets must not end all requests of the process
             self._errors.append(f"{node.name}: {type(error).__name__}")
-            _log.error("put_failed", node=node.name, chunk=chunk.chunk_id.hex(), exc_info=error)
+            _log.error("put_failed", node=node.name, chunk=name.hex(), exc_info=error)
             return False
         return True

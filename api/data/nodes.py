@@ -238,6 +238,11 @@ class Nodes:
         """Whether a put is likely to fail: the disk is full or has just failed, or the node is not reliably up."""
         return self._state(node.disk_id) != "ok" or self._is_backing_off(node)
 
+    def responds(self, disk_id: bytes) -> bool:
+        """Whether a get from this disk is likely to be answered."""
+        node = self._nodes.get(disk_id)
+        return node is not None and node.connected and not self._is_backing_off(node)
+
     def note_put(self, node: ChunkClient, took_s: float, fastest_s: float, *, complete: bool) -> None:
         """Compare a put with the fastest put of the same chunk. `complete` is false if the put was cancelled."""
         detector, now = self._slow[node.disk_id], trio.current_time()

@@ -5,15 +5,21 @@ While a disk is nearly full, the steward deletes unreferenced chunks after only 
 are renewed `RENEWALS_FULL` times in that period while any disk is nearly full or any daemon does not respond.
 """
 
+from itertools import batched
+
 import trio
 
-from api.data.chunk_upload import ChunkUpload, NamedChunk, Resources
+from api.data.chunk_upload import ChunkUpload, NamedChunk, Put, Resources
+from api.data.coding.fragments import buffer_bytes
+from api.data.coding.upload import StripeUpload, encoded
+from api.data.replica_upload import ReplicaUpload
 from api.data.space import METADATA_SHARE
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import TrilithError, Unavailable
+from cluster.limits import CHUNK_BYTES
 from cluster.log import get_logger
 from metaraft.protocol.commands.chunks import StoredChunk
-from metaraft.protocol.model import Replicated, SpaceInfo
+from metaraft.protocol.model import Coded, Scheme, SpaceInfo, scheme_for
 from metaraft.protocol.zones import Zones
 
 _log = get_logger("writer")
@@ -27,14 +33,16 @@ They suffice even if a put took all of `timings.request_deadline_s` and one rene
 _RENEW_MAX = 1000
 """Ids in one call."""
 
+type _File = tuple[ChunkUpload, Put]
+
 
 class PendingChunks:
     """An upload's chunks, each id once."""
 
-    def __init__(self, shared: Resources, scheme: Replicated, *, space: int, trace_id: str) -> None:
+    def __init__(self, shared: Resources, scheme: Scheme, *, space: int, trace_id: str) -> None:
         self._shared = shared
         self._timings = shared.config.timings
-        self._scheme = scheme
+        self.scheme = scheme
         self._space = space
         self._trace_id = trace_id
         self._chunks: dict[bytes, ChunkUpload] = {}
@@ -46,22 +54,49 @@ class PendingChunks:
         now = trio.current_time()
         deadline = now + METADATA_SHARE * self._timings.metadata_deadline_s
         info = await self._read_space(deadline=deadline)
-        if nodes.too_few(info, self._scheme) is not None:
+        if nodes.too_few(info, self.scheme) is not None:
             info = await self._read_space(since=now, deadline=deadline)
-        if (error := nodes.too_few(info, self._scheme)) is not None:
+        if (error := nodes.too_few(info, self.scheme)) is not None:
             raise error
 
+    @property
+    def buffer_bytes(self) -> int:
+        """The size of the buffer for a whole chunk: under a coded scheme it has room for the parity."""
+        return buffer_bytes(self.scheme) if isinstance(self.scheme, Coded) else CHUNK_BYTES
+
+    @property
+    def chunks_max(self) -> int:
+        """About how many chunks fit into one command, with the most acknowledgements that they can have."""
+        scheme = self.scheme
+        acks, fragments = (
+            (max(2 * scheme.k, scheme.disks), scheme.disks) if isinstance(scheme, Coded) else (scheme.n, 0)
+        )
+        return self._shared.config.limits.command_bytes_max * 9 // 10 // (100 + 42 * fragments + 25 * acks)
+
+    def fit(self, size: int) -> None:
+        """Choose the scheme for a part of this size, before its first chunk."""
+        assert not self._chunks, "all chunks of a part have one scheme"
+        self.scheme = scheme_for(self.scheme, size)
+
+    async def store(self, chunk: NamedChunk) -> ChunkUpload:
+        """Encode a chunk if the scheme is coded, and `replicate` it."""
+        if isinstance(self.scheme, Coded) and chunk.chunk_id not in self._chunks:
+            chunk = await encoded(chunk, self.scheme, self._shared.threads)
+        return self.replicate(chunk)
+
     def replicate(self, chunk: NamedChunk) -> ChunkUpload:
-        """Send a chunk to its disks, unless this upload has it already."""
-        replication = self._chunks.get(chunk.chunk_id)
-        if replication is None:
-            assert self._info is not None, "the space is read before the first chunk"
-            replication = ChunkUpload(
-                self._shared, chunk, self._scheme, self._info, space=self._space, trace_id=self._trace_id
-            )
-            self._chunks[chunk.chunk_id] = replication
-            replication.start()
-        return replication
+        """Send a chunk or its fragments to the disks, unless this upload has it already."""
+        upload = self._chunks.get(chunk.chunk_id)
+        if upload is None:
+            shared, scheme, info = self._shared, self.scheme, self._info
+            assert info is not None, "the space is read before the first chunk"
+            if isinstance(scheme, Coded):
+                upload = StripeUpload(shared, chunk, scheme, info, space=self._space, trace_id=self._trace_id)
+            else:
+                upload = ReplicaUpload(shared, chunk, scheme, info, space=self._space, trace_id=self._trace_id)
+            self._chunks[chunk.chunk_id] = upload
+            upload.start()
+        return upload
 
     def drop_stragglers(self, kept: int) -> None:
         """Cancel this upload's stragglers, except for the newest `kept`."""
@@ -104,18 +139,16 @@ class PendingChunks:
     async def put_again(self) -> None:
         """Renew every chunk under the present revision; acknowledgements that were not renewed no longer count.
 
-        Raises Unavailable (PutAgain) if the remaining replicas of a chunk are not durable. The chunk cannot be sent
+        Raises Unavailable (PutAgain) if the remaining files of a chunk are not durable. The chunk cannot be sent
         again, because this process has released its bytes.
         """
         info, renewed = await self._renew()
-        zones, quorum = Zones.of(info.disks), self._scheme.write_quorum
-        for chunk_id, chunk in self._chunks.items():
-            acks = dict.fromkeys(renewed.get(chunk_id, ()), info.revision)
-            if not zones.is_durable(self._scheme, acks):
-                left = (
-                    f"{len(acks)} of {quorum} required replicas" if len(acks) < quorum else "replicas in only one zone"
-                )
-                raise Unavailable("PutAgain", f"a chunk has {left} left; retry the upload", retry_after_s=1.0)
+        zones = Zones.of(info.disks)
+        for chunk in self._chunks.values():
+            acks = {put: info.revision for put in chunk.acks if (chunk, put) in renewed}
+            if not chunk.is_durable(zones, acks):
+                text = f"a chunk has {chunk.lack(zones, acks)} left; retry the upload"
+                raise Unavailable("PutAgain", text, retry_after_s=1.0)
             chunk.acks = acks
 
     async def _read_space(self, *, since: float | None = None, deadline: float | None = None) -> SpaceInfo:
@@ -123,31 +156,31 @@ class PendingChunks:
         self._info = await self._shared.nodes.space.read(since=since, deadline=deadline, trace_id=self._trace_id)
         return self._info
 
-    async def _renew(self) -> tuple[SpaceInfo, dict[bytes, set[bytes]]]:
-        """Renew all chunks. Returns the space whose revision was used, and for each chunk the disks that renewed it."""
+    async def _renew(self) -> tuple[SpaceInfo, set[_File]]:
+        """Renew all files. Returns the space whose revision was used, and the files that were renewed."""
         info = await self._read_space(since=trio.current_time())
-        ids_of: dict[bytes, list[bytes]] = {}
-        for chunk_id, chunk in self._chunks.items():
-            for disk_id in chunk.acks:
-                ids_of.setdefault(disk_id, []).append(chunk_id)
-        renewed: dict[bytes, set[bytes]] = {}
+        files_of: dict[bytes, list[_File]] = {}
+        for chunk in self._chunks.values():
+            for put in chunk.acks:
+                files_of.setdefault(put.disk_id, []).append((chunk, put))
+        renewed: set[_File] = set()
         async with trio.open_nursery() as nursery:
-            for disk_id, ids in ids_of.items():
+            for disk_id, files in files_of.items():
                 node = self._shared.nodes.node(disk_id)
                 if node is not None:  # else the disk was replaced meanwhile
-                    nursery.start_soon(self._renew_at, node, ids, info.revision, renewed)
+                    nursery.start_soon(self._renew_at, node, files, info.revision, renewed)
         return info, renewed
 
-    async def _renew_at(self, node: ChunkClient, ids: list[bytes], seen: int, renewed: dict[bytes, set[bytes]]) -> None:
-        for start in range(0, len(ids), _RENEW_MAX):
-            batch = ids[start : start + _RENEW_MAX]
+    async def _renew_at(self, node: ChunkClient, files: list[_File], seen: int, renewed: set[_File]) -> None:
+        for batch in batched(files, _RENEW_MAX, strict=False):
+            ids = [chunk.files[put.number][0] for chunk, put in batch]
             deadline = trio.current_time() + self._timings.metadata_deadline_s
             try:
-                answers = await node.renew(batch, seen, deadline=deadline, trace_id=self._trace_id, space=self._space)
+                answers = await node.renew(ids, seen, deadline=deadline, trace_id=self._trace_id, space=self._space)
             except TrilithError as error:
                 _log.warning("renew_failed", node=node.name, code=error.code, reason=error.message)
                 return
-            for chunk_id, there in zip(batch, answers, strict=True):
+            for (chunk, put), there in zip(batch, answers, strict=True):
                 if there:
-                    renewed.setdefault(chunk_id, set()).add(node.disk_id)
-                    self._chunks[chunk_id].acks[node.disk_id] = seen
+                    renewed.add((chunk, put))
+                    chunk.acks[put] = seen

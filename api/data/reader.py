@@ -1,25 +1,28 @@
-"""Reads: the bytes of an object's range, verified, in order, from whichever replicas are valid.
+"""Reads: the bytes of an object's range, verified, in order, from whichever replicas or fragments are valid.
 
 While the last piece of a chunk is sent, the next chunk is already requested, if the buffer pool has memory for its
 first piece. A missing or corrupt replica is reported to its daemon, which reads the replica itself to confirm the
 fault. A long or paused read checks every `timings.renew_s` that its chunks are still referenced, and is aborted only if
-they are not. See `api.data.segments` for the queries to the metadata, `api.data.download` for slow clients, and
-`api.data.read_notes` for the replicas that a read does not use.
+they are not. See `api.data.segments` and `api.data.locations` for the queries to the metadata, `api.data.download` for
+slow clients, and `api.data.read_notes` for the replicas that a read does not use.
 """
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import cycle
 
 import trio
 
-from api.data.buffers import Buffer, BufferPool
+from api.data.buffers import PIECE_BYTES, Buffer, BufferPool
+from api.data.coding.reader import StripeReader
 from api.data.download import Download
+from api.data.locations import Location, Locations
 from api.data.nodes import Nodes
 from api.data.pipe import filled
 from api.data.read_notes import ReadNotes
-from api.data.replica_reader import Fault, ReplicaReader, Sink
-from api.data.segments import Page, Pages, gone
+from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink
+from api.data.segments import Pages, Segment
 from api.encryption.cipher import ObjectKey
 from api.encryption.decryption import inline_content
 from chunkd.protocol.client import ChunkClient
@@ -28,17 +31,14 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
 from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Assembled, Inline, Parts, Scheme
-from metaraft.protocol.queries.chunks import GetHolders
+from metaraft.protocol.model import Assembled, Inline, Parts
 from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.queries.stripes import ListedStripe
 
 _log = get_logger("reader")
 
 _REPORTS_MAX = 32
 """Reports in flight; more faults are only logged."""
-
-_HOLDERS_MAX = 1000
-"""Chunks in one query for holders."""
 
 
 class Reader:
@@ -82,8 +82,11 @@ class Reader:
             return
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
-        pages = Pages(found, start, stop, partial(self._query, trace_id), trio.current_time, key)
-        fetch = partial(self._fetch, pages, found.bucket.space, trace_id)
+        ask, space = partial(self._query, trace_id), found.bucket.space
+        pages = Pages(found, start, stop, ask, trio.current_time, key)
+        locations = Locations(ask, found.stripes, self._timings.renew_s)
+        context = ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
+        fetch = partial(self._fetch, pages, locations, context)
         download = Download(self._nursery, self._buffers, pages, fetch, start, stop)
         try:
             await download.begin()
@@ -91,54 +94,50 @@ class Reader:
         finally:
             download.end()
 
-    async def _fetch(self, pages: Pages, space: int, trace_id: str, sink: Sink, buffers: list[Buffer]) -> None:
-        """Pass all bytes of the pages to the sink, through one buffer or two in turn. Raises when no valid replica is
-        left."""
-        count = 0
+    async def _fetch(
+        self, pages: Pages, locations: Locations, context: ReadContext, sink: Sink, buffers: list[Buffer]
+    ) -> None:
+        """Pass all bytes of the pages to the sink, through one buffer or two in turn. Raises when a chunk cannot be
+        read."""
+        turns = cycle(buffers)
+
+        async def next_buffer() -> memoryview:
+            if len(buffers) == 1:
+                await sink.ready()
+            # with two buffers the older one is free: the sink has requested pieces of the newer one
+            return next(turns).view
+
+        async def reader_at(location: Location, segment: Segment) -> ReplicaReader | StripeReader:
+            if not isinstance(location, ListedStripe):
+                self.notes.add(context.space, segment.chunk_id, location)
+                look_up = partial(locations.holders, segment)
+                return ReplicaReader(segment, location, await next_buffer(), context, look_up)
+            for fragment in location.fragments:
+                self.notes.add(context.space, fragment.fragment_id, fragment.holders)
+            return StripeReader(
+                segment,
+                location,
+                next_buffer,
+                context,
+                pool=self._buffers,
+                look_up=partial(locations.again, location),
+                is_streaming=buffers[0].size >= PIECE_BYTES,
+                distrust_row=pages.is_encrypted,
+            )
+
         while (page := await pages.next()) is not None:
             for number, segment in enumerate(page.segments):
-                if trio.current_time() > page.read_at + self._timings.renew_s:
-                    await self._confirm(page, number, trace_id)
-                if len(buffers) == 1:
+                reader = await reader_at(await locations.of(page, number), segment)
+                try:
+                    await reader.read(sink)
+                except Unavailable as error:
+                    if error.code != "ObjectGone":
+                        raise
+                    rest = segment._replace(
+                        offset=reader.offset, length=segment.offset + segment.length - reader.offset
+                    )
                     await sink.ready()
-                # with two buffers the older one is free: the sink has requested pieces of the newer one
-                buffer = buffers[count % len(buffers)].view
-                count += 1
-                holders = page.holders.get(segment.chunk_id, ())
-                self.notes.add(space, segment.chunk_id, holders)
-                replicas = ReplicaReader(
-                    segment,
-                    holders,
-                    buffer,
-                    nodes=self._nodes,
-                    timings=self._timings,
-                    space=space,
-                    trace_id=trace_id,
-                    read_holders=partial(self._read_holders, trace_id, segment.scheme),
-                    on_fault=partial(self._on_fault, space, trace_id),
-                )
-                await replicas.read(sink)
-
-    async def _confirm(self, page: Page, number: int, trace_id: str) -> None:
-        """Read the holders of the next chunks again. Raises Unavailable (ObjectGone) if one is not referenced."""
-        following = page.segments[number : number + _HOLDERS_MAX]
-        scheme = following[0].scheme
-        chunk_ids = tuple(dict.fromkeys(segment.chunk_id for segment in following if segment.scheme == scheme))
-        began = trio.current_time()
-        found = await self._query(trace_id, GetHolders(scheme, chunk_ids, converted=True))
-        for chunk_id in chunk_ids:
-            chunk = found.chunks.get(chunk_id)
-            if chunk is None or chunk.garbage:
-                raise gone()
-            page.holders[chunk_id] = chunk.holders
-        page.read_at = began
-
-    async def _read_holders(self, trace_id: str, scheme: Scheme, chunk_id: bytes) -> tuple[bytes, ...]:
-        found = await self._query(trace_id, GetHolders(scheme, (chunk_id,), converted=True))
-        chunk = found.chunks.get(chunk_id)
-        if chunk is None or chunk.garbage:
-            raise gone()
-        return chunk.holders
+                    await (await reader_at(await locations.anywhere(rest), rest)).read(sink)
 
     async def _query[T](self, trace_id: str, query: Query[T]) -> T:
         deadline = trio.current_time() + self._timings.metadata_deadline_s

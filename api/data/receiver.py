@@ -43,10 +43,10 @@ _RENEWED_AFTER_S = 1.0
 _HELD_S = 2.0
 """For how long an upload may fill one whole buffer while others wait for one (chosen, not measured)."""
 
-_SHORT_CHUNKS_MAX = 4000
-"""After this many chunks an upload cuts no more short ones.
+_SHORT_CHUNKS_MAX = 3400
+"""After this many chunks an upload cuts no more short ones, so that a part stays within its 4,096 references.
 
-A command has at most 1 MiB, and about 165 bytes a chunk.
+The size of the command may end it sooner.
 """
 
 
@@ -134,7 +134,10 @@ class BodyReceiver:
     def maybe_cut_nowait(self) -> bool:
         """Store the bytes so far as a shorter chunk, if they have held a whole-chunk buffer for long."""
         buffer = self._buffer
-        if buffer is None or buffer.size < CHUNK_BYTES or len(self._refs) >= _SHORT_CHUNKS_MAX:
+        if buffer is None or buffer.size < CHUNK_BYTES:
+            return False
+        whole_chunks_max = self._limits.put_bytes_max // CHUNK_BYTES
+        if len(self._refs) >= min(_SHORT_CHUNKS_MAX, self._pending.chunks_max - whole_chunks_max):
             return False
         if trio.current_time() < self._held_since + _HELD_S:
             return False
@@ -146,6 +149,8 @@ class BodyReceiver:
     async def _receive(self, body: AsyncIterable[Packet], size: int | None) -> Received:
         inline = await self._fill(body, size)
         if inline is None:
+            if not self._refs:
+                self._pending.fit(self._size)
             self._cut_nowait()
             while self._storing:
                 await self._progress.park()
@@ -193,7 +198,7 @@ class BodyReceiver:
                 buffer = await self._begin()
             elif self._filled == buffer.size:
                 buffer = await self._grow(buffer)
-            part = data[: buffer.size - self._filled]
+            part = data[: min(buffer.size, CHUNK_BYTES) - self._filled]
             data = data[len(part) :]
             buffer.view[self._filled : self._filled + len(part)] = part
             self._filled += len(part)
@@ -217,7 +222,7 @@ class BodyReceiver:
     async def _grow(self, small: Buffer) -> Buffer:
         """Move the chunk's bytes from the small buffer to a whole-chunk buffer."""
         assert not self._submitted, "a small buffer is not digested before it is cut"
-        large = await self._shared.buffers.acquire(CHUNK_BYTES)
+        large = await self._shared.buffers.acquire(self._pending.buffer_bytes)
         try:
             await large.prepare()
         except BaseException:
@@ -292,7 +297,8 @@ class BodyReceiver:
             else:
                 chunk_id, hashes = await trio.to_thread.run_sync(name_chunk, view, limiter=self._shared.threads)
             self._refs[number] = ChunkRef(chunk_id=chunk_id, offset=0, length=length, chunk_bytes=length)
-            await self._pending.replicate(NamedChunk(chunk_id, hashes, buffer, length)).wait_stored()
+            upload = await self._pending.store(NamedChunk(chunk_id, hashes, buffer, length))
+            await upload.wait_stored()
             while self._digested < digest_until:
                 await self._progress.park()
         finally:
@@ -311,7 +317,7 @@ class BodyReceiver:
         spare = self._digested < digest_until and buffers.lent_bytes < buffers.bytes_max // 2
         into = (buffers.maybe_acquire_nowait(plain.size) if spare else None) or plain.keep()
         try:
-            if into is not plain and into.size == CHUNK_BYTES:
+            if into is not plain and into.size >= CHUNK_BYTES:
                 await into.prepare()
             while into is plain and self._digested < digest_until:
                 await self._progress.park()

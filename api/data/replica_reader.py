@@ -11,7 +11,8 @@ Rules:
   chunks are being deleted.
 """
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from math import inf
 from typing import Literal, Protocol
 
@@ -27,17 +28,17 @@ from cluster.placement import cached_at
 
 _log = get_logger("reader")
 
-_GET_S = 300.0
+GET_S = 300.0
 """Deadline of one get of at most 8 MiB. A get that receives no bytes is given up much earlier."""
 
-_LINGER_S = 1.0
+LINGER_S = 1.0
 """How long a connection is kept for a client that takes nothing (chosen, not measured)."""
 
 _CROWDED_LINGER_S = 0.1
-"""Replaces `_LINGER_S` when other requests may be waiting for a connection."""
+"""Replaces `LINGER_S` when other requests may be waiting for a connection."""
 
 type Fault = Literal["bad", "missing", "unreachable", "slow"]
-type ReadHolders = Callable[[bytes], Awaitable[tuple[bytes, ...]]]
+type ReadHolders = Callable[[], Awaitable[tuple[bytes, ...]]]
 
 
 class Sink(Protocol):
@@ -50,102 +51,125 @@ class Sink(Protocol):
         """Pass a piece on; False if it was not taken in that time."""
 
 
+@dataclass(frozen=True, slots=True)
+class ReadContext:
+    """What the readers of all chunks of one request share. `on_fault` is called for each file that is skipped."""
+
+    nodes: Nodes
+    timings: Timings
+    space: int
+    trace_id: str
+    on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
+
+    def skip(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
+        """Note that a holder has failed, and return that in words."""
+        if fault in ("slow", "unreachable"):
+            self.nodes.back_off(node)
+        self.on_fault(chunk_id, node, fault, reason)
+        return f"{node.name}: {fault}: {reason}"
+
+
+def fault_of(error: TrilithError) -> Fault:
+    """What the error of a get says about the holder."""
+    return "bad" if isinstance(error, Corrupt) else "missing" if isinstance(error, Refused) else "unreachable"
+
+
+def unreadable(chunk_id: bytes, text: str, faults: Collection[tuple[Fault, str]], context: ReadContext) -> TrilithError:
+    """The error for a chunk that cannot be read because of these faults, each with its reason."""
+    reasons = "; ".join(reason for _, reason in faults) or "no disk has it"
+    _log.error("no_valid_replica", chunk=chunk_id.hex(), reason=f"{text}: {reasons}", trace_id=context.trace_id)
+    if all(fault in ("bad", "missing") for fault, _ in faults):
+        return Corrupt("NoGoodCopy", f"{text}: {reasons}")
+    return Unavailable("NoCopyReached", f"{text}: {reasons}", retry_after_s=1.0)
+
+
 class ReplicaReader:
-    """Reads one segment, and passes all its pieces through one buffer. `read` is called once."""
+    """Reads one segment, and passes all its pieces through one buffer. `offset` is that of the next byte."""
 
     def __init__(
         self,
         segment: Segment,
         holders: tuple[bytes, ...],
         buffer: memoryview,
-        *,
-        nodes: Nodes,
-        timings: Timings,
-        space: int,
-        trace_id: str,
-        read_holders: ReadHolders,
-        on_fault: Callable[[bytes, ChunkClient, Fault, str], None],
+        context: ReadContext,
+        read_holders: ReadHolders | None = None,
     ) -> None:
+        self.offset = segment.offset
         self._chunk_id = segment.chunk_id
         self._chunk_bytes = segment.chunk_bytes
-        self._offset = segment.offset
         self._end = segment.offset + segment.length
         self._holders = holders
         self._buffer = buffer
-        self._nodes = nodes
-        self._timings = timings
-        self._space = space
-        self._trace_id = trace_id
+        self._context = context
+        self._nodes = context.nodes
         self._read_holders = read_holders
-        self._on_fault = on_fault
-        self._failed: dict[bytes, Fault] = {}  # at the present offset
+        self._failed: dict[bytes, tuple[Fault, str]] = {}  # at the present offset
         self._failures: dict[bytes, int] = {}  # failures of each disk, at any offset
-        self._reasons: list[str] = []
         self._pending: memoryview | None = None
-        self._holders_requested = False
-        self._holders_confirmed = False
+
+    @property
+    def faults(self) -> set[Fault]:
+        """How the holders have failed at the present offset."""
+        return {fault for fault, _ in self._failed.values()}
 
     async def read(self, sink: Sink) -> None:
         """Pass all bytes to the sink."""
-        while self._offset < self._end:
-            node, patient = await self._choose()
-            await self._read_from(node, sink, patient=patient)
-            if self._pending is not None:
-                piece, self._pending = self._pending, None
-                await sink.take(piece)
-            if self._offset < self._end:
-                await sink.ready()
+        doubts: list[tuple[Fault, str]] = []
+        while not await self.read_while_possible(sink):
+            if (read_holders := self._read_holders) is not None:
+                self._read_holders = None
+                try:
+                    self._holders = await read_holders()
+                except (Unavailable, OutcomeUnknown) as error:  # only the known holders are tried then
+                    if error.code == "ObjectGone":
+                        raise
+                    doubts.append(("unreachable", f"holders: {error.message}"))
+            elif slow := [node for node in self._order() if self._failed[node.disk_id][0] == "slow"]:
+                await self._pass_from(slow[0], sink, patient=True)
+            else:
+                if len(self._order()) < len(self._holders):
+                    doubts.append(("unreachable", "a holder is no node of this cluster"))
+                text = f"no replica of chunk {self._chunk_id.hex()} could be read at {self.offset}"
+                raise unreadable(self._chunk_id, text, [*self._failed.values(), *doubts], self._context)
 
-    async def _choose(self) -> tuple[ChunkClient, bool]:
-        """The next holder, and whether it gets unlimited time."""
-        order = self._nodes.for_get(self._holders, cached_at(self._chunk_id, self._chunk_bytes, self._holders))
-        fresh = [node for node in order if node.disk_id not in self._failed]
-        if fresh:
-            return min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), False
-        if not self._holders_requested:
-            self._holders_requested = True
-            try:
-                self._holders = await self._read_holders(self._chunk_id)
-                self._holders_confirmed = True
-            except (Unavailable, OutcomeUnknown) as error:  # only the known holders are tried then
-                if error.code == "ObjectGone":
-                    raise
-                self._reasons.append(f"holders: {error.message}")
-            return await self._choose()
-        slow = [node for node in order if self._failed[node.disk_id] == "slow"]
-        if slow:
-            return slow[0], True
-        raise self._no_replica(len(order))
+    async def read_while_possible(self, sink: Sink) -> bool:
+        """Pass bytes to the sink until each known holder has failed at one offset. Returns whether all were passed."""
+        while self.offset < self._end:
+            fresh = [node for node in self._order() if node.disk_id not in self._failed]
+            if not fresh:
+                return False
+            await self._pass_from(min(fresh, key=lambda node: self._failures.get(node.disk_id, 0)), sink, patient=False)
+        return True
 
-    def _no_replica(self, known: int) -> TrilithError:
-        chunk = self._chunk_id.hex()
-        reasons = "; ".join(self._reasons) or "none of its holders is a node of this cluster"
-        _log.error("no_valid_replica", chunk=chunk, offset=self._offset, reason=reasons, trace_id=self._trace_id)
-        text = f"no replica of chunk {chunk} could be read at {self._offset}: {reasons}"
-        faults = self._failed.values()
-        all_tried = self._holders_confirmed and known == len(self._holders)
-        if all_tried and all(fault in ("bad", "missing") for fault in faults):
-            return Corrupt("NoGoodCopy", text)
-        return Unavailable("NoCopyReached", text, retry_after_s=1.0)
+    def _order(self) -> list[ChunkClient]:
+        return self._nodes.for_get(self._holders, cached_at(self._chunk_id, self._chunk_bytes, self._holders))
+
+    async def _pass_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
+        await self._read_from(node, sink, patient=patient)
+        if self._pending is not None:
+            piece, self._pending = self._pending, None
+            await sink.take(piece)
+        if self.offset < self._end:
+            await sink.ready()
 
     async def _read_from(self, node: ChunkClient, sink: Sink, *, patient: bool) -> None:
         """Read from one holder until the range ends, the holder fails, or the client is too slow to wait for."""
         try:
             with self._nodes.reading(node) as latency, trio.CancelScope() as patience:
-                silence_s = inf if patient else self._timings.slow_replica_s
+                silence_s = inf if patient else self._context.timings.slow_replica_s
                 began = trio.current_time()
                 patience.deadline = began + silence_s
                 async with node.get(
                     self._chunk_id,
-                    self._offset,
-                    self._end - self._offset,
-                    deadline=began + _GET_S,
-                    trace_id=self._trace_id,
-                    space=self._space,
+                    self.offset,
+                    self._end - self.offset,
+                    deadline=began + GET_S,
+                    trace_id=self._context.trace_id,
+                    space=self._context.space,
                     buffer=self._buffer,
                 ) as pieces:
                     first = True
-                    while self._offset < self._end:
+                    while self.offset < self._end:
                         piece = await anext(pieces, None)
                         if piece is None:
                             raise Corrupt("ChunkShort", "it ended early")
@@ -153,36 +177,27 @@ class ReplicaReader:
                         if first:
                             first = False
                             latency.add(trio.current_time() - began)
-                        linger_s = _CROWDED_LINGER_S if latency.is_crowded else _LINGER_S
+                        linger_s = _CROWDED_LINGER_S if latency.is_crowded else LINGER_S
                         self._received(piece)
                         # Keep the piece until the sink has it: if `patience` has just run out, the next wait is
                         # cancelled.
                         self._pending = piece
-                        if self._offset == self._end or not await sink.take(piece, linger_s):
+                        if self.offset == self._end or not await sink.take(piece, linger_s):
                             break
                         self._pending = None
                         if not await sink.ready(linger_s):
                             break
                         patience.deadline = trio.current_time() + silence_s
             if patience.cancelled_caught:
-                self._skip(node, "slow", f"no byte for {self._timings.slow_replica_s:g} s")
-        except Corrupt as error:
-            self._skip(node, "bad", error.message)
-        except Refused as error:
-            self._skip(node, "missing", error.message)
+                self._skip(node, "slow", f"no byte for {self._context.timings.slow_replica_s:g} s")
         except TrilithError as error:
-            self._skip(node, "unreachable", error.message)
+            self._skip(node, fault_of(error), error.message)
 
     def _received(self, piece: memoryview) -> None:
-        self._offset += len(piece)
-        assert self._offset <= self._end, "a node sent more than was requested"
+        self.offset += len(piece)
+        assert self.offset <= self._end, "a node sent more than was requested"
         self._failed.clear()
-        self._reasons.clear()
 
     def _skip(self, node: ChunkClient, fault: Fault, reason: str) -> None:
-        self._failed[node.disk_id] = fault
+        self._failed[node.disk_id] = fault, self._context.skip(self._chunk_id, node, fault, reason)
         self._failures[node.disk_id] = self._failures.get(node.disk_id, 0) + 1
-        self._reasons.append(f"{node.name}: {fault}: {reason}")
-        if fault in ("slow", "unreachable"):
-            self._nodes.back_off(node)
-        self._on_fault(self._chunk_id, node, fault, reason)

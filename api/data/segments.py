@@ -144,6 +144,7 @@ class Pages:
         key: ObjectKey | None = None,
     ) -> None:
         self.decryption = Decryption(found.version, key)
+        self.is_encrypted = key is not None
         self._body = found.version.body
         self._read_parts = read_parts
         self._clock = clock

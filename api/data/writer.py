@@ -1,4 +1,4 @@
-"""Writes: cuts a body into chunks, stores each on a quorum of disks, and digests the whole.
+"""Writes: cuts a body into chunks, stores each as replicas or as a stripe, and digests the whole.
 
 Rules:
 * A body of up to `limits.inline_bytes` becomes part of the metadata and needs no chunk daemon.
@@ -29,7 +29,7 @@ from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
-from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Replicated
+from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme
 
 _CHECK_S = 0.5
 """How often running uploads are checked (chosen)."""
@@ -46,7 +46,7 @@ class Stored:
         self,
         received: Received,
         expected: ExpectedDigests,
-        scheme: Replicated,
+        scheme: Scheme,
         chunks: PendingChunks,
         attempt: PartAttempt | None = None,
     ) -> None:
@@ -148,6 +148,7 @@ class Writer:
         inline: bool = True,
         key: ObjectKey | None = None,
         number: int = 1,
+        scheme: Scheme | None = None,
     ) -> AsyncIterator[Stored]:
         """Read the whole body and store it; the result can be committed while the context is open.
 
@@ -157,15 +158,15 @@ class Writer:
         raises), and whatever the body raises. If the context is left without `committed`, all transfers in flight are
         cancelled.
 
-        With a `key` the body is encrypted, as the part `number` of that key's object.
+        With a `key` the body is encrypted, as the part `number` of that key's object. A `scheme` takes the place of the
+        bucket's.
         """
         if self._shared is None:
             raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
-        scheme = bucket.scheme
-        if not isinstance(scheme, Replicated):
-            raise Refused("UnknownScheme", f"bucket {bucket.name!r} has the scheme {scheme!r}; known is copies(n)")
         check_size(self._config.limits, size or 0)
-        chunks = PendingChunks(self._shared, scheme, space=bucket.space, trace_id=trace_id)
+        chunks = PendingChunks(self._shared, scheme or bucket.scheme, space=bucket.space, trace_id=trace_id)
+        if size is not None:
+            chunks.fit(size)
         inline_max = self._config.limits.inline_bytes if inline else -1
         attempt = None if key is None else PartAttempt(key, number)
         upload = BodyReceiver(
@@ -183,7 +184,7 @@ class Writer:
             received.digests.check(expected)
             if expected.late is not None:
                 received.digests.check(expected.late())
-            stored = Stored(received, expected, scheme, chunks, attempt)
+            stored = Stored(received, expected, chunks.scheme, chunks, attempt)
             yield stored
         except Refused:
             is_refused = True

@@ -115,31 +115,39 @@ class ChunkClient:
         trace_id: str = "",
         space: int = 1,
         file: int | None = None,
+        file_offset: int = 0,
+        tail: bytes = b"",
         cached: bool = True,
     ) -> None:
         """Store a chunk; returns when file and folder are synced, or an existing replica is verified and synced.
 
-        The data must not change during the call. `file` is the descriptor of the shared memory that begins with it, if
-        it has one: after an error or a cancel the daemon may still read it, so it must never change then. Unless
-        `cached`, it may be written past the page cache. Raises Refused (ChunkMismatch) if id, hashes and data do not
-        match, and Unavailable.
+        The chunk is `data`, or whole blocks of `data` and then `tail`. The data must not change during the call. `file`
+        is the descriptor of the shared memory that has it at `file_offset`, if any: after an error or a cancel the
+        daemon may still read it, so it must never change then. Unless `cached`, it may be written past the page cache.
+        Raises Refused (ChunkMismatch) if id, hashes and data do not match, and Unavailable.
         """
         view = memoryview(data).cast("B")
-        if self._fits_call(len(view)):
+        length = len(view) + len(tail)
+        if tail and length <= messages.EAGER_BYTES_MAX:
+            view, tail, file = memoryview(b"".join((view, tail))), b"", None
+        if self._fits_call(length):
             small = messages.SmallPutRequest(chunk_id, hashes, seen, self.disk_id, view)
             if await self._call_small(Method.PUT_SMALL, small, deadline, trace_id, space) is not None:
-                self._hash_lists.add(chunk_id, len(view), hashes)
+                self._hash_lists.add(chunk_id, length, hashes)
                 return
-        body = messages.PutRequest(chunk_id, len(view), hashes, seen, self.disk_id, file is not None, cached)
+        as_file = file is not None
+        body = messages.PutRequest(
+            chunk_id, length, hashes, seen, self.disk_id, as_file, cached, file_offset, tail if as_file else b""
+        )
         with trio.move_on_at(deadline), idempotent():
             async with self._pool.open() as stream:
-                if len(view) <= messages.EAGER_BYTES_MAX:
+                if length <= messages.EAGER_BYTES_MAX:
                     await self._request(stream, Method.PUT, body, deadline, trace_id, space, view)
                     await stream.receive_response()
                 else:
                     await self._request(stream, Method.PUT, body, deadline, trace_id, space)
-                    await self._send_if_needed(stream, view, file)
-            self._hash_lists.add(chunk_id, len(view), hashes)
+                    await self._send_if_needed(stream, view, tail, file)
+            self._hash_lists.add(chunk_id, length, hashes)
             return
         raise Unavailable("DeadlineExceeded", f"{self.name} did not store the chunk before the deadline")
 
@@ -164,7 +172,7 @@ class ChunkClient:
         finally:
             self._pool.free_slot()
 
-    async def _send_if_needed(self, stream: TransferStream, view: memoryview, file: int | None) -> None:
+    async def _send_if_needed(self, stream: TransferStream, view: memoryview, tail: bytes, file: int | None) -> None:
         wanted = await self._response(stream, messages.PutResponse)
         if not wanted.needed:
             return
@@ -173,6 +181,7 @@ class ChunkClient:
         else:
             for start in range(0, len(view), PIECE_BYTES):  # the daemon can refuse the rest between pieces
                 await stream.send_raw(view[start : start + PIECE_BYTES])
+            await stream.send_raw(tail)
         await stream.receive_response(patient=as_file)
 
     @asynccontextmanager

@@ -68,7 +68,11 @@ class Method(IntEnum):
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     """Store a chunk. The hash list comes first, so it is verified before a byte is written. `as_file`: its bytes are in
-    shared memory. Not `cached`: readers prefer another replica, so this one need not stay in the page cache."""
+    shared memory. Not `cached`: readers prefer another replica, so this one need not stay in the page cache.
+
+    In shared memory the bytes start at `file_offset`. They may end with a `tail`, which follows whole blocks and is not
+    in that memory.
+    """
 
     chunk_id: ChunkId
     length: Count
@@ -77,6 +81,8 @@ class PutRequest(msgspec.Struct, frozen=True, array_like=True):
     disk_id: bytes | None = None
     as_file: bool = False
     cached: bool = True
+    file_offset: Count = 0
+    tail: bytes = b""
 
 
 class PutResponse(msgspec.Struct, frozen=True, array_like=True):

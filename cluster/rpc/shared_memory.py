@@ -74,13 +74,13 @@ def create_memory_file() -> int:
     return checked(_libc.memfd_create(b"trilith", _MFD_CLOEXEC | _MFD_ALLOW_SEALING))
 
 
-def map_passed_file(fd: int, size: int) -> mmap.mmap:
-    """The first bytes of the shared memory with this descriptor, to read. Raises Refused (BadMemory)."""
+def map_passed_file(fd: int, size: int, offset: int = 0) -> mmap.mmap:
+    """Bytes of the shared memory with this descriptor, from a page boundary, to read. Raises Refused (BadMemory)."""
     try:
         if not fcntl.fcntl(fd, _F_GET_SEALS) & _F_SEAL_SHRINK:
             raise Refused("BadMemory", "the passed memory could shrink while it is read")
-        return mmap.mmap(fd, size, mmap.MAP_SHARED | mmap.MAP_POPULATE, mmap.PROT_READ, trackfd=False)
-    except (OSError, ValueError) as error:  # not such a file, or shorter
+        return mmap.mmap(fd, size, mmap.MAP_SHARED | mmap.MAP_POPULATE, mmap.PROT_READ, offset=offset, trackfd=False)
+    except (OSError, ValueError, OverflowError) as error:  # not such a file, or shorter
         raise Refused("BadMemory", f"the passed file is no shared memory of {size} bytes: {error}") from error
 
 

@@ -32,6 +32,7 @@ from metaraft.protocol.model import Bucket, Chunk, Disk, Replicated, SpaceInfo, 
 from metaraft.protocol.queries import QueryResult
 from metaraft.protocol.queries.chunks import GetHolders, GetSpace, HoldersFound, SpaceFound
 from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.queries.stripes import GetStripes, StripesFound
 from metaraft.protocol.results import Result
 from tests.api.local_metadata import FakeMetadata
 from tests.chunkd.daemon import make_config, node_store
@@ -83,6 +84,8 @@ class SpaceMetadata(FakeMetadata):
                 return SpaceFound(SpaceInfo(1, self.revision, 0, tuple(self.disks.values())))
             case GetHolders():
                 return HoldersFound({name: self.chunks[name] for name in query.chunk_ids if name in self.chunks})
+            case GetStripes():
+                return StripesFound(())
             case _:
                 raise AssertionError(query)
 

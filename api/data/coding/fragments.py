@@ -1,4 +1,4 @@
-"""The format of fragments: how a chunk becomes a stripe of k + m fragments, and how lost ones are rebuilt. Pure.
+"""The format of fragments: how a chunk becomes a stripe of k + m fragments. Pure.
 
 A fragment is an ordinary chunk with an id of its own: a payload, and then a trailer. The payloads of the data fragments
 are consecutive slices of the chunk, cut at block boundaries. The trailer makes the fragments of all stripes distinct,
@@ -14,7 +14,7 @@ from api.data.coding.reed_solomon import solve
 from chunkd.protocol import chunk_format
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, hash_blocks
 from cluster.errors import Corrupt
-from cluster.limits import BLOCK_BYTES
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Coded
 
 MAGIC = b"TRIFRAGM"
@@ -56,10 +56,20 @@ class Shape:
         """The length of a fragment with its trailer."""
         return self.payload_bytes(index) + self.hashes_bytes + _END.size
 
+    def hashes_of(self, hashes: bytes, index: int) -> bytes:
+        """The hashes of a data fragment's whole blocks, from the hash list of the chunk."""
+        first, count = index * self.slice_bytes // BLOCK_BYTES, self.payload_bytes(index) // BLOCK_BYTES
+        return hashes[first * HASH_BYTES :][: count * HASH_BYTES]
+
     @property
-    def parity_bytes(self) -> int:
-        """The memory that `encode` needs for parity."""
-        return self.scheme.m * self.slice_bytes
+    def stripe_bytes(self) -> int:
+        """The memory for all payloads, if each starts at a multiple of `slice_bytes`."""
+        return self.scheme.disks * self.slice_bytes
+
+
+def buffer_bytes(scheme: Coded) -> int:
+    """The size of a buffer for any stripe of a scheme, in whole huge pages."""
+    return -(-Shape(scheme, CHUNK_BYTES).stripe_bytes // (2 * MIB)) * 2 * MIB
 
 
 def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -> list[Fragment]:
@@ -68,37 +78,31 @@ def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -
     In both, a fragment starts at a multiple of `slice_bytes`. Raises Unavailable (CoderBroken).
     """
     shape = Shape(scheme, len(data))
-    step, step_hashes = shape.slice_bytes, shape.slice_bytes // BLOCK_BYTES * HASH_BYTES
+    step = shape.slice_bytes
     known = {index: data[index * step :][:step] for index in range(scheme.k)}
     wanted = {scheme.k + row: parity[row * step :][: shape.payload_bytes(scheme.k)] for row in range(scheme.m)}
     solve(scheme.k, scheme.m, known, wanted)
-    fragments = [_fragment(shape, hashes, index, one, hashes[index * step_hashes :]) for index, one in known.items()]
+    fragments = [_fragment(shape, hashes, index, one, shape.hashes_of(hashes, index)) for index, one in known.items()]
     return fragments + [_fragment(shape, hashes, index, one) for index, one in wanted.items()]
 
 
-def rebuild(
-    shape: Shape, fragment_ids: tuple[bytes, ...], known: Mapping[int, memoryview], indexes: Collection[int]
-) -> dict[int, Fragment]:
-    """The fragments with these indexes, from k whole `known` ones. Raises Corrupt (BadStripe) if a result does not
-    have its id in `fragment_ids`, and Unavailable (CoderBroken)."""
-    payloads = {index: fragment[: shape.payload_bytes(index)] for index, fragment in known.items()}
-    wanted = {index: memoryview(bytearray(shape.payload_bytes(index))) for index in indexes}
-    solve(shape.scheme.k, shape.scheme.m, payloads, wanted)
-    first = min(known)
-    hashes = bytes(known[first][shape.payload_bytes(first) :][: shape.hashes_bytes])
-    rebuilt = {index: _fragment(shape, hashes, index, payload) for index, payload in wanted.items()}
-    for index, fragment in rebuilt.items():
-        if fragment.fragment_id != fragment_ids[index]:
-            raise Corrupt("BadStripe", f"fragments {sorted(known)} do not yield fragment {fragment_ids[index].hex()}")
-    return rebuilt
+def is_data_fragment(shape: Shape, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
+    """Whether an id is that of a data fragment of the chunk with this hash list. `rest` is what the fragment's payload
+    has after its last whole block."""
+    if rest and not hashes.endswith(hash_blocks(rest)):
+        return False
+    own = shape.hashes_of(hashes, index) + hash_blocks(rest + _trailer(shape, hashes, index))
+    return fragment_id == chunk_format.chunk_id(shape.fragment_bytes(index), own)
 
 
 def _fragment(shape: Shape, hashes: bytes, index: int, payload: memoryview, hashed: bytes | None = None) -> Fragment:
-    """`hashed` begins with the hashes of the payload's whole blocks, if they are known."""
-    whole = len(payload) // BLOCK_BYTES
-    blocks = payload[: whole * BLOCK_BYTES]
+    """`hashed` has the hashes of the payload's whole blocks, if they are known."""
+    blocks = payload[: len(payload) // BLOCK_BYTES * BLOCK_BYTES]
+    tail = bytes(payload[len(blocks) :]) + _trailer(shape, hashes, index)
+    own = (hash_blocks(blocks) if hashed is None else hashed) + hash_blocks(tail)
+    return Fragment(chunk_format.chunk_id(shape.fragment_bytes(index), own), own, blocks, tail)
+
+
+def _trailer(shape: Shape, hashes: bytes, index: int) -> bytes:
     chunk_id = chunk_format.chunk_id(shape.length, hashes)
-    end = _END.pack(chunk_id, shape.length, shape.scheme.k, shape.scheme.m, index, FORMAT, MAGIC)
-    tail = b"".join((payload[len(blocks) :], hashes, end))
-    own = (hash_blocks(blocks) if hashed is None else hashed[: whole * HASH_BYTES]) + hash_blocks(tail)
-    return Fragment(chunk_format.chunk_id(len(blocks) + len(tail), own), own, blocks, tail)
+    return hashes + _END.pack(chunk_id, shape.length, shape.scheme.k, shape.scheme.m, index, FORMAT, MAGIC)

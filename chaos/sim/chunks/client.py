@@ -68,6 +68,8 @@ class SimulatedClient(ChunkClient):
         trace_id: str = "",
         space: int = 1,
         file: int | None = None,
+        file_offset: int = 0,
+        tail: bytes = b"",
         cached: bool = True,
     ) -> None:
         await self._deliver(partial(self._daemon.put, chunk_id, seen, self.disk_id), deadline)

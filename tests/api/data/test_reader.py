@@ -330,7 +330,7 @@ async def test_without_the_metadata_only_the_known_holders_are_tried(tmp_path: P
 async def test_a_slow_client_keeps_no_connection_and_gets_every_byte(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(replica_reader, "_LINGER_S", 0.0)
+    monkeypatch.setattr(replica_reader, "LINGER_S", 0.0)
     async with running_daemons(tmp_path) as w:
         data = random_bytes(SIZE)
         found = await store_everywhere(w, data)

@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from api.data.nodes import Nodes
-from api.data.replica_reader import ReplicaReader
+from api.data.replica_reader import ReadContext, ReplicaReader
 from api.data.segments import Segment
 from cluster.identity import NodeIdentity
 from metaraft.protocol.model import Replicated
@@ -64,12 +64,7 @@ async def test_a_silent_replica_is_skipped_and_the_next_one_continues(autojump_c
         Segment(b"chunk", 0, len(DATA), Replicated(3), len(DATA)),
         (silent.disk_id, interrupted.disk_id, good.disk_id),
         memoryview(b""),
-        nodes=nodes,
-        timings=config.timings,
-        space=1,
-        trace_id="",
-        read_holders=None,
-        on_fault=lambda _chunk_id, node, fault, _reason: faults.append((node.name, fault)),
+        ReadContext(nodes, config.timings, 1, "", lambda _id, node, fault, _reason: faults.append((node.name, fault))),
     )
     sink = ListSink()
     with trio.fail_after(60):

@@ -1,0 +1,99 @@
+"""Where the chunks of one read are: the holders of replicas, or the fragments of a stripe.
+
+Locations are looked up in batches, and again when they are older than `timings.renew_s`. The steward may change the
+scheme of a part during a read. The chunk keeps its id then, and the read follows it once the old files are garbage.
+"""
+
+from collections.abc import Awaitable, Iterable
+from contextlib import suppress
+from typing import Protocol
+
+import trio
+
+from api.data.segments import Page, Segment, gone
+from cluster.errors import Refused
+from metaraft.protocol.base import Query
+from metaraft.protocol.model import Coded, Scheme
+from metaraft.protocol.queries.chunks import GetHolders
+from metaraft.protocol.queries.stripes import GetStripes, ListedStripe
+
+_HOLDERS_MAX = 1000
+"""Chunks in one query for holders."""
+
+_STRIPES_MAX = 32
+"""Stripes in one query: 256 MiB of content, and some 50 KB of memory (chosen)."""
+
+type Location = tuple[bytes, ...] | ListedStripe
+
+
+class Ask(Protocol):
+    """Runs a query."""
+
+    def __call__[T](self, query: Query[T], /) -> Awaitable[T]:
+        """Raises what the metadata raises."""
+
+
+class Locations:
+    """The locations for one read, starting with the `stripes` that came with its version.
+
+    The methods raise Unavailable (ObjectGone) for a chunk that is garbage, and what the metadata raises.
+    """
+
+    def __init__(self, ask: Ask, stripes: Iterable[ListedStripe], renew_s: float) -> None:
+        self._ask = ask
+        self._renew_s = renew_s
+        self._stripes = {(stripe.scheme, stripe.chunk_id): stripe for stripe in stripes}
+        self._stripes_at = trio.current_time()
+
+    async def of(self, page: Page, number: int) -> Location:
+        """The location of a page's segment."""
+        segment, now = page.segments[number], trio.current_time()
+        scheme, chunk_id = segment.scheme, segment.chunk_id
+        found: Location | None
+        if isinstance(scheme, Coded):
+            if (scheme, chunk_id) not in self._stripes or now > self._stripes_at + self._renew_s:
+                listed = await self._ask(GetStripes(_ids(page, number, _STRIPES_MAX), scheme))
+                self._stripes, self._stripes_at = {(scheme, one.chunk_id): one for one in listed.stripes}, now
+            found = self._stripes.get((scheme, chunk_id))
+        else:
+            if now > page.read_at + self._renew_s:
+                chunk_ids = _ids(page, number, _HOLDERS_MAX)
+                holders = await self._holders(scheme, chunk_ids)
+                page.holders.update({one: holders.get(one, ()) for one in chunk_ids})
+                page.read_at = now
+            found = page.holders.get(chunk_id)
+        return found or await self.anywhere(segment)
+
+    async def anywhere(self, segment: Segment) -> Location:
+        """The present location of a segment's chunk, under any scheme."""
+        chunk_ids = (segment.chunk_id,)
+        holders = await self._holders(segment.scheme, chunk_ids)
+        if holders:
+            return holders[segment.chunk_id]
+        with suppress(Refused):  # by a member of a release without stripes
+            if stripes := (await self._ask(GetStripes(chunk_ids))).stripes:
+                return max(stripes, key=lambda stripe: stripe.count)
+        raise gone()
+
+    async def holders(self, segment: Segment) -> tuple[bytes, ...]:
+        """The present holders of a chunk's replicas."""
+        holders = await self._holders(segment.scheme, (segment.chunk_id,))
+        if not holders:
+            raise gone()
+        return holders[segment.chunk_id]
+
+    async def again(self, stripe: ListedStripe) -> ListedStripe:
+        """A stripe with its present holders."""
+        for found in (await self._ask(GetStripes((stripe.chunk_id,), stripe.scheme))).stripes:
+            return found
+        raise gone()
+
+    async def _holders(self, scheme: Scheme, chunk_ids: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
+        found = await self._ask(GetHolders(scheme, chunk_ids, converted=True))
+        return {chunk_id: chunk.holders for chunk_id, chunk in found.chunks.items() if not chunk.garbage}
+
+
+def _ids(page: Page, number: int, limit: int) -> tuple[bytes, ...]:
+    """The chunks of a segment and of the following ones that have its scheme."""
+    following = page.segments[number : number + limit]
+    return tuple(dict.fromkeys(one.chunk_id for one in following if one.scheme == following[0].scheme))
