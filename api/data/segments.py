@@ -144,7 +144,7 @@ class Pages:
         key: ObjectKey | None = None,
     ) -> None:
         self.decryption = Decryption(found.version, key)
-        self.is_encrypted = key is not None
+        self._key = key
         self._body = found.version.body
         self._read_parts = read_parts
         self._clock = clock
@@ -183,6 +183,11 @@ class Pages:
         """Continue at that byte of the object, which is in one of the last two pages returned, or after them."""
         self._ahead.extendleft(page.rest(offset) for page in reversed(self._given) if page.stop > offset)
         self._given.clear()
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether the bytes are decrypted on their way."""
+        return self._key is not None
 
     @property
     def held_bytes(self) -> int:

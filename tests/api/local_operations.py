@@ -168,12 +168,13 @@ async def running_operations(
     most_s: float = 60,
     zones: str = "",
     level: int = LEVEL,
+    **timings: float,
 ) -> AsyncGenerator[LocalOperations]:
     """The operations over `nodes` daemons; `up`: whether they run."""
     meta = FakeMetadata(level=level)
     running = range(nodes if up else 0)
     async with running_daemons(
-        root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s, zones=zones
+        root, nodes=nodes, limits=limits, metadata=meta, up=running, most_s=most_s, zones=zones, **timings
     ) as disks:
         found = LocalOperations(disks, meta)
         await found.do.buckets.create("bucket", found.call())

@@ -7,13 +7,11 @@ even those of zeros. It also has the chunk's hash list, against which decoded bl
 """
 
 import struct
-from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from api.data.coding.reed_solomon import solve
 from chunkd.protocol import chunk_format
 from chunkd.protocol.chunk_format import HASH_BYTES, block_count, hash_blocks
-from cluster.errors import Corrupt
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
 from metaraft.protocol.model import Coded
 

@@ -55,6 +55,7 @@ class StripeReader:
         self._window_bytes = self._shape.slice_bytes if is_streaming else 4 * BLOCK_BYTES
         self._distrust_row = distrust_row
         self._window: Window | None = None
+        self._is_awaited = False  # whether the sink is known to wait for a piece
 
     async def read(self, sink: Sink) -> None:
         """Pass all bytes to the sink."""
@@ -111,10 +112,12 @@ class StripeReader:
         """Pass one piece. It is copied out of the window, because the sink may change it and keep it for long."""
         is_verified = index in window.sources and not self._distrust_row
         hashes = None if is_verified else await self._sources.hashes()
-        if not await sink.ready(LINGER_S):
+        if not self._is_awaited and not await sink.ready(LINGER_S):
             self._close_window()
             await sink.ready()
+            self._is_awaited = True
             return
+        self._is_awaited = False
         start, end = cover(at, stop - at, min(window.stop, self._shape.payload_bytes(index)))
         blocks = (await self._next_buffer())[: end - start]
         sources = {number: view[start - window.start :] for number, view in window.sources.items()}

@@ -50,7 +50,10 @@ def fragments_of(stripe: ListedChunk, content: bytearray) -> dict[int, Fragment]
     name the chunk's id, so wrong content yields none."""
     shape = _shape(stripe)
     encoded = encode(
-        shape.scheme, memoryview(content), name_chunk(content)[1], memoryview(bytearray(shape.scheme.m * shape.slice_bytes))
+        shape.scheme,
+        memoryview(content),
+        name_chunk(content)[1],
+        memoryview(bytearray(shape.scheme.m * shape.slice_bytes)),
     )
     return {index: one for index, one in enumerate(encoded) if one.fragment_id == stripe.fragments[index].chunk_id}
 

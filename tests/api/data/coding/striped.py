@@ -1,0 +1,65 @@
+"""Coded buckets over real chunk daemons, and damage to their fragments."""
+
+import os
+from contextlib import asynccontextmanager
+
+from chunkd.protocol.chunk_format import DATA_OFFSET
+from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.model import Coded
+from metaraft.protocol.queries.stripes import GetStripes
+from tests.api.local_operations import LIMITS, running_operations
+from tests.polling import until
+
+ZONES = {Coded(2, 1): "abc", Coded(4, 2): "aabbcc", Coded(8, 3): "aaabbbcccdd"}
+
+
+@asynccontextmanager
+async def coded_operations(root, scheme=Coded(4, 2), zones=None, limits=LIMITS, **timings):  # noqa: B008 - frozen
+    """The operations with `scheme` on the bucket `bucket`, and a daemon for each letter of `zones`."""
+    zones = zones or ZONES[scheme]
+    async with running_operations(root, nodes=len(zones), zones=zones, limits=limits, most_s=120, **timings) as o:
+        o.meta.state.do(SetScheme("bucket", scheme))
+        yield o
+
+
+def stripes_of(o, found):
+    """The stripes of an object of one part, in order, with their present holders."""
+    [part] = found.version.body.parts
+    return [o.meta.state.ask(GetStripes((ref.chunk_id,), part.scheme)).stripes[0] for ref in part.chunks]
+
+
+async def put_whole(o, key, data):
+    """Write an object, and wait until each fragment has a holder. Returns it as a GET finds it, and its stripes."""
+    await o.put(key, data)
+    found = await o.find(key)
+    stripes = await until(lambda: stripes_of(o, found), lambda some: all(all(one.holders) for one in some))
+    return await o.find(key), stripes
+
+
+def daemon_of(o, disk_id):
+    return [client.disk_id for client in o.disks.clients].index(disk_id)
+
+
+def file_of(o, fragment):
+    return o.disks.chunk_file(daemon_of(o, fragment.holders[0]), fragment.fragment_id)
+
+
+def stored_bytes(o):
+    """The size of all chunk files."""
+    return sum(path.stat().st_size for path in o.disks.config.path(".").glob("*/space-1/??/*"))
+
+
+def flip(path, *offsets):
+    """Flip a bit at each offset of a chunk's data."""
+    path.chmod(0o600)
+    with path.open("r+b", buffering=0) as file:
+        for offset in offsets:
+            [byte] = os.pread(file.fileno(), 1, DATA_OFFSET + offset)
+            os.pwrite(file.fileno(), bytes([byte ^ 1]), DATA_OFFSET + offset)
+
+
+async def stop(o, *numbers):
+    """Stop daemons, and wait until the API process has noticed."""
+    for number in numbers:
+        await o.disks.stop(number)
+    await until(lambda: not any(o.disks.clients[number].connected for number in numbers))

@@ -1,0 +1,206 @@
+"""Reads of stripes on real daemons, with fragments that are missing, corrupt or slow."""
+
+from itertools import combinations, product
+from random import Random
+
+import pytest
+from msgspec.structs import replace
+
+from api.data.coding import reader
+from api.data.coding.fragments import Shape
+from chunkd.protocol.client import ChunkClient
+from cluster.errors import Corrupt, Unavailable
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES, MIB
+from metaraft.protocol.commands.chunks import Dereference, MarkGarbage
+from metaraft.protocol.commands.objects import DeleteObject
+from metaraft.protocol.model import Coded, Replicated
+from metaraft.protocol.queries.chunks import GetSpace
+from tests.api.chunk_daemons import all_returned
+from tests.api.data.coding.striped import ZONES, coded_operations, daemon_of, file_of, flip, put_whole, stop
+from tests.polling import until
+from tests.seeded import random_bytes
+
+SIZE = 24 * BLOCK_BYTES - 1234
+"""Each data fragment of the schemes here has a payload, and the last one ends within a block."""
+
+
+@pytest.fixture
+def fetched(monkeypatch):
+    """The id and the length of each get."""
+    gets, original = [], ChunkClient.get
+
+    def get(self, chunk_id, offset, length, **options):
+        gets.append((chunk_id, length))
+        return original(self, chunk_id, offset, length, **options)
+
+    monkeypatch.setattr(ChunkClient, "get", get)
+    return gets
+
+
+def patterns(scheme, count):
+    """All ways in which so many fragments are each lost or corrupt."""
+    kinds = [*product(("lost", "corrupt"), repeat=count)]
+    return [dict(zip(some, how, strict=True)) for some in combinations(range(scheme.disks), count) for how in kinds]
+
+
+async def read_until_error(o, found, start, stop):
+    data = bytearray()
+    try:
+        async with o.disks.reader.open(found, start, stop, trace_id="") as pieces:
+            async for piece in pieces:
+                data += piece
+    except Corrupt as error:
+        return data, error.code
+    return data, None
+
+
+@pytest.mark.parametrize("scheme", ZONES, ids=str)
+@pytest.mark.parametrize("each", [2, pytest.param(None, marks=pytest.mark.exhaustive)], ids=["some", "all"])
+async def test_up_to_m_faults_yield_the_right_bytes_and_more_never_wrong_ones(tmp_path, monkeypatch, scheme, each):
+    monkeypatch.setattr("api.data.reader._REPORTS_MAX", 0)  # a quarantine would race with the next pattern
+    draw = Random(str(scheme))
+    async with coded_operations(tmp_path, scheme, slow_replica_s=600) as o:
+        data = random_bytes(SIZE)
+        found, [stripe] = await put_whole(o, "k", data)
+        paths, shape = [file_of(o, fragment) for fragment in stripe.fragments], Shape(scheme, SIZE)
+        for count in range(1, scheme.m + 2):
+            possible = patterns(scheme, count)
+            limit = each or (len(possible) if count <= scheme.m else 200)
+            for pattern in draw.sample(possible, min(limit, len(possible))):
+                at = draw.randrange(shape.payload_bytes(scheme.k - 1))  # the same block of each, which is the worst
+                for index, fault in pattern.items():
+                    flip(paths[index], at) if fault == "corrupt" else paths[index].rename(tmp_path / str(index))
+                around = min(pattern) % scheme.k * shape.slice_bytes + at
+                spans = [(0, SIZE), (draw.randint(0, around), draw.randint(around + 1, SIZE))]
+                for start, stop in spans:
+                    read, error = await read_until_error(o, found, start, stop)
+                    assert read == data[start : start + len(read) if error else stop], (pattern, start, stop)
+                    assert error == (None if count <= scheme.m else "NoGoodCopy"), (pattern, start, stop)
+                for index, fault in pattern.items():
+                    flip(paths[index], at) if fault == "corrupt" else (tmp_path / str(index)).rename(paths[index])
+        await all_returned(o.disks)
+
+
+async def test_only_the_needed_blocks_are_read_and_nothing_is_decoded_without_a_fault(tmp_path, monkeypatch, fetched):
+    async with coded_operations(tmp_path, slow_replica_s=600) as o:
+        data = random_bytes(CHUNK_BYTES)
+        found, [stripe] = await put_whole(o, "k", data)
+        with monkeypatch.context() as patched:
+            patched.delattr(reader, "solve")
+            assert await o.content(found, 3 * MIB + 5, 3 * MIB + 105) == data[3 * MIB + 5 :][:100]
+        assert fetched == [(stripe.fragments[1].fragment_id, 100)]
+        await stop(o, *(daemon_of(o, stripe.holders[index][0]) for index in (1, 3)))
+        hash_list = 4096
+        for start, stop_at, needed in ((3 * MIB + 5, 3 * MIB + 105, 4 * BLOCK_BYTES), (0, CHUNK_BYTES, CHUNK_BYTES)):
+            fetched.clear()
+            assert await o.content(found, start, stop_at) == data[start:stop_at]
+            assert sum(length for _, length in fetched) == needed + hash_list
+
+
+async def test_corrupt_blocks_at_different_offsets_of_all_fragments_are_survived(tmp_path, monkeypatch):
+    monkeypatch.setattr("api.data.reader._REPORTS_MAX", 0)
+    async with coded_operations(tmp_path) as o:
+        data = random_bytes(SIZE)
+        _, [stripe] = await put_whole(o, "k", data)
+        for index, fragment in enumerate(stripe.fragments):
+            flip(file_of(o, fragment), index * BLOCK_BYTES)
+        assert await o.get("k") == data
+
+
+async def test_a_corrupt_fragment_is_reported_to_its_daemon(tmp_path):
+    async with coded_operations(tmp_path) as o:
+        data = random_bytes(SIZE)
+        _, [stripe] = await put_whole(o, "k", data)
+        path = file_of(o, stripe.fragments[2])
+        flip(path, 100_000)
+        assert await o.get("k") == data
+        await until(lambda: not path.exists())  # in quarantine, where the steward finds it
+
+
+@pytest.mark.parametrize("fault", ["hangs", "stops"])
+async def test_a_fragment_is_replaced_in_mid_stream(tmp_path, fault):
+    async with coded_operations(tmp_path, Coded(2, 1), slow_replica_s=0.2, transfer_idle_s=600) as o:
+        data, read = random_bytes(4 * MIB), bytearray()
+        found, [stripe] = await put_whole(o, "k", data)
+        number = daemon_of(o, stripe.holders[1][0])
+        async with o.disks.reader.open(found, 0, len(data), trace_id="") as pieces:
+            read += await anext(pieces)
+            o.disks.files[number].gate.clear() if fault == "hangs" else await o.disks.stop(number)
+            async for piece in pieces:
+                read += piece
+        assert read == data
+
+
+async def test_a_client_that_pauses_holds_no_window(tmp_path, monkeypatch):
+    monkeypatch.setattr(reader, "LINGER_S", 0.0)
+    async with coded_operations(tmp_path) as o:
+        data, read = random_bytes(SIZE), bytearray()
+        found, [stripe] = await put_whole(o, "k", data)
+        await stop(o, daemon_of(o, stripe.holders[0][0]))
+        async with o.disks.reader.open(found, 0, SIZE, trace_id="") as pieces:
+            async for piece in pieces:
+                await until(lambda: o.disks.budget.lent_bytes < CHUNK_BYTES)
+                read += piece
+        assert read == data
+
+
+async def test_too_many_stopped_daemons_are_no_corruption(tmp_path):
+    async with coded_operations(tmp_path) as o:
+        await o.put("k", random_bytes(SIZE))
+        await stop(o, 0, 2, 4)
+        with pytest.raises(Unavailable, match="fewer than 4 fragments"):
+            await o.get("k")
+
+
+async def test_decoded_bytes_are_verified_against_the_id_of_the_chunk(tmp_path):
+    async with coded_operations(tmp_path) as o:
+        found, [stripe] = await put_whole(o, "k", random_bytes(SIZE))
+        _, [other] = await put_whole(o, "other", random_bytes(SIZE))
+        file_of(o, stripe.fragments[0]).unlink()
+        mixed = replace(stripe, fragments=stripe.fragments[:4] + other.fragments[4:])
+        assert await read_until_error(o, replace(found, stripes=(mixed,)), 0, 100) == (b"", "NoGoodCopy")
+
+
+@pytest.mark.parametrize("index", [1, 3])
+async def test_an_encrypted_part_does_not_rely_on_the_fragment_ids_in_the_metadata(tmp_path, monkeypatch, index):
+    monkeypatch.setattr("api.data.segments.Pages.is_encrypted", True)
+    async with coded_operations(tmp_path) as o:
+        data = random_bytes(SIZE)
+        found, [stripe] = await put_whole(o, "k", data)
+        _, [other] = await put_whole(o, "other", random_bytes(SIZE))
+        assert await o.get("k") == data
+        fragments = (*stripe.fragments[:index], other.fragments[index], *stripe.fragments[index + 1 :])
+        forged = replace(found, stripes=(replace(stripe, fragments=fragments),))
+        read, error = await read_until_error(o, forged, 0, SIZE)
+        assert (data.startswith(read), error) == (True, "NoGoodCopy")
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [(Coded(4, 2), Replicated(3)), (Replicated(3), Coded(4, 2)), (Coded(4, 2), Coded(2, 1))],
+    ids=str,
+)
+async def test_a_read_follows_its_chunk_to_another_scheme_and_ends_if_there_is_none(tmp_path, before, after):
+    async with coded_operations(tmp_path) as o:
+        data = random_bytes(SIZE)
+
+        async def store(bucket, scheme):
+            await o.do.buckets.create(bucket, o.call(), scheme)
+            await o.put("k", data, bucket)
+            await all_returned(o.disks)
+
+        def collect(bucket):
+            for command in (DeleteObject(bucket, "k"), Dereference(1000), MarkGarbage(0, 1)):
+                o.meta.state.do(command)
+            for one in o.meta.state.do(MarkGarbage(o.meta.state.ask(GetSpace()).space.revision, 1000)).chunks:
+                for number in range(6):
+                    o.disks.chunk_file(number, one.chunk_id).unlink(missing_ok=True)
+
+        await store("old", before)
+        found = await o.find("k", "old")
+        await store("new", after)
+        collect("old")
+        assert await o.content(found) == data
+        collect("new")
+        with pytest.raises(Unavailable, match="was deleted"):
+            await o.content(found)
