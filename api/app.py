@@ -154,6 +154,7 @@ def _data_path(config: Config, me: NodeIdentity, root: Credentials, cluster_key:
         reader,
         ObjectKeys(meta, keys),
         scheme=scheme,
+        coded=config.coded,
         limits=limits,
         clock=clock,
         commit_s=commit_s,

@@ -28,7 +28,7 @@ from cluster.identity import Credentials, NodeIdentity
 from cluster.log import get_logger
 from cluster.ports import check_exposure
 from cluster.process import notify_ready
-from metaraft.protocol.model import DEFAULT_BUCKET
+from metaraft.protocol.model import DEFAULT_BUCKET, Replicated
 
 _log = get_logger("api")
 
@@ -149,7 +149,7 @@ async def make_default_bucket(apps: Apps, owner: str, config: Config) -> None:
         began = trio.current_time()
         call = Call(Principal(owner, "root"), began + timings.metadata_deadline_s, next(apps.ids))
         try:
-            await _ensure_bucket(apps.operations.buckets, call)
+            await _ensure_bucket(apps.operations.buckets, config.copies, call)
         except TrilithError as error:
             if error.code != logged:
                 _log.info("default_bucket_not_made", code=error.code, reason=error.message)
@@ -160,7 +160,7 @@ async def make_default_bucket(apps: Apps, owner: str, config: Config) -> None:
         await trio.sleep_until(began + timings.reconnect_s)
 
 
-async def _ensure_bucket(buckets: Buckets, call: Call) -> None:
+async def _ensure_bucket(buckets: Buckets, copies: int, call: Call) -> None:
     try:
         await buckets.find(DEFAULT_BUCKET, call)
     except Refused as error:
@@ -169,7 +169,7 @@ async def _ensure_bucket(buckets: Buckets, call: Call) -> None:
     else:
         return
     try:
-        await buckets.create(DEFAULT_BUCKET, call)
+        await buckets.create(DEFAULT_BUCKET, call, Replicated(copies))  # the disks for a coding are not known yet
     except Refused as error:
         if error.code != "BucketAlreadyExists":
             raise

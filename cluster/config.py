@@ -25,6 +25,9 @@ from cluster.text import decode_text
 FORMAT = 1
 """Version of the file's format; files of other versions are refused."""
 
+CODING = re.compile(r"auto|([0-9]{1,2})\+([0-9]{1,2})")
+"""How people name a coding: data fragments and parity fragments, or `auto`."""
+
 FILE_NAME = "cluster.toml"
 
 _DOMAIN = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
@@ -199,6 +202,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     """Feature level at which the metadata log begins. A member that replays the log from the first entry starts at this
     level. The default is the level of clusters that are older than this key. The current level is in the log."""
     copies: int = 3
+    coded: str = ""
+    """The coding of new buckets, like `4+2` or `auto`. If it is empty, they get `copies`."""
     run: str = "run"
     member: tuple[MemberConfig, ...] = ()
     chunkd: tuple[ChunkdConfig, ...] = ()
@@ -303,6 +308,8 @@ def invalid(config: Config) -> str | None:
         return f"member slots must be 1 to {len(config.member)}, each once"
     if config.founding_level < 1:
         return f"founding_level is {config.founding_level}; the first level is 1"
+    if config.coded and not CODING.fullmatch(config.coded):
+        return f"coded is {config.coded!r}; it must be like 4+2, or auto"
     if config.copies < 1:
         return f"copies is {config.copies}; it must be at least 1"
     if config.limits.inline_bytes > config.limits.inline_bytes_max:
@@ -437,6 +444,8 @@ def dump(config: Config) -> str:
     omit values that equal their defaults."""
     values = msgspec.to_builtins(config)
     del values["base"]
+    if not config.coded:  # earlier releases refuse the key
+        del values["coded"]
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]
     tables: list[str] = []
     for name, value in values.items():

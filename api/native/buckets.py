@@ -16,19 +16,14 @@ from api.operations.permissions.access_modes import AccessMode
 from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX, Limits
-from metaraft.protocol.model import COPIES_MAX, Replicated
+from metaraft.protocol.model import COPIES_MAX, Replicated, Scheme
 
 
-class NewBucket(msgspec.Struct, forbid_unknown_fields=True):
-    """The optional JSON body that creates a bucket. `copies`: replicas of each chunk."""
+class NewScheme(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that says how a bucket stores each chunk: as so many `copies`, or `coded` like `4+2` or `auto`."""
 
     copies: int | None = None
-
-
-class NewCopies(msgspec.Struct, forbid_unknown_fields=True):
-    """The JSON body that changes the number of replicas of each chunk."""
-
-    copies: int
+    coded: str | None = None
 
 
 class NewVersioning(msgspec.Struct, forbid_unknown_fields=True):
@@ -54,16 +49,21 @@ class BucketHandlers:
 
     async def put(self, request: NativeRequest) -> Response:
         """Create a bucket: 201."""
-        bytes_max = self._limits.json_body_bytes_max
-        body = await read_json(request.http, NewBucket, bytes_max, what="a bucket, whose only field is copies")
-        copies = None if body is None else body.copies
-        if copies is not None:
-            await self._check(copies, request)
-        scheme = None if copies is None else Replicated(copies)
+        scheme = await self._scheme(request, "a bucket, whose only field is copies or coded")
         bucket = await self._buckets.create(
             request.bucket, request.call, scheme, settings=self._access.first_settings()
         )
         return json_response(201, descriptions.bucket_entry(bucket))
+
+    async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
+        """The scheme in the body, if any. Raises Refused (InvalidArgument) if the disks cannot carry it."""
+        body = await read_json(request.http, NewScheme, self._limits.json_body_bytes_max, what=what) or NewScheme()
+        if body.copies is None:
+            return None if body.coded is None else await self._buckets.coding(body.coded, request.call)
+        if body.coded is not None:
+            raise Refused("InvalidArgument", "a bucket has either copies or a coding")
+        await self._check(body.copies, request)
+        return Replicated(body.copies)
 
     async def _check(self, copies: int, request: NativeRequest) -> None:
         """Raise Refused (InvalidArgument) for a number with which no write could succeed, because it needs most of the
@@ -102,18 +102,16 @@ class BucketHandlers:
         )
 
     async def get_copies(self, request: NativeRequest) -> Response:
-        """The number of replicas in a bucket, and whether a change is in progress."""
+        """The number of replicas or the coding of a bucket, and whether a change is in progress."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_copies(found, await self._buckets.disks(request.call)))
 
     async def put_copies(self, request: NativeRequest) -> Response:
-        """Change the number of replicas."""
-        bytes_max = self._limits.json_body_bytes_max
-        body = await read_json(request.http, NewCopies, bytes_max, what="a number of copies")
-        if body is None:
-            raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2}')
-        await self._check(body.copies, request)
-        await self._buckets.set_copies(request.bucket, body.copies, request.call)
+        """Change the number of replicas, or the coding."""
+        scheme = await self._scheme(request, "a number of copies or a coding")
+        if scheme is None:
+            raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
+        await self._buckets.set_scheme(request.bucket, scheme, request.call)
         return await self.get_copies(request)
 
     async def get_versioning(self, request: NativeRequest) -> Response:

@@ -144,6 +144,7 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
         locked,
         bucket.feed or msgspec.UNSET,
         (bucket.encryption is not None and bucket.encryption.mode is not None) or msgspec.UNSET,
+        coded=_coded(bucket.scheme),
     )
 
 
@@ -168,7 +169,7 @@ def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:
 
 def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
     """The number of replicas in a bucket."""
-    return BucketCopies(_copies(found.bucket.scheme), found.converting, disks)
+    return BucketCopies(_copies(found.bucket.scheme), found.converting, disks, _coded(found.bucket.scheme))
 
 
 def bucket_lock(lock: BucketLock | None) -> ObjectLock:
@@ -176,6 +177,10 @@ def bucket_lock(lock: BucketLock | None) -> ObjectLock:
     if lock is None or (default := lock.default) is None:
         return ObjectLock(lock is not None, None)
     return ObjectLock(enabled=True, default=DefaultRetention(default.mode, default.days, default.years))
+
+
+def _coded(scheme: Scheme) -> str | msgspec.UnsetType:
+    return f"{scheme.k}+{scheme.m}" if isinstance(scheme, Coded) else msgspec.UNSET
 
 
 def _copies(scheme: Scheme) -> int | None:

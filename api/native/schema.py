@@ -113,8 +113,8 @@ class ObjectStored(msgspec.Struct):
 
 
 class BucketEntry(msgspec.Struct):
-    """A bucket in a listing, and after it was created. It has `object_lock`, `feed` and `encrypted` only if they are
-    enabled."""
+    """A bucket in a listing, and after it was created. It has `object_lock`, `feed`, `encrypted` and `coded` only if
+    they are enabled."""
 
     name: str
     created: str
@@ -124,6 +124,7 @@ class BucketEntry(msgspec.Struct):
     object_lock: bool | msgspec.UnsetType = msgspec.UNSET
     feed: bool | msgspec.UnsetType = msgspec.UNSET
     encrypted: bool | msgspec.UnsetType = msgspec.UNSET
+    coded: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class BucketMetadata(BucketEntry, kw_only=True):
@@ -166,11 +167,13 @@ class QuotaChange(msgspec.Struct, forbid_unknown_fields=True):
 
 class BucketCopies(msgspec.Struct):
     """The number of replicas of each chunk. `converting`: objects stored before the last change may still have another
-    number. `disks`: how many disks there are; with fewer than `copies`, that many replicas are missing."""
+    number. `disks`: how many disks there are; with fewer than `copies`, that many replicas are missing. A bucket
+    that is `coded`, like `4+2`, has no `copies`."""
 
     copies: int | None
     converting: bool
     disks: int
+    coded: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class BucketVersioning(msgspec.Struct):

@@ -7,9 +7,11 @@ from typing import Literal
 import trio
 
 from api.access.call import Call
+from api.data.coding.placement import automatic, not_carried
 from api.kms.names import key_name, no_such_key
 from api.operations.commits import commit, read
 from api.operations.names import check_bucket, may_exist
+from cluster.config import CODING
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.client import Metadata
@@ -25,7 +27,7 @@ from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import Bucket, Replicated, Scheme, Upload
+from metaraft.protocol.model import CODING_LEVEL, Bucket, Coded, Replicated, Scheme, Upload
 from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
@@ -58,10 +60,13 @@ _ABORTS_AT_ONCE = 16
 class Buckets:
     """Operations on buckets. Their rows are cached for writes; reads always query the metadata."""
 
-    def __init__(self, meta: Metadata, scheme: Scheme, clock: Callable[[], float], key: str = "") -> None:
-        """New buckets get the `scheme`, and are encrypted with the named `key` if there is one."""
+    def __init__(
+        self, meta: Metadata, scheme: Scheme, clock: Callable[[], float], key: str = "", coded: str = ""
+    ) -> None:
+        """New buckets get the coding `coded` or else the `scheme`, and are encrypted with the named `key` if any."""
         self._meta = meta
         self._scheme = scheme
+        self._coded = coded
         self._encryption: BucketEncryption | None = None
         if key:
             self._encryption = BucketEncryption("s3") if key == DEFAULT_KEY else BucketEncryption("kms", key)
@@ -84,13 +89,36 @@ class Buckets:
         Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a region, settings or a lock).
         """
         check_bucket(name)
-        command = CreateBucket(
-            name, call.principal.name, scheme or self._scheme, region, settings or {}, lock, self._encryption
-        )
+        scheme = scheme or await self._default_scheme(call)
+        command = CreateBucket(name, call.principal.name, scheme, region, settings or {}, lock, self._encryption)
         content: object = (command.scheme, region) if region else command.scheme
         content = content if lock is None else (content, lock)
         done = await commit(self._meta, command, call, call.commit_key("CreateBucket", name, "", content))
         return done.bucket
+
+    async def _default_scheme(self, call: Call) -> Scheme:
+        """With `auto`, a cluster that is too small or too old for any coding gets replicas."""
+        if not self._coded:
+            return self._scheme
+        try:
+            return await self.coding(self._coded, call)
+        except Refused as error:
+            if self._coded == "auto" and error.code in ("InvalidArgument", "LevelTooLow"):
+                return self._scheme
+            raise
+
+    async def coding(self, text: str, call: Call) -> Coded:
+        """The scheme that `4+2` or `auto` names. Raises Refused (LevelTooLow; InvalidArgument, which names the schemes
+        that the disks can carry)."""
+        if (match := CODING.fullmatch(text)) is None:
+            raise Refused("InvalidArgument", f"coded is {text[:20]!r}; it must be like 4+2, or auto")
+        disks = (await read(self._meta, GetSpace(), call)).space.disks
+        await self._meta.require_level(CODING_LEVEL, "Erasure coding")
+        scheme = automatic(disks) if text == "auto" else Coded(int(match[1]), int(match[2]))
+        if reason := not_carried(scheme, disks):
+            raise Refused("InvalidArgument", reason)
+        assert scheme is not None, "disks that carry a scheme carry an automatic one"
+        return scheme
 
     async def delete(self, name: str, call: Call, *, with_uploads: bool = False) -> None:
         """Delete an empty bucket. Multipart uploads in progress make it non-empty, unless `with_uploads` aborts them.
@@ -130,14 +158,15 @@ class Buckets:
         command = SetVersioning(bucket=name, versioning=versioning)
         await commit(self._meta, command, call, call.commit_key("SetVersioning", name, "", versioning))
 
-    async def set_copies(self, name: str, copies: int, call: Call) -> None:
-        """Change the number of replicas of each chunk: at once for new objects, in the background for the others.
+    async def set_scheme(self, name: str, scheme: Scheme, call: Call) -> None:
+        """Change the replicas or the coding of each chunk: at once for new objects, in the background for the others.
 
         Raises Refused (NoSuchBucket, InvalidScheme, InvalidBucketState, LevelTooLow).
         """
         _check_may_exist(name)
-        command = SetScheme(bucket=name, scheme=Replicated(copies))
-        await commit(self._meta, command, call, call.commit_key("SetScheme", name, "", copies))
+        command = SetScheme(bucket=name, scheme=scheme)
+        content = scheme.n if isinstance(scheme, Replicated) else scheme
+        await commit(self._meta, command, call, call.commit_key("SetScheme", name, "", content))
         self.forget(name)
 
     async def set_lock(self, name: str, lock: BucketLock, call: Call) -> None:

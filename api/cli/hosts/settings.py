@@ -16,7 +16,7 @@ from cluster.errors import Refused
 from cluster.local.sections import LOCK_FILE, locked_for_change
 from cluster.text import decode_text
 
-SHARED = ("copies", "s3", "oidc", "audit", "metrics", "limits", "timings")
+SHARED = ("copies", "coded", "s3", "oidc", "audit", "metrics", "limits", "timings")
 
 APPLIED_FILE = "settings.applied.toml"
 

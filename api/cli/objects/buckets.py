@@ -24,6 +24,9 @@ from cluster.text import plural
 _STATES = {"enable": "enabled", "suspend": "suspended"}
 _MODES = ("private", "public-read", "authenticated-read")
 _COPIES = click.IntRange(min=1)
+_takes_coding = click.option(
+    "--coded", metavar="K+M", help="Erasure coding in place of copies: like 4+2, or auto for one that suits the disks."
+)
 
 
 def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, **fields: object) -> Response:
@@ -34,16 +37,25 @@ def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, 
 @click.command()
 @click.argument("bucket", type=BUCKET)
 @click.option("--copies", type=_COPIES, help="Replicas of each object; default: those of the cluster.")
+@_takes_coding
 @reaches_cluster
 @command
-def mb(bucket: str, copies: int | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+def mb(
+    bucket: str, copies: int | None, coded: str | None, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
     """Make a bucket."""
+    scheme = _scheme_body(copies, coded)
     with client_of(directory, endpoint) as client:
         path = bucket_path(bucket)
-        made = decode(
-            client.call("PUT", path) if copies is None else put_json(client, path, copies=copies), dict[str, Any]
-        )
-    print_json(made) if as_json else click.echo(f"made {shown(bucket)}")
+        made = decode(put_json(client, path, **scheme) if scheme else client.call("PUT", path), dict[str, Any])
+    coding = f", coded {shown(made['coded'])}" if "coded" in made else ""
+    print_json(made) if as_json else click.echo(f"made {shown(bucket)}{coding}")
+
+
+def _scheme_body(copies: int | None, coded: str | None) -> dict[str, object]:
+    if copies is not None and coded is not None:
+        raise click.UsageError("give either --copies or --coded")
+    return {name: value for name, value in (("copies", copies), ("coded", coded)) if value is not None}
 
 
 @click.command()
@@ -184,7 +196,7 @@ def bucket() -> None:
 @reaches_cluster
 @command
 def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Show the usage, the quota, the number of copies and the access mode of bucket NAME."""
+    """Show the usage, the quota, the copies or the coding, and the access mode of bucket NAME."""
     with client_of(directory, endpoint) as client:
         found = decode(client.call("GET", bucket_path(name)), dict[str, Any])
         try:
@@ -240,6 +252,7 @@ def describe_lock(found: dict[str, Any]) -> str:
 @bucket.command("set")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
+@_takes_coding
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
 @click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
 @takes_default_encryption
@@ -249,6 +262,7 @@ def describe_lock(found: dict[str, Any]) -> str:
 def set_bucket(
     name: str,
     copies: int | None,
+    coded: str | None,
     access: str | None,
     feed: bool | None,
     encrypt: bool | None,
@@ -259,15 +273,15 @@ def set_bucket(
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Change the number of copies of bucket NAME, its encryption, its quota, or who may read it.
+    """Change the copies or the coding of bucket NAME, its encryption, its quota, or who may read it.
 
     public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
     stay; the output names those that keep the bucket public.
     """
-    limits = quota_body(quota, quota_objects)
+    limits, scheme = quota_body(quota, quota_objects), _scheme_body(copies, coded)
     if key is not None and not encrypt:
         raise click.UsageError("--key needs --encrypt")
-    if copies is None and encrypt is None and access is None and feed is None and not limits:
+    if not scheme and encrypt is None and access is None and feed is None and not limits:
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
     found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
@@ -279,8 +293,8 @@ def set_bucket(
             found |= decode(put_json(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
         if feed is not None:
             found["feed"] = msgspec.to_builtins(switch_feed(client, name, on=feed))
-        if copies is not None:
-            found |= decode(put_json(client, f"{bucket_path(name)}/copies", copies=copies), dict[str, Any])
+        if scheme:
+            found |= decode(put_json(client, f"{bucket_path(name)}/copies", **scheme), dict[str, Any])
     if as_json:
         print_json({"bucket": name, **found})
         return
@@ -293,7 +307,7 @@ def set_bucket(
         click.echo(f"  {describe_encryption(found['encryption'])}")
     if access is not None:
         _print_access(found)
-    if copies is not None:
+    if scheme:
         _print_copies(found)
 
 
@@ -321,7 +335,11 @@ def _print_access(found: dict[str, Any]) -> None:
 
 
 def _print_copies(found: dict[str, Any]) -> None:
-    copies, disks = found["copies"], found["disks"]
-    click.echo(f"  copies {copies}{', older objects are being converted' if found['converting'] else ''}")
-    if disks < copies:
-        click.echo(f"  degraded: {copies} copies need {copies} disks, and there are {disks}")
+    if "coded" in found:
+        k, m = map(int, found["coded"].split("+"))
+        scheme, files, needed = f"coded {k}+{m} ({(k + m) / k:.3g} times the content)", "fragments", k + m
+    else:
+        scheme, files, needed = f"copies {found['copies']}", "copies", found["copies"]
+    click.echo(f"  {scheme}{', older objects are being converted' if found['converting'] else ''}")
+    if found["disks"] < needed:
+        click.echo(f"  degraded: {needed} {files} need {needed} disks, and there are {found['disks']}")

@@ -54,7 +54,7 @@ async def converting(root: Path) -> AsyncGenerator[tuple[LocalOperations, Stewar
 
 
 async def set_copies(o: LocalOperations, copies: int) -> None:
-    await o.do.buckets.set_copies("bucket", copies, o.call())
+    await o.do.buckets.set_scheme("bucket", Replicated(copies), o.call())
 
 
 def holders(o: LocalOperations) -> set[int]:

@@ -88,15 +88,25 @@ function Copies({ bucket }) {
     const copies = Number(new FormData(event.target).get("copies"));
     await call("PUT", path, { copies }).then(() => { found.reload(); notify("The number of copies is changed."); }, failed);
   }
+  async function code(event) {
+    event.preventDefault();
+    const coded = new FormData(event.target).get("coded").trim();
+    await call("PUT", path, { coded }).then(() => { found.reload(); notify("The coding is changed."); }, failed);
+  }
   return html`
     <${Section} title="Copies">
-      <${Waiting} loaded=${found}>${({ copies, converting, disks }) => html`
+      <${Waiting} loaded=${found}>${({ copies, coded, converting, disks }) => html`
+        ${coded && html`<p>Objects of 1 MiB or more are coded ${coded}. To return to copies, save their number.</p>`}
         <form class="inline" onSubmit=${save}>
-          <label>Each object is stored on <input type="number" name="copies" min="1" max=${Math.max(disks, copies)} defaultValue=${copies} value=${copies} /> of ${plural(disks, "disk")}</label>
+          <label>Each object is stored on <input type="number" name="copies" min="1" max=${Math.max(disks, copies)} required defaultValue=${copies ?? ""} value=${copies ?? ""} /> of ${plural(disks, "disk")}</label>
           <button type="submit" class="secondary">Save</button>
         </form>
+        <form class="inline" onSubmit=${code}>
+          <label>Or with erasure coding <input name="coded" size="8" required placeholder="4+2 or auto" defaultValue=${coded ?? ""} /></label>
+          <button type="submit" class="secondary">Set coding</button>
+        </form>
         ${copies === 1 && html`<p class="problem"><${Icon} name="alert" /> With a single copy, objects are lost with their disk.</p>`}
-        ${converting && html`<p class="soft">Objects that were stored before the last change are being copied.</p>`}
+        ${converting && html`<p class="soft">Objects that were stored before the last change are being converted.</p>`}
       `}<//>
     <//>
   `;

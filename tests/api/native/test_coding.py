@@ -1,0 +1,58 @@
+"""The coding of a bucket: chosen when it is made, changed later, or the default of the cluster."""
+
+import msgspec
+import pytest
+
+from cluster.errors import Refused
+from cluster.limits import MIB
+from metaraft.protocol.model import Coded, Replicated
+from metaraft.rows.schema import LEVEL
+from tests.api.local_operations import running_operations
+from tests.api.whole_cluster import refused, running_cluster
+from tests.seeded import random_bytes
+
+
+async def test_a_bucket_is_coded_when_it_is_made_or_later():
+    async with running_cluster() as cluster:
+
+        async def put(path, **fields):
+            return await cluster.call("PUT", path, msgspec.json.encode(fields), {"content-type": "application/json"})
+
+        made = (await put("/buckets/cold", coded="auto")).json
+        assert (made["coded"], made["copies"]) == ("2+1", None)
+        data = random_bytes(MIB + 1)
+        await cluster.put("/buckets/cold/objects/k", data)
+        await cluster.stop("chunk-1")
+        assert (await cluster.get("/buckets/cold/objects/k")).body == data
+        changed = await put("/buckets/default/copies", coded="2+1")
+        assert changed.json == {"copies": None, "coded": "2+1", "converting": True, "disks": 3}
+        assert "coded" not in (await put("/buckets/default/copies", copies=2)).json
+        for path in ("/buckets/other", "/buckets/default/copies"):
+            for coded in ("4+2", "1+1", "2+0", "2+3", "99+99"):
+                assert (
+                    "3 disks in 3 zones can carry 2+1"
+                    in refused(await put(path, coded=coded), 400, "InvalidArgument")["message"]
+                )
+            for fields in ({"coded": ""}, {"coded": "4"}, {"coded": "2+1\n"}, {"coded": "2+1", "copies": 2}):
+                refused(await put(path, **fields), 400, "InvalidArgument")
+
+
+@pytest.mark.parametrize(
+    ("coded", "nodes", "level", "outcome"),
+    [
+        ("2+1", 3, LEVEL, Coded(2, 1)),
+        ("auto", 4, LEVEL, Coded(2, 2)),
+        ("auto", 2, LEVEL, Replicated(3)),
+        ("auto", 3, 2, Replicated(3)),
+        ("4+2", 3, LEVEL, "InvalidArgument"),
+        ("2+1", 3, 2, "LevelTooLow"),
+    ],
+)
+async def test_new_buckets_get_the_default_coding_and_only_auto_falls_back(tmp_path, coded, nodes, level, outcome):
+    async with running_operations(tmp_path, nodes=nodes, level=level, up=False) as o:
+        o.do.buckets._coded = coded
+        try:
+            result = (await o.do.buckets.create("new", o.call())).scheme
+        except Refused as error:
+            result = error.code
+        assert result == outcome
