@@ -78,7 +78,7 @@ def first_and_last(seeds: str) -> tuple[int, int]:
 def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -> None:
     """Simulate uploads, garbage collection and repair in virtual time, with faults of disks and processes.
 
-    A seed always produces the same history. Exits with 1 on a violation.
+    Odd seeds have coded buckets. A seed always produces the same history. Exits with 1 on a violation.
     """
     first, last = first_and_last(seeds)
     if os.environ.get("PYTHONHASHSEED") != "0":  # a seed needs it: see `side_by_side`
@@ -90,7 +90,7 @@ def chunks(seeds: str, operations: int, jobs: int, trace: bool, as_json: bool) -
         def simulate_one(seed: int, transcript: Transcript) -> Outcome:
             if trace and seed == first:
                 transcript = Transcript(echo=echo)
-            return simulate_chunks.simulate(seed, operations=operations, transcript=transcript)
+            return simulate_chunks.simulate(seed, operations=operations, transcript=transcript, coded=seed % 2 == 1)
 
         tally = campaign.run_each(range(first, last + 1), simulate_one, echo=echo)
     click.echo(campaign.encoded(tally).decode() if as_json else campaign.report(tally), nl=not as_json)

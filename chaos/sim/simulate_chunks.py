@@ -6,17 +6,21 @@ import traceback
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
+from unittest.mock import patch
 
 import structlog
 import trio
 
 from chaos.sim.chunks.clock import VirtualClock
 from chaos.sim.chunks.cluster import Cluster
+from chaos.sim.chunks.contents import stripes_of
 from chaos.sim.chunks.faults import Faults
 from chaos.sim.chunks.operator import Operator
 from chaos.sim.chunks.world import World
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
+from metaraft.protocol import model
+from metaraft.protocol.model import Coded
 
 OPERATIONS = 20_000
 """Operations of clients in one seed (chosen: some three virtual minutes)."""
@@ -27,18 +31,23 @@ relied on for up to ten minutes, whatever the other timings are)."""
 
 CHECK_S = 10.0
 
-
-def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
-    """Run one seed. A violation is part of the outcome, not an exception."""
-    transcript = transcript or Transcript()
-    clock = VirtualClock()
-    with deterministic(seed), logging_to(transcript), clock.used_for_sleep():
-        return trio.run(_run, seed, operations, transcript, clock, clock=clock)
+CODINGS = (Coded(4, 2), Coded(2, 1), Coded(3, 2))
 
 
-async def _run(seed: int, operations: int, transcript: Transcript, clock: VirtualClock) -> Outcome:
-    world = World(seed, transcript, clock)
-    cluster = Cluster(world, world.random.randint(4, 6))
+def simulate(
+    seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None, coded: bool = False
+) -> Outcome:
+    """Run one seed, with buckets that keep replicas or are all `coded`. A violation is part of the outcome, not an
+    exception."""
+    clock, stripes = VirtualClock(), stripes_of(CODINGS[seed % len(CODINGS)]) if coded else None
+    world = World(seed, transcript or Transcript(), clock, stripes)
+    small_parts_are_coded = patch.object(model, "CODED_BYTES_MIN", 0)
+    with deterministic(seed), logging_to(world.transcript), clock.used_for_sleep(), small_parts_are_coded:
+        return trio.run(_run, seed, operations, world, clock=clock)
+
+
+async def _run(seed: int, operations: int, world: World) -> Outcome:
+    cluster = Cluster(world, world.random.randint(4, 6) if world.stripes is None else world.random.randint(6, 7))
     try:
         async with trio.open_nursery() as nursery:
             world.start(nursery)
@@ -48,7 +57,7 @@ async def _run(seed: int, operations: int, transcript: Transcript, clock: Virtua
         world.trace("!!", "{}", "".join(traceback.format_exception(errors)))
         world.broken = world.broken or f"no crash: {errors.exceptions[0]!r}"
     counts = dict(sorted(world.counts.items()))
-    return Outcome(seed, len(cluster.checker.registered), clock.current_time(), 0, counts, world.broken, "disks")
+    return Outcome(seed, len(cluster.checker.registered), world.clock.current_time(), 0, counts, world.broken, "disks")
 
 
 async def _play(cluster: Cluster, operations: int, nursery: trio.Nursery) -> None:

@@ -4,7 +4,8 @@ A message arrives after a delay, even if its sender has given up or died by then
 sent to a process that has ended since does not arrive.
 """
 
-from collections.abc import Buffer, Callable, Sequence
+from collections.abc import AsyncIterator, Buffer, Callable, Sequence
+from contextlib import asynccontextmanager
 from functools import partial
 
 import msgspec
@@ -15,7 +16,7 @@ from chaos.sim.chunks.world import Process, World
 from chunkd.protocol.client import ChunkClient
 from chunkd.protocol.messages import NodeStatus, Verdict
 from cluster.config import ChunkdConfig, address
-from cluster.errors import Unavailable
+from cluster.errors import Corrupt, Unavailable
 
 _POLL_S = 0.5
 
@@ -72,7 +73,24 @@ class SimulatedClient(ChunkClient):
         tail: bytes = b"",
         cached: bool = True,
     ) -> None:
-        await self._deliver(partial(self._daemon.put, chunk_id, seen, self.disk_id), deadline)
+        stripes = self._world.stripes
+        assert stripes is None or bytes(data) + tail == stripes.data[chunk_id], "a fragment has the bytes of its id"
+        store = self._daemon.copy if self._process.name.startswith("steward") else self._daemon.put
+        await self._deliver(partial(store, chunk_id, seen, self.disk_id), deadline)
+
+    @asynccontextmanager
+    async def get(  # type: ignore[override] # callers only iterate over the pieces
+        self, chunk_id: bytes, offset: int, length: int, *, deadline: float
+    ) -> AsyncIterator[AsyncIterator[bytes]]:
+        stripes = self._world.stripes
+        if stripes is None:
+            raise Corrupt("ChunkCorrupt", "only corrupt replicas are read, and these have a single block")
+        await self._deliver(partial(self._daemon.read, chunk_id), deadline)
+        self._world.counts["fragments read by the steward"] += 1
+        send, receive = trio.open_memory_channel[bytes](1)
+        with send:
+            send.send_nowait(stripes.data[chunk_id][offset : offset + length])
+        yield receive
 
     async def have(self, ids: Sequence[bytes], *, deadline: float, trace_id: str = "", space: int = 1) -> list[bool]:
         return await self._deliver(partial(self._daemon.have, ids, self.disk_id), deadline)

@@ -10,6 +10,7 @@ from chaos.sim.chunks.daemon import Daemon, Disk
 from chaos.sim.chunks.damage import Damage
 from chaos.sim.chunks.invariants import InvariantChecker
 from chaos.sim.chunks.metadata import MetadataClient, State
+from chaos.sim.chunks.stripe_invariants import StripeChecker
 from chaos.sim.chunks.uploads import Uploader
 from chaos.sim.chunks.workload import ARCHIVE, Workload
 from chaos.sim.chunks.world import Process, World, node_config
@@ -31,8 +32,8 @@ class Cluster:
 
     def __init__(self, world: World, size: int) -> None:
         self.world = world
-        self.checker = InvariantChecker(world)
-        self.damage = Damage(self.checker)
+        self.checker = InvariantChecker(world) if world.stripes is None else StripeChecker(world, world.stripes)
+        self.damage = Damage(self.checker, {} if world.stripes is None else world.stripes.stripe_of)
         self.state = State(world, lambda keys, command: self.checker.on_change(self.state.rows, keys, command))
         self.daemons: dict[str, Daemon] = {}
         self.apis = [Process(world, f"api{number}") for number in (1, 2)]

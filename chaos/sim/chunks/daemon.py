@@ -83,7 +83,7 @@ class Daemon:
         self._clear_fault(chunk_id)
 
     def copy(self, chunk_id: bytes, seen: int, disk_id: bytes) -> None:
-        """Store a chunk that another daemon has sent."""
+        """Store a chunk that another daemon or the steward has sent."""
         self.put(chunk_id, seen, disk_id)
         self.disk.relied_on[chunk_id] = trio.current_time()
 

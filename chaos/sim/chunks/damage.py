@@ -2,12 +2,12 @@
 
 An upload relies on W replicas, which may be 2, so it loses one of them at most. A chunk that is referenced keeps at
 least one good holder. A replica that was verified a moment ago may be the reason why another one is being dropped, so
-it is left alone for a while.
+it is left alone for a while. Likewise, a stripe keeps k good fragments, and its upload loses those of one disk at most.
 """
 
 import math
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
 import trio
@@ -32,9 +32,10 @@ class _Upload:
 
 
 class Damage:
-    """Decides which replicas may be destroyed, and destroys them."""
+    """Decides which replicas may be destroyed, and destroys them. `stripe_of` maps fragments to their chunks."""
 
-    def __init__(self, checker: InvariantChecker) -> None:
+    def __init__(self, checker: InvariantChecker, stripe_of: Mapping[bytes, bytes]) -> None:
+        self._stripe_of = stripe_of
         self._checker = checker
         self._uploads: deque[_Upload] = deque()
 
@@ -77,6 +78,7 @@ class Damage:
 
     def _note(self, disk: Disk, chunk_id: bytes) -> None:
         disk.damaged.add(chunk_id)
+        chunk_id = self._stripe_of.get(chunk_id, chunk_id)
         for upload in self._uploads:
             if chunk_id in upload.chunk_ids:
                 upload.hurt.add(chunk_id)
@@ -86,8 +88,6 @@ class Damage:
             return True
         if disk.relied_on.get(chunk_id, -math.inf) > trio.current_time() - RELIED_ON_S:
             return False
-        if any(chunk_id in upload.hurt for upload in self._uploads):
+        if any(self._stripe_of.get(chunk_id, chunk_id) in upload.hurt for upload in self._uploads):
             return False
-        others = set(self._checker.good_on(chunk_id)) & self._checker.registered.keys() - {disk.disk_id}
-        chunks = self._checker.rows.get(chunk_id, {}).values()
-        return all(not others.isdisjoint(chunk.holders) for chunk in chunks if chunk.count)
+        return not self._checker.is_needed(disk.disk_id, chunk_id)

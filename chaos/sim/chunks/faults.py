@@ -5,8 +5,8 @@ from collections.abc import Callable
 import trio
 
 from chaos.sim.chunks.cluster import Cluster
+from chaos.sim.chunks.contents import ARCHIVED, POOL
 from chaos.sim.chunks.daemon import Daemon, Disk
-from chaos.sim.chunks.workload import ARCHIVED, POOL
 from chaos.sim.chunks.world import TIMINGS, Process
 
 INTERVAL_S = 1.0
@@ -129,8 +129,10 @@ class Faults:
             self._world.counts["lost replicas"] += self._cluster.damage.lose(disk, chunk_id)
 
     def _replicas(self) -> list[tuple[Disk, bytes]]:
-        """All replicas of a few chunks."""
+        """All replicas of a few chunks, or three of their fragments."""
         chosen = self._world.random.sample(POOL, 10) + self._world.random.sample(ARCHIVED, 20)
+        if (stripes := self._world.stripes) is not None:
+            chosen = [name for chunk_id in chosen for name in self._world.random.sample(stripes.ids[chunk_id], 3)]
         disks = [daemon.disk for daemon in self._cluster.daemons.values()]
         return [(disk, chunk_id) for chunk_id in chosen for disk in disks if chunk_id in disk.replicas]
 

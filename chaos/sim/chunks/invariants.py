@@ -59,6 +59,7 @@ class InvariantChecker:
 
     def on_change(self, rows: MemoryRows, keys: Iterable[bytes], command: AnyCommand) -> None:
         """A command has changed rows of chunks or disks."""
+        referenced = []
         for key in keys:
             if key[0] == Kind.DISK:
                 self._disks_changed(rows)
@@ -73,11 +74,13 @@ class InvariantChecker:
             before = schemes.get(scheme)
             schemes[scheme] = chunk
             if chunk.count:
-                self._check(chunk_id, chunk)
-                if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):
-                    self._check_zones(chunk_id, chunk, "acknowledged")
-                if before is not None and before.count and before.holders != chunk.holders:
-                    self._check_dropped(chunk_id, parse_scheme(scheme).disks, before, chunk)
+                referenced.append((chunk_id, scheme, before, chunk))
+        for chunk_id, scheme, before, chunk in referenced:  # only now, because a stripe has several rows
+            self._check(chunk_id, chunk)
+            if isinstance(command, PutObject | PutPart | CopyObject | CopyPart):
+                self._check_zones(chunk_id, chunk, "acknowledged")
+            if before is not None and before.count and before.holders != chunk.holders:
+                self._check_dropped(chunk_id, parse_scheme(scheme).disks, before, chunk)
 
     def _forget(self, chunk_id: bytes, scheme: bytes) -> None:
         schemes = self.rows.get(chunk_id)
@@ -116,7 +119,11 @@ class InvariantChecker:
                 self._world.fail(
                     "dangling reference", f"{disk_id.hex()[:4]} does not have {chunk_id.hex()[:8]}, {chunk}"
                 )
-        if not is_good and not any(self.good_on(chunk_id)):
+        if not is_good:
+            self._check_durable(chunk_id, chunk)
+
+    def _check_durable(self, chunk_id: bytes, chunk: Chunk) -> None:
+        if not self.is_readable(chunk_id):
             self._world.fail("durability", f"no good replica of {chunk_id.hex()[:8]} is left, {chunk}")
 
     def _check_dropped(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
@@ -134,6 +141,15 @@ class InvariantChecker:
     def good_on(self, chunk_id: bytes) -> list[bytes]:
         """The disks with a good replica."""
         return [disk.disk_id for disk in self.disks.values() if disk.replicas.get(chunk_id) and not disk.lost]
+
+    def is_readable(self, chunk_id: bytes) -> bool:
+        """Whether the disks have the chunk's bytes."""
+        return bool(self.good_on(chunk_id))
+
+    def is_needed(self, disk_id: bytes, chunk_id: bytes) -> bool:
+        """Whether the product relies on this file, because no other holder has a good one."""
+        others = set(self.good_on(chunk_id)) & self.registered.keys() - {disk_id}
+        return any(others.isdisjoint(chunk.holders) for chunk in self.rows.get(chunk_id, {}).values() if chunk.count)
 
     # ---- at the end
 
@@ -158,12 +174,7 @@ class InvariantChecker:
                     head = rows.get(bytes([Kind.PART]) + key[1:])
                     assert head is not None, "a part has two rows"
                     _add(counts, scheme_bytes(decode_part_head(head).scheme), decode_part_chunks(value))
-        found = {
-            (scheme, chunk_id): chunk.count
-            for chunk_id, schemes in self.rows.items()
-            for scheme, chunk in schemes.items()
-            if chunk.count
-        }
+        found = self._stored_counts(rows)
         if found != dict(counts):
             wrong = sorted(key[1].hex()[:8] for key in found.keys() | counts.keys() if found.get(key, 0) != counts[key])
             self._world.fail("reference counts", f"the counts of {len(wrong)} chunks are wrong: {wrong[:5]}")
@@ -175,18 +186,30 @@ class InvariantChecker:
         for fault in wrong_quotas(rows, 1):
             self._world.fail("usage", fault)
 
+    def _stored_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
+        """The counts above 0 of the rows that versions and parts reference, by scheme and chunk id."""
+        return {
+            (scheme, chunk_id): chunk.count
+            for chunk_id, schemes in self.rows.items()
+            for scheme, chunk in schemes.items()
+            if chunk.count
+        }
+
+    def _homes(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
+        """The disks on which a file belongs."""
+        active = [disk for disk in self.registered.values() if disk.state == "active"]
+        return [disk.disk_id for disk in place(chunk_id, active)[: parse_scheme(scheme).disks]]
+
     def unsettled(self, rows: MemoryRows) -> str | None:
         """What is not yet as it should be, or None."""
         for kind in (Kind.TRASH, Kind.ZERO, Kind.CONVERSION, Kind.UPLOAD):
             start = space_key(1, kind)
             if rows.first(start, successor(start)) is not None:
                 return f"there are rows of the kind {kind.name}"
-        places = [disk for disk in self.registered.values() if disk.state == "active"]
         wanted: dict[bytes, set[bytes]] = {disk_id: set() for disk_id in self.registered}
         for chunk_id, schemes in self.rows.items():
-            order = [disk.disk_id for disk in place(chunk_id, places)]
             for scheme, chunk in schemes.items():
-                home = set(order[: parse_scheme(scheme).disks])
+                home = set(self._homes(chunk_id, scheme))
                 holders = self.registered.keys() & set(chunk.holders)
                 if holders != home:
                     return f"{chunk_id.hex()[:8]} is on {_short(holders)}, and belongs on {_short(home)}"

@@ -7,9 +7,11 @@ from functools import partial
 from typing import Any
 
 import trio
+from msgspec.structs import replace
 
 from api.cli.nodes.add import register
 from api.cli.nodes.change import find_disk
+from api.cli.nodes.movement import loses_coding
 from api.cli.nodes.remove import DiskRemoval
 from api.cli.nodes.replace import make_plan, take_into_use
 from api.data.space import disks_in_use
@@ -41,6 +43,7 @@ class Operator:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._world = cluster.world
+        self._coding = None if cluster.world.stripes is None else cluster.world.stripes.scheme
         self._process = Process(cluster.world, "operator")
         self._meta, self._nodes = cluster.connect(self._process)
 
@@ -51,7 +54,7 @@ class Operator:
             await nursery.start(self._nodes.run)
             await self._nodes.wait_registered()
             for name, copies in BUCKETS.items():
-                await self._commit(CreateBucket(name, "root", Replicated(copies)))
+                await self._commit(CreateBucket(name, "root", self._coding or Replicated(copies)))
                 await self._commit(SetQuota("bucket", name, 1 << 60))  # never reached; the checker verifies its count
             task_status.started()
 
@@ -77,7 +80,7 @@ class Operator:
 
     async def change_copies(self) -> None:
         """Change the number of copies of a bucket now and then, while there are faults."""
-        while self._world.is_faulty:
+        while self._world.is_faulty and self._coding is None:
             await trio.sleep(12 * self._world.random.random())
             with suppress(TrilithError):
                 await self._change_copies()
@@ -98,7 +101,7 @@ class Operator:
     async def _remove_node(self) -> None:
         """Drain a node, and remove it when it has no chunks left."""
         disk = await self._dispensable(ACTIVE_MIN)
-        if disk is None:
+        if disk is None or await self._loses_coding(replace(disk, state="removed")):
             return
         await self._insist(lambda: self._commit(ChangeDisk(disk.disk_id, state="draining")))
         await self._insist(lambda: self._remove(disk.node))
@@ -122,7 +125,11 @@ class Operator:
         disk = await self._dispensable(0)
         if disk is not None:
             change = ChangeDisk(disk.disk_id, zone=f"zone{self._world.random.randrange(ZONES)}")
-            await self._insist(lambda: self._commit(change))
+            if not await self._loses_coding(replace(disk, zone=change.zone)):
+                await self._insist(lambda: self._commit(change))
+
+    async def _loses_coding(self, changed: Disk) -> bool:
+        return await loses_coding(self._meta, self._world.config, (await self._space()).disks, changed) is not None
 
     async def _drain_too_much(self) -> None:
         """Drain all zones but the largest by force, and cancel these drains later."""

@@ -19,13 +19,12 @@ from api.data.receiver import Received
 from api.data.writer import Stored
 from api.http.digests import ContentDigests, ExpectedDigests
 from api.operations.commits import Commits
+from chaos.sim.chunks.contents import CHUNK_BYTES
 from chaos.sim.chunks.damage import Damage
 from chaos.sim.chunks.world import World
 from metaraft.protocol.base import Command
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import ChunkRef, Replicated
-
-CHUNK_BYTES = 1000
+from metaraft.protocol.model import ChunkRef, Scheme
 
 _PRINCIPAL = Principal("simulated", "root")
 _DIGESTS = ContentDigests({"MD5": bytes(16), "BLAKE3": bytes(32)})
@@ -59,7 +58,7 @@ class Uploader:
             task_status.started()
 
     async def upload[R](
-        self, chunk_ids: Sequence[bytes], scheme: Replicated, build: Callable[[Stored], Command[R]]
+        self, chunk_ids: Sequence[bytes], scheme: Scheme, build: Callable[[Stored], Command[R]]
     ) -> R | None:
         """Store chunks, and commit the command that references them. None: the client has gone before the commit."""
         world = self._world
@@ -71,7 +70,7 @@ class Uploader:
                 return await self._commits.commit_stored(stored, lambda: build(stored), call, None)
 
     @asynccontextmanager
-    async def _stored(self, chunk_ids: Sequence[bytes], scheme: Replicated) -> AsyncIterator[Stored]:
+    async def _stored(self, chunk_ids: Sequence[bytes], scheme: Scheme) -> AsyncIterator[Stored]:
         """As `api.data.writer.Writer.store`."""
         assert self._shared is not None, "the uploader runs"
         pending = PendingChunks(self._shared, scheme, space=1, trace_id="")
@@ -99,7 +98,8 @@ class Uploader:
     async def _store(self, pending: PendingChunks, chunk_ids: Sequence[bytes], *, slow: bool) -> None:
         for chunk_id in chunk_ids:
             buffer = await self._buffers.acquire(SMALL_BYTES)
-            replication = pending.replicate(NamedChunk(chunk_id, b"", buffer, CHUNK_BYTES))
+            fragments = () if self._world.stripes is None else self._world.stripes.fragments[chunk_id]
+            replication = pending.replicate(NamedChunk(chunk_id, b"", buffer, CHUNK_BYTES, fragments))
             buffer.release()
             await replication.wait_stored()
             if slow:

@@ -2,11 +2,11 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
-from hashlib import sha256
 
 import trio
 
 from api.data.writer import Stored
+from chaos.sim.chunks.contents import ARCHIVED, POOL
 from chaos.sim.chunks.invariants import InvariantChecker
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.uploads import Uploader
@@ -14,7 +14,7 @@ from chaos.sim.chunks.world import TIMINGS, World
 from cluster.errors import TrilithError
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject
 from metaraft.protocol.commands.uploads import AbortUpload, CompleteUpload, CopyPart, CreateUpload, PutPart
-from metaraft.protocol.model import Bucket, Replicated
+from metaraft.protocol.model import Bucket
 from metaraft.protocol.queries.buckets import GetBucket
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.queries.uploads import ListParts
@@ -32,14 +32,8 @@ ARCHIVE, ARCHIVE_SHARE, ARCHIVE_FILLED = "archive", 0.02, 200
 """A bucket whose objects live for long, its share of the operations, and how many operations fill it at first, together
 with the other buckets."""
 
-CONTENTS = 1000
-"""Chunks that objects are made of (chosen: many lose their last reference, and are stored again later)."""
-
 PAUSE_S = 0.15
 """Mean time between two operations of a client."""
-
-POOL = tuple(sha256(number.to_bytes(4)).digest() for number in range(CONTENTS))
-ARCHIVED = tuple(sha256(chunk_id).digest() for chunk_id in POOL[:200])
 
 
 class Workload:
@@ -115,7 +109,7 @@ class Workload:
                 chunks=stored.chunks(),
             )
 
-        await self._uploader.upload(self._chunks(name), _copies(bucket), build)
+        await self._uploader.upload(self._chunks(name), bucket.scheme, build)
 
     async def _delete(self, name: str, key: str) -> None:
         await self._meta.commit(DeleteObject(name, key), deadline=self._deadline())
@@ -128,12 +122,13 @@ class Workload:
         """Read an object: its chunks stay readable, whatever happens to it meanwhile."""
         found = await self._meta.read(GetObject(name, key), deadline=self._deadline())
         began = trio.current_time()
-        pause_s = TIMINGS.horizon_full_s / len(found.holders) if found.holders and self._world.chance(0.1) else 0.01
-        for chunk_id in found.holders:
+        chunk_ids = [*found.holders, *(stripe.chunk_id for stripe in found.stripes)]
+        pause_s = TIMINGS.horizon_full_s / len(chunk_ids) if chunk_ids and self._world.chance(0.1) else 0.01
+        for chunk_id in chunk_ids:
             await self._world.clock.sleep(pause_s * self._world.random.random())
-            if not self._checker.good_on(chunk_id):
+            if not self._checker.is_readable(chunk_id):
                 after = trio.current_time() - began
-                self._world.fail("readability", f"{chunk_id.hex()[:8]} has no replica {after:.1f} s after a read began")
+                self._world.fail("readability", f"{chunk_id.hex()[:8]} is gone {after:.1f} s after a read began")
 
     # ---- multipart uploads
 
@@ -160,7 +155,7 @@ class Workload:
                 chunks=stored.chunks(),
             )
 
-        await self._uploader.upload(self._chunks(name), _copies(bucket), build)
+        await self._uploader.upload(self._chunks(name), bucket.scheme, build)
 
     async def _copy_part(self, source: str, source_key: str) -> None:
         if not self._uploads:
@@ -206,8 +201,3 @@ class Workload:
 
     def _deadline(self) -> float:
         return trio.current_time() + TIMINGS.metadata_deadline_s
-
-
-def _copies(bucket: Bucket) -> Replicated:
-    assert isinstance(bucket.scheme, Replicated), "there is no other scheme"
-    return bucket.scheme

@@ -13,6 +13,7 @@ from random import Random
 import trio
 
 from chaos.sim.chunks.clock import VirtualClock
+from chaos.sim.chunks.contents import Stripes
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.cluster.world import EPOCH_MS
 from cluster.config import ChunkdConfig, Config
@@ -44,9 +45,10 @@ def node_config(number: int, disk_id: bytes, zone: str) -> ChunkdConfig:
 
 
 class World:
-    """`is_faulty`: messages are lost, delayed and repeated."""
+    """`is_faulty`: messages are lost, delayed and repeated. `stripes` is set if the buckets are coded."""
 
-    def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock) -> None:
+    def __init__(self, seed: int, transcript: Transcript, clock: VirtualClock, stripes: Stripes | None = None) -> None:
+        self.stripes = stripes
         self.clock = clock
         self.random = Random(seed)
         self.transcript = transcript

@@ -18,6 +18,7 @@ from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.mutants import Mutant
 from chaos.sim.simulate import Outcome
 from chaos.sim.simulate_chunks import simulate
+from chaos.sim.stripe_mutants import STRIPE_MUTANTS
 from tests.conftest import SIM_SEED
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -36,6 +37,12 @@ def test_no_chunk_is_lost_or_leaked_by_a_fresh_seed() -> None:
     assert tally.counts["deleted replicas"] > 100
 
 
+def test_no_stripe_is_lost_or_leaked_by_a_fresh_seed() -> None:
+    outcome = simulate(int(os.environ[SIM_SEED]), operations=300, coded=True)
+    assert not outcome.broken
+    assert outcome.counts["deleted replicas"] > 100
+
+
 @pytest.mark.exhaustive
 def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds() -> None:
     first = int(os.environ[SIM_SEED]) + 1
@@ -46,7 +53,7 @@ def test_no_chunk_is_lost_or_leaked_by_many_fresh_seeds() -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", CHUNK_MUTANTS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", [*CHUNK_MUTANTS, *STRIPE_MUTANTS], ids=lambda mutant: mutant.name)
 def test_a_planted_fault_of_a_rule_for_chunks_is_found(mutant: Mutant) -> None:
     assert mutation_test.run(mutant, range(mutation_test.SEEDS)).invariant
 

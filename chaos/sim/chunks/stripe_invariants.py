@@ -1,0 +1,86 @@
+"""Invariants of stripes, in addition to those of `chaos.sim.chunks.invariants`. They do not use the product's rules.
+
+* Each referenced stripe has k good fragments.
+* It survives the loss of any zone when a client's command references it, and after a fragment has lost a holder that is
+  still in use. With fewer than three zones, it survives the loss of any disk.
+* A fragment does not lose its last good holder.
+"""
+
+from collections.abc import Iterable
+from typing import override
+
+from chaos.sim.chunks.contents import Stripes
+from chaos.sim.chunks.invariants import InvariantChecker
+from chaos.sim.chunks.world import World
+from cluster.placement import place
+from metaraft.protocol.model import Chunk
+from metaraft.rows.lookups import decode_stripe
+from metaraft.rows.memory import MemoryRows
+from metaraft.rows.schema import CHUNK_ID_BYTES, Kind, scheme_bytes
+
+
+class StripeChecker(InvariantChecker):
+    """The checker of a cluster whose buckets all have one coded scheme. So all chunk rows are those of fragments."""
+
+    def __init__(self, world: World, stripes: Stripes) -> None:
+        super().__init__(world)
+        self._stripes = stripes
+        self._scheme = scheme_bytes(stripes.scheme)
+
+    @override
+    def is_readable(self, chunk_id: bytes) -> bool:
+        return sum(bool(self.good_on(name)) for name in self._stripes.ids[chunk_id]) >= self._stripes.scheme.k
+
+    @override
+    def is_needed(self, disk_id: bytes, chunk_id: bytes) -> bool:
+        """All fragments on the disk count as lost, because the whole disk may be destroyed."""
+        rows = self._rows(self._stripes.stripe_of[chunk_id])
+        others = self.registered.keys() - {disk_id}
+        left = sum(not others.isdisjoint({*row.holders}.intersection(self.good_on(name))) for name, row in rows.items())
+        return left < self._stripes.scheme.k and any(not row.garbage for row in rows.values())
+
+    def _rows(self, stripe_id: bytes) -> dict[bytes, Chunk]:
+        return {name: self.rows[name][self._scheme] for name in self._stripes.ids[stripe_id] if name in self.rows}
+
+    @override
+    def _check_durable(self, chunk_id: bytes, chunk: Chunk) -> None:
+        if not self.good_on(chunk_id) and not self.is_readable(chunk.stripe):
+            self._world.fail("durability", f"too few good fragments of {chunk.stripe.hex()[:8]} are left")
+
+    @override
+    def _check_dropped(self, chunk_id: bytes, copies: int, before: Chunk, after: Chunk) -> None:
+        good = self.registered.keys() & self.good_on(chunk_id)
+        if self.registered.keys() & {*before.holders}.difference(after.holders):
+            if not good.isdisjoint(before.holders) and good.isdisjoint(after.holders):
+                self._world.fail("holders", f"fragment {chunk_id.hex()[:8]} lost its last good holder: {before}")
+            self._check_zones(chunk_id, after, "left")
+
+    @override
+    def _check_zones(self, chunk_id: bytes, chunk: Chunk, how: str) -> None:
+        by_zone = len({disk.zone for disk in self.registered.values()}) >= 3
+        zone_of = {disk_id: disk.zone if by_zone else disk.node for disk_id, disk in self.registered.items()}
+        held = [{zone_of[one] for one in row.holders if one in zone_of} for row in self._rows(chunk.stripe).values()]
+        for zone in sorted({*zone_of.values()}):
+            if sum(bool(zones - {zone}) for zones in held) < self._stripes.scheme.k:
+                self._world.fail("zones", f"{chunk.stripe.hex()[:8]} was {how} so that it needs {zone}: {held}")
+
+    @override
+    def _stored_counts(self, rows: MemoryRows) -> dict[tuple[bytes, bytes], int]:
+        stripes = {key[-CHUNK_ID_BYTES:]: decode_stripe(row) for key, row in rows.items() if key[0] == Kind.STRIPE}
+        referenced = {(self._scheme, name): 1 for one in stripes.values() if one.count for name in one.fragments}
+        if super()._stored_counts(rows) != referenced:
+            self._world.fail("reference counts", "the referenced fragments are not those of the referenced stripes")
+        return {(self._scheme, chunk_id): stripe.count for chunk_id, stripe in stripes.items() if stripe.count}
+
+    @override
+    def _homes(self, chunk_id: bytes, scheme: bytes) -> Iterable[bytes]:
+        """A fragment belongs on any disk of its stripe's home that no earlier fragment has."""
+        stripe_id = self._stripes.stripe_of[chunk_id]
+        active = [disk for disk in self.registered.values() if disk.state == "active"]
+        free = [disk.disk_id for disk in place(stripe_id, active)[: self._stripes.scheme.disks]]
+        for name, row in self._rows(stripe_id).items():
+            own = next((disk_id for disk_id in free if disk_id in row.holders), free[0])
+            if name == chunk_id:
+                return [own]
+            free.remove(own)
+        raise AssertionError("the fragment has a row")
