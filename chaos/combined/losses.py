@@ -14,13 +14,13 @@ import trio
 
 from api.cli.check.consistency import ConsistencyCheck
 from api.cli.session import silent
+from api.data.chunk_rows import read_named
+from api.steward.repair.located import Located
 from api.steward.repair.replicas import find_replicas
 from chaos.combined.site import Site, poll
 from chunkd.protocol.chunk_format import DATA_OFFSET
 from chunkd.store.layout import Layout, parse_chunk, read_format
 from cluster.errors import TrilithError
-from metaraft.protocol.model import Replicated
-from metaraft.protocol.queries.chunks import GetHolders
 
 CORRUPT_MAX = 3
 """Replicas that are corrupted at once."""
@@ -67,25 +67,23 @@ async def rot(site: Site, rng: Random) -> None:
 
 
 async def _expendable_replicas(site: Site, name: str, rng: Random) -> list[Path]:
-    """Some replicas on a disk, of referenced chunks that have a good one elsewhere. Raises TrilithError."""
+    """Some replicas and fragments on a disk, of referenced chunks that other disks can serve. Raises TrilithError."""
     folder = site.folder(name)
     disk_id = bytes.fromhex(read_format(folder).disk_id)
     files = sorted(folder.glob("space-1/??/*"))
     files = rng.sample(files, min(len(files), 4 * CORRUPT_MAX))
     paths = {chunk_id: path for path in files if (chunk_id := parse_chunk(path.name)) is not None}
     deadline = trio.current_time() + _DEADLINE_S
-    found = await site.meta.read(GetHolders(Replicated(site.roles.config.copies), tuple(paths)), deadline=deadline)
-    held = [chunk_id for chunk_id, chunk in found.chunks.items() if chunk.count and disk_id in chunk.holders]
-    others = {
-        node: [chunk_id for chunk_id in held if node.disk_id in found.chunks[chunk_id].holders]
-        for node in site.nodes.up()
-        if node.disk_id != disk_id
-    }
+    chunks = await read_named(site.meta, tuple(paths), deadline)
+    ids = [file.chunk_id for chunk in chunks for file in chunk.files]
+    others = await find_replicas({node: ids for node in site.nodes.up() if node.disk_id != disk_id}, deadline)
     unrepaired = {path.name for path in site.unrepaired()}  # on any disk
-    elsewhere = set().union(*(await find_replicas(others, deadline)).values())
-    return [path for chunk_id, path in paths.items() if chunk_id in elsewhere and path.name not in unrepaired][
-        :CORRUPT_MAX
-    ]
+    expendable: dict[bytes, bool] = {}
+    for chunk in chunks:
+        is_safe = Located.of(chunk, others).confirmed().state != "lost"
+        is_safe &= unrepaired.isdisjoint(file.chunk_id.hex() for file in chunk.files)
+        expendable |= {file.chunk_id: is_safe for file in chunk.files if disk_id in file.holders}
+    return [path for chunk_id, path in paths.items() if expendable.get(chunk_id)][:CORRUPT_MAX]
 
 
 def _used(path: Path, rng: Random) -> int:

@@ -15,6 +15,7 @@ import trio
 
 from chaos.combined import account, faults, losses
 from chaos.combined.checks import RECOVERED_S_MAX, compare_usage, wait_recovered
+from chaos.combined.coded_objects import CodedObjects
 from chaos.combined.encrypted_objects import EncryptedObjects
 from chaos.combined.expiring_objects import ExpiringObjects
 from chaos.combined.faults import Inject
@@ -88,6 +89,8 @@ async def run(
         await encrypted.store()
         await expiring.set_rule()
         await locked.store()
+        coded = CodedObjects(site)
+        await coded.store()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
             notified = NotifiedObjects(site.roles.access(), context.run.seed)
@@ -98,6 +101,7 @@ async def run(
                 loading.start_soon(shared.run, interval_s)
                 loading.start_soon(expiring.run)
                 loading.start_soon(locked.run)
+                loading.start_soon(coded.run)
                 loading.start_soon(encrypted.run)
                 loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
@@ -112,11 +116,8 @@ async def run(
             context.say("waiting for recovery")
             await wait_recovered(site)
             await compare_usage(site)
-            await permanent.check()
-            await shared.check()
-            await expiring.check()
-            await locked.check()
-            await encrypted.check()
+            for objects in (permanent, shared, expiring, locked, coded, encrypted):
+                await objects.check()
             for violation in await notified.check(RECOVERED_S_MAX):
                 site.violation(violation)
             await watched.check()
