@@ -3,8 +3,9 @@
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import batched
 
+from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme, SpaceInfo
+from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
 from metaraft.protocol.queries.chunks import FindChunks, GetHolders, ListedChunk
 
 QUERIED_MAX = 1000
@@ -26,12 +27,15 @@ async def read_rows(meta: Metadata, scheme: Scheme, chunk_ids: Sequence[bytes], 
     ]
 
 
-async def read_named(meta: Metadata, space: SpaceInfo, ids: Sequence[bytes], deadline: float) -> list[ListedChunk]:
+async def read_named(meta: Metadata, ids: Sequence[bytes], deadline: float) -> list[ListedChunk]:
     """The referenced chunks under all schemes that have one of these ids, or a fragment with one."""
-    if space.clock is not None:
+    try:
         return await _find(meta, ids, deadline)
-    # Below level 3 a member may not know `FindChunks`, and these are all schemes.
-    schemes = map(Replicated, range(1, COPIES_MAX + 1) if ids else ())
+    except Refused as error:
+        if error.code != "BadQuery":
+            raise
+    # The leader runs an earlier release, which has only these schemes.
+    schemes = map(Replicated, range(1, COPIES_MAX + 1))
     return [chunk for scheme in schemes for chunk in await read_rows(meta, scheme, ids, deadline)]
 
 

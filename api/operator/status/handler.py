@@ -9,6 +9,7 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue, jsonify
 
+from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, is_absent
@@ -197,7 +198,8 @@ class Status:
         ]
         buckets = await self._schemes.read(deadline)
         coded, single = codings(buckets), sorted(one for by, names in buckets.items() if by.disks == 1 for one in names)
-        cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max), coded)
+        carried = {scheme: names for scheme, names in coded.items() if not_carried(scheme, space.disks) is None}
+        cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max), carried)
         facts.protection = protection(cluster, single)
         facts.under_replicated, facts.crowded = found.under_replicated, found.crowded
         statuses = [status for status in serving.values() if status is not None]

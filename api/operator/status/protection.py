@@ -19,7 +19,6 @@ from api.data.coding.bucket_schemes import buckets_by_scheme
 from api.data.layout import Site, grouped
 from api.operator.schema import ProtectionFacts
 from cluster.errors import TrilithError
-from cluster.text import plural
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Coded, Replicated, Scheme
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
@@ -37,7 +36,8 @@ _NUMBERS = ("one", "two", "three", "four", "five", "six", "seven", "eight", "nin
 @dataclass(frozen=True, slots=True)
 class Cluster:
     """The sites of the members and of the disks, the default number of replicas, and the highest feature level that
-    all members know. `codings` has the names of the buckets of each coded scheme."""
+    all members know. `codings` has the names of the buckets of each coded scheme that
+    the disks carry."""
 
     members: Sequence[Site]
     disks: Sequence[Site]
@@ -125,13 +125,11 @@ def _zone_verdict(cluster: Cluster, hosts: int) -> Iterator[str]:
 
 def _coding_verdict(cluster: Cluster) -> Iterator[str]:
     """Disks that share a drive are not lost one by one, so their number is no protection."""
-    zones = Zones({site.disk_id: site.zone for site in cluster.disks})
     drives = [site.drive for site in cluster.disks if site.drive]
+    shared = ", but disks share drives" if len({*drives}) < len(drives) else ""
     for scheme, names in cluster.codings.items():
-        if zones.carries(scheme, zones.by_disk):
-            shared = ", but disks share drives" if len({*drives}) < len(drives) else ""
-            disks = plural(scheme.m, "disk")
-            yield f"buckets coded {scheme.k}+{scheme.m} survive the loss of any {disks}{shared}: {listed(names)}"
+        disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
+        yield f"buckets coded {scheme.k}+{scheme.m} survive the loss of {disks}{shared}: {listed(names)}"
 
 
 def listed(names: Sequence[str]) -> str:

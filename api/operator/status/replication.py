@@ -62,7 +62,7 @@ async def read_replication(
     sample: tuple[ListedChunk, ...] = ()
     is_complete = False
     with suppress(TrilithError):  # the result then rests on the steward's count
-        reported = await read_named(meta, space, tuple(islice(damaged, SAMPLE_MAX)), deadline)
+        reported = await read_named(meta, tuple(islice(damaged, SAMPLE_MAX)), deadline)
         if away or has_reports or layout.may_crowd:
             page = await meta.read(ListChunks(limit=SAMPLE_MAX), deadline=deadline)
             sample, is_complete = page.chunks, page.cursor is None

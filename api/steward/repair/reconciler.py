@@ -203,9 +203,8 @@ class Reconciler:
 
     async def _restore_named(self, ids: Sequence[bytes]) -> Work:
         """Restore chunks under whichever schemes they have. An id may be that of a fragment."""
-        space = await self._nodes.space.read(since=trio.current_time())
-        chunks = await read_named(self._meta, space, ids, self._deadline())
-        return await self._replicas.restore(chunks, self._disks(space))
+        disks = self._disks(await self._nodes.space.read(since=trio.current_time()))
+        return await self._replicas.restore(await read_named(self._meta, ids, self._deadline()), disks)
 
     async def _rows(self, scheme: Scheme, chunk_ids: Sequence[bytes]) -> list[ListedChunk]:
         return await read_rows(self._meta, scheme, chunk_ids, self._deadline())

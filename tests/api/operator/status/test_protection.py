@@ -118,10 +118,9 @@ CODED = "buckets coded 4+2 survive the loss of any 2 disks"
         ("a1x a4x b2y b5y c3z c6z", True, True, f"{CODED}: photos"),
         ("a1x a1x a1x b2y b2y c3z c3z", True, True, f"{CODED}, but disks share drives: photos"),
         ("a1x a4x a7w b2y b5y c3z c6z", False, True, f"{CODED}: photos"),
-        ("a1x b2y c3z", True, True, THREE_HOSTS),
     ],
 )
-def test_a_coding_survives_the_loss_of_m_disks_if_the_layout_carries_it(disks, host, drive, last):
+def test_a_coding_survives_the_loss_of_m_disks(disks, host, drive, last):
     found = protection(replace(cluster("a1 b2 c3", disks), codings={Coded(4, 2): ["photos"]}), [])
     assert (found.survives_host, found.survives_drive, found.summary[-1]) == (host, drive, last)
 

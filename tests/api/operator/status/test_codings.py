@@ -1,0 +1,26 @@
+"""What `trilith status` says about coded buckets."""
+
+from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.commands.disks import ChangeDisk
+from metaraft.protocol.model import CODED_BYTES_MIN, Coded
+from tests.api.operator.status.watched import disk_id, watched
+from tests.polling import until
+from tests.seeded import random_bytes
+
+
+async def test_the_status_shows_room_protection_and_what_cannot_be_read():
+    async with watched() as seen:
+        await seen.commit(SetScheme("default", Coded(2, 1)))
+        await seen.shows(
+            "ok", 0, "for new objects coded 2+1, which take 1.5 times their size", "the loss of any one disk"
+        )
+        await seen.commit(ChangeDisk(disk_id(1), weight=0))
+        assert "survive" not in await seen.shows("degraded", 0, "too few disks for 1 coded bucket (default): 2+1 needs")
+        await seen.commit(ChangeDisk(disk_id(1), weight=100))
+        await seen.shows("ok", 0)
+        await seen.cluster.put("/objects/k", random_bytes(CODED_BYTES_MIN))
+        await until(lambda: len(seen.files()) == 3)
+        await seen.cluster.stop("chunk-1")
+        await seen.shows("degraded", 8, "1 chunk has too few replicas or fragments")
+        await seen.cluster.stop("chunk-2")
+        await seen.shows("unavailable", 8, "1 chunk cannot be read until a disk that has it is back")
