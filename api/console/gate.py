@@ -4,7 +4,7 @@
 |---|---|
 | `/rest/buckets...` | the REST API; the content of objects is refused |
 | `/operator/traffic`, `/operator/events` | the samples for charts, and the recent events |
-| `/operator/status`, `/operator/users...`, `/operator/keys...`, `/operator/access/...` | the operator port |
+| `/operator/...`, such as `/operator/status` | the operator port |
 | `/operator/targets...`, `/operator/notifications/...` | the operator port |
 | `/s3/BUCKET?cors`, `/s3/BUCKET?delete`, `/s3/BUCKET/KEY?tagging` | S3, with JSON for its XML |
 | `/iam` | IAM, with JSON for the parameters and the XML |

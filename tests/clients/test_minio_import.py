@@ -93,6 +93,28 @@ def test_buckets_and_users_of_minio_are_imported(programs: Programs, minio: str)
         assert (mc.folder / "back" / key).read_bytes() == (mc.folder / name).read_bytes()
 
 
+def test_encrypted_objects_and_the_default_of_their_bucket_are_imported(programs: Programs, minio: str) -> None:
+    mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
+    trilith, access = Client(programs, Path(sys.executable).with_name("trilith")), programs.store.access
+    programs.environ["MC_HOST_new"] = access.endpoint.replace("//", f"//{access.access_key}:{access.secret_key}@")
+    bucket = new_name("encrypted")
+    old, new = f"old/{bucket}", f"new/{bucket}"
+    large_file(mc.folder / "large", 17 * MIB)
+    (mc.folder / "text").write_text("text")
+    mc("mb", old)
+    mc("encrypt", "set", "sse-kms", "key", old)
+    mc("cp", "large", "text", old)
+    mc("cp", "--enc-s3", old, "text", f"{old}/s3")
+    trilith("kms", "add", "key", "--endpoint", programs.store.roles.access(operator=True).endpoint)
+    assert trilith("import", "s3", minio, bucket, "--endpoint", access.endpoint).startswith("3 objects copied")
+    assert trilith("import", "s3", minio, bucket, "--endpoint", access.endpoint).startswith("0 objects copied")
+    assert "encryption SSE-KMS, key " in trilith("bucket", "show", bucket, "--endpoint", access.endpoint)
+    mc("mirror", new, "back")
+    for name, key, mode in (("large", "large", "aws:kms"), ("text", "text", "aws:kms"), ("text", "s3", "AES256")):
+        assert (mc.folder / "back" / key).read_bytes() == (mc.folder / name).read_bytes()
+        assert json.loads(mc("stat", "--json", f"{new}/{key}"))["metadata"]["X-Amz-Server-Side-Encryption"] == mode
+
+
 def test_mc_sets_the_lifecycle_rules_of_minio_and_an_import_copies_them(programs: Programs, minio: str) -> None:
     mc = Client(programs, "mc", "--config-dir", programs.home / "mc")
     trilith, access = Client(programs, Path(sys.executable).with_name("trilith")), programs.store.access
