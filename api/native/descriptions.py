@@ -25,6 +25,7 @@ from api.native.schema import (
     UploadMetadata,
     VersionEntry,
 )
+from api.operations.replication.states import replication_status
 from api.operations.values import PartStored, Written, shown_version, upload_id
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.locks import BucketLock, Lock
@@ -82,6 +83,7 @@ def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool
         legal_hold=msgspec.UNSET if lock.hold is None else lock.hold,
         lock_hidden=is_hidden or msgspec.UNSET,
         encryption=msgspec.UNSET if version.encryption is None else _encryption(version.encryption),
+        replication=replication_status(found.bucket, version) or msgspec.UNSET,
     )
 
 

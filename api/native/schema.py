@@ -74,6 +74,7 @@ class ObjectMetadata(msgspec.Struct):
     legal_hold: bool | msgspec.UnsetType = msgspec.UNSET
     lock_hidden: bool | msgspec.UnsetType = msgspec.UNSET
     encryption: ObjectEncryption | msgspec.UnsetType = msgspec.UNSET
+    replication: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionEntry(msgspec.Struct, kw_only=True):

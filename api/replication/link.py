@@ -123,7 +123,7 @@ class LinkSender:
             await trio.sleep(trio.current_time() - began)  # a backlog of failed keys must not occupy the leader
             for waiting in page:
                 has_errors |= bool(waiting.error)
-                if self._is_usable and waiting.key not in self._busy and (retries or not waiting.error):
+                if waiting.key not in self._busy and (retries or not waiting.error):
                     await nursery.start(self._send_key, remote, waiting.key)
             start = page[-1].key + "\x01"
         if retries or not has_errors:
@@ -149,7 +149,7 @@ class LinkSender:
         """Send a version and record the result. Returns whether the key's next version may follow."""
         cluster, link, key = self._cluster, self._link, waiting.key
         found = await cluster.read(GetObject(link.bucket, key, which=Which(None if waiting.null else waiting.revision)))
-        delivery = found.version.replicas and found.version.replicas.on(link.link_id)
+        delivery = None if found.version.replicas is None else found.version.replicas.on(link.link_id)
         if delivery is None:  # the bucket has just been created again, or has other rules
             return False
         note = partial(self._note, waiting)

@@ -189,7 +189,9 @@ class Transfer:
                     {} if self._is_trilith or _CONDITIONS in lacks else condition,
                 )
             except Refused as error:
-                optional = {"400": [algorithm], "501": [algorithm, _CONDITIONS]}.get(status_of(error), [])
+                optional = {"400": (algorithm, None), "501": (algorithm, _CONDITIONS)}.get(
+                    status_of(error), (None, None)
+                )
                 feature = next((one for one in optional if one is not None and one not in lacks), None)
                 if self._is_trilith or feature is None or error.code == "BadDigest":
                     raise

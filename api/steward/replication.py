@@ -62,6 +62,7 @@ class _Links:
 
     async def run(self) -> float:
         """Work until the metadata fails. All transfers stop then, because another steward may take over."""
+        failures: list[TrilithError] = []
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._advance)
@@ -70,12 +71,12 @@ class _Links:
                         await self._poll(nursery)
                         await trio.sleep(POLL_S if self._links else IDLE_POLL_S)
                 except TrilithError as error:
-                    failure = error
+                    failures.append(error)
                     nursery.cancel_scope.cancel()
         finally:
             self._tasks.clear()
             self._close_remotes(())
-        raise failure
+        raise failures[0]  # outside the nursery, which would wrap it in a group
 
     async def _poll(self, nursery: trio.Nursery) -> None:
         """Start the senders of new links, and stop those whose link or target has changed."""

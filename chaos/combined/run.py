@@ -23,6 +23,7 @@ from chaos.combined.locked_objects import LockedObjects
 from chaos.combined.nodes import change_nodes
 from chaos.combined.notified_objects import NotifiedObjects
 from chaos.combined.permanent_objects import PermanentObjects
+from chaos.combined.replicated_objects import ReplicatedObjects
 from chaos.combined.shared_contents import SharedContents
 from chaos.combined.site import Site
 from chaos.combined.watched_objects import WatchedObjects
@@ -84,7 +85,8 @@ async def run(
         expiring, locked = ExpiringObjects(site), LockedObjects(site)
         watched = WatchedObjects(site)
         await watched.switch_on()
-        encrypted = EncryptedObjects(site)
+        encrypted, replicated = EncryptedObjects(site), ReplicatedObjects(site)
+        await replicated.set_rule()
         await permanent.store()
         await encrypted.store()
         await expiring.set_rule()
@@ -105,6 +107,7 @@ async def run(
                 loading.start_soon(encrypted.run)
                 loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
+                loading.start_soon(replicated.run)
                 with trio.move_on_after(FIRST_WRITES_S_MAX):
                     while context.load.progress.acknowledged < FIRST_WRITES:
                         await context.load.progress.acknowledged_since(trio.current_time())
@@ -121,16 +124,22 @@ async def run(
             for violation in await notified.check(RECOVERED_S_MAX):
                 site.violation(violation)
             await watched.check()
+            await replicated.check(RECOVERED_S_MAX)
             await check_history(context)
             nursery.cancel_scope.cancel()
-        found = context.run
-        found.faults = len(site.faults)
-        for fault in site.faults:
-            found.count(fault.kind)
-        found.sample(run_log.GAP, context.load.progress.gap(began, began + 60 * minutes))
-        found.seconds = round(trio.current_time() - began, 1)
-        if found.violations or found.lost:
-            account.write(folder.parent, site, began)
+        return _conclude(site, folder, began, minutes)
+
+
+def _conclude(site: Site, folder: Path, began: float, minutes: float) -> Run:
+    """Count what has happened, and write an account if something is wrong."""
+    found = site.context.run
+    found.faults = len(site.faults)
+    for fault in site.faults:
+        found.count(fault.kind)
+    found.sample(run_log.GAP, site.context.load.progress.gap(began, began + 60 * minutes))
+    found.seconds = round(trio.current_time() - began, 1)
+    if found.violations or found.lost:
+        account.write(folder.parent, site, began)
     return found
 
 

@@ -32,6 +32,7 @@ from metaraft.rows.schema import (
     successor,
 )
 from metaraft.snapshot.access_references import wrong_access_rows
+from metaraft.snapshot.backlogs import wrong_backlogs
 from metaraft.snapshot.feeds import wrong_feed_rows
 from metaraft.snapshot.key_references import KeyFindings, compare_key_uses
 
@@ -72,7 +73,8 @@ class UsageCount(msgspec.Struct, frozen=True):
 class WrongCounters(msgspec.Struct):
     """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
     first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
-    wrong rows of change feeds, and `lifecycle` buckets whose rows of lifecycle rules are missing or left over."""
+    wrong rows of change feeds, `replication` wrong backlogs, and
+    `lifecycle` buckets whose rows of lifecycle rules are missing or left over."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -82,6 +84,7 @@ class WrongCounters(msgspec.Struct):
     lifecycle: list[str] = []
     named_keys: KeyFindings = msgspec.field(default_factory=KeyFindings)
     feeds: list[str] = []
+    replication: list[str] = []
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
@@ -99,6 +102,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.named_keys = compare_key_uses(rows, space)
     found.quotas += wrong_quotas(rows, space)
     found.feeds += wrong_feed_rows(rows, space)
+    found.replication += wrong_backlogs(rows, space)
     found.lifecycle += _wrong_lifecycle_rows(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):

@@ -54,7 +54,7 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         return place
     if len(command.nonce) != NONCE_BYTES:
         return refused("BadCommand", f"a nonce has {NONCE_BYTES} bytes, not {len(command.nonce)}")
-    newest = command.origin and newest_version(counters, place)
+    newest = None if command.origin is None else newest_version(counters, place)
     if failed := superseded(command.origin, newest and newest.version):
         return failed
     upload = Upload(

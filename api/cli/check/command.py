@@ -198,6 +198,7 @@ def _summary(report: Report) -> str:
         (report.counters.named_keys.keyless_count, "object without its key", "objects without their keys"),
         (len(report.counters.quotas), "wrong count of a quota", "wrong counts of quotas"),
         (len(report.counters.feeds), "fault in a change feed", "faults in change feeds"),
+        (len(report.counters.replication), "fault in a backlog of replication", "faults in backlogs of replication"),
         (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
     )
     found = [f"{count} {what}" for what, count in counts.items() if count]
@@ -270,6 +271,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from map(_keyless, counters.named_keys.keyless[:_SHOWN_MAX])
     yield from counters.quotas[:_SHOWN_MAX]
     yield from counters.feeds[:_SHOWN_MAX]
+    yield from counters.replication[:_SHOWN_MAX]
     yield from counters.lifecycle[:_SHOWN_MAX]
 
 

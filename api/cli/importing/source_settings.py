@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.cli.importing import lifecycle, notifications
+from api.cli.importing import lifecycle, notifications, replication
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.protocol import xml
@@ -58,7 +58,11 @@ WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", BLOCK: ""}
 
 GROUPS = "http://acs.amazonaws.com/groups/"
 
-_COPYABLE = {"lifecycle": lifecycle.copyable, "notification": notifications.copyable}
+_COPYABLE = {
+    "lifecycle": lifecycle.copyable,
+    "notification": notifications.copyable,
+    "replication": replication.copyable,
+}
 """Settings of which this cluster may accept only a part."""
 
 _ABSENT = ("404", "405", "501")

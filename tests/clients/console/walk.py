@@ -19,6 +19,7 @@ from browser import Visitor, chromium, written
 from objects import change_objects, drop_files, resume_upload, upload_and_look
 from overview import read_scrubs, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
+from replication import replicate_a_bucket
 from targets import notify_a_target
 
 ROOT = os.environ.get("AWS_ACCESS_KEY_ID", ""), os.environ.get("AWS_SECRET_ACCESS_KEY", "")
@@ -337,6 +338,7 @@ def main(url: str, large: str, count: str) -> None:
             ("object lock", lambda: lock_an_object(root)),
             ("live changes", lambda: watch_changes(root)),
             ("targets", lambda: notify_a_target(root)),
+            ("replication", lambda: replicate_a_bucket(root)),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]

@@ -8,13 +8,15 @@ from msgspec.structs import replace
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetVersioning
 from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import DeleteObject, SetTags
-from metaraft.protocol.model import Which
+from metaraft.protocol.model import DEFAULT_SPACE, Which
 from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.replication.commands import AdvanceLink, NoteDelivery, RecheckKey, SetReplication
 from metaraft.protocol.replication.model import Delivery, Route, Rules, VersionOrigin
 from metaraft.protocol.replication.queries import ListBacklog, ListLinks
 from metaraft.protocol.targets import RemoveTarget, SetTarget, Target
+from metaraft.rows.replication import date_key, waiting_key
 from metaraft.rows.schema import Kind, prefix, successor
+from metaraft.snapshot.backlogs import wrong_backlogs
 from metaraft.state.replication import links
 from tests.metaraft.metadata import COPIES, Metadata, put
 
@@ -126,6 +128,19 @@ def test_a_write_after_a_replica_is_newer_even_if_this_clock_is_late():
     assert meta.code(DeleteObject("b", "k", origin=ahead)) == "ReplicaSuperseded"
 
 
+def test_the_check_finds_rows_that_are_missing_from_a_backlog():
+    meta = Replicated()
+    meta.route(Route("t"))
+    for key in "ab":
+        meta.do(put(key))
+    first, second = meta.heads()
+    meta.rows.delete(waiting_key(DEFAULT_SPACE, meta.link.link_id, "a", first.revision))
+    meta.rows.delete(date_key(DEFAULT_SPACE, meta.link.link_id, second))
+    counters, stray = wrong_backlogs(meta.rows, DEFAULT_SPACE)
+    assert counters.endswith("has 1 versions, 4 bytes and 0 failures, but counts 2, 8 and 0")
+    assert stray.endswith("has 1 rows without a version or a date")
+
+
 @pytest.mark.parametrize("seed", range(10))
 def test_the_counters_agree_with_the_versions_and_no_row_outlives_the_rules(seed):
     meta, draw = Replicated(), Random(seed)
@@ -153,6 +168,7 @@ def test_the_counters_agree_with_the_versions_and_no_row_outlives_the_rules(seed
             if delivery is not None and delivery.state != "completed":
                 waiting.append((one.size, delivery.state == "failed"))
         assert (link.waiting_bytes, link.failed) == tuple(map(sum, zip((0, 0), *waiting, strict=True)))
+        assert not list(wrong_backlogs(meta.rows, DEFAULT_SPACE))
         assert 2 * link.waiting == 2 * len(waiting) == meta.count(Kind.BACKLOG)
     assert meta.code(RemoveTarget("t")) == "TargetInUse"
     meta.do(SetReplication("b", None))

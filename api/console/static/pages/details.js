@@ -132,6 +132,7 @@ const FACTS = [
   ["Type", ({ content_type }) => content_type],
   ["Changed", ({ created }) => fullTime(created)],
   ["Encryption", ({ encryption }) => encryption && modeText(encryption)],
+  ["Replication", ({ replication }) => replication?.toLowerCase()],
   ["SHA-256", ({ sha256 }) => sha256],
   ["ETag", ({ etag, sha256 }) => (sha256 ? "" : etag)],
 ];

@@ -1,0 +1,82 @@
+"""Objects in a bucket that is replicated to another bucket of the same cluster, so the faults hit both sides. In the
+end the second bucket must have the versions of the first: each once, and each key's in their order."""
+
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import msgspec
+import trio
+
+from api.client.names import Name
+from api.client.paths import bucket_path, object_path
+from chaos.combined.site import Site
+from chaos.harness.http_client import Connection, ConnectionFailed
+from cluster.limits import KIB
+
+_SOURCE, _TARGET = "replicated", "replicas"
+_KEYS = 4
+_PAUSE_S = 0.5
+
+
+class ReplicatedObjects:
+    """The two buckets of one cluster."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+        self._access = site.roles.access()
+        self._random = Random(f"{site.context.run.seed} replicated")
+
+    async def set_rule(self) -> None:
+        """Create the buckets, the target and the rule."""
+        for bucket in (_SOURCE, _TARGET):
+            await self._call("PUT", bucket_path(bucket))
+            await self._call("PUT", f"{bucket_path(bucket)}/versioning", {"versioning": "enabled"})
+        key = {"user": self._access.access_key, "secret": self._access.secret_key}
+        await self._call("POST", "/targets", {"name": _TARGET, "url": f"s3+{self._access.endpoint}/{_TARGET}", **key})
+        rule = {"Prefix": "", "Status": "Enabled", "Destination": {"Bucket": f"arn:aws:s3:::{_TARGET}"}}
+        await self._call("PUT", f"{bucket_path(_SOURCE)}/replication", {"Rules": [rule]})
+
+    async def run(self) -> None:
+        """Overwrite and delete keys until cancelled. The outcomes do not matter, because the check lists the source."""
+        connection = Connection(self._access)
+        try:
+            while True:
+                path = object_path(Name(_SOURCE, str(self._random.randrange(_KEYS))))
+                body = self._random.randbytes(self._random.choice((0, KIB, 100 * KIB)))
+                with suppress(ConnectionFailed):
+                    await connection.request("PUT" if body else "DELETE", path, body=body)
+                await trio.sleep(_PAUSE_S)
+        finally:
+            connection.close_nowait()
+
+    async def check(self, timeout_s: float) -> None:
+        """Wait for the backlog to drain, and compare the buckets."""
+        deadline = trio.current_time() + timeout_s
+        while (link := (await self._call("GET", f"{bucket_path(_SOURCE)}/replication"))["links"][0])["waiting"]:
+            if trio.current_time() > deadline:
+                self._site.violation(f"the replication of {_SOURCE} has not caught up: {link}")
+                return
+            await trio.sleep(_PAUSE_S)
+        if await self._versions(_SOURCE) != await self._versions(_TARGET):
+            self._site.violation(f"{_TARGET} has other versions than {_SOURCE}, or has them in another order")
+
+    async def _versions(self, bucket: str) -> list[tuple[str, str | None]]:
+        found: list[tuple[str, str | None]] = []
+        query = ""
+        while True:
+            page = await self._call("GET", f"{bucket_path(bucket)}/versions{query}")
+            found += ((one["key"], one.get("etag")) for one in page["versions"])
+            if page["cursor"] is None:
+                return found
+            query = f"?cursor={page['cursor']}"
+
+    async def _call(self, method: str, path: str, document: object = None) -> Any:
+        connection = Connection(self._site.roles.access(operator=path == "/targets"))
+        try:
+            response = await connection.request(method, path, body=msgspec.json.encode(document) if document else b"")
+        finally:
+            connection.close_nowait()
+        if response.status >= 300:
+            raise RuntimeError(f"{method} {path} returned {response.status}: {response.body!r}")
+        return msgspec.json.decode(response.body) if response.body else None
