@@ -6,7 +6,7 @@ Each write has a content of its own, so the ETag in an event identifies the writ
 
 import hashlib
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from random import Random
 
@@ -26,7 +26,7 @@ _RETRY_S = 0.2
 
 
 class NotifiedObjects:
-    """The objects of one cluster. The webhook, which must be running, rejects the share `rejected` of all requests."""
+    """The objects of one cluster. The webhook rejects the share `rejected` of all requests."""
 
     def __init__(self, access: Access, seed: int, rejected: float = 0.01) -> None:
         self.webhook = Webhook(self._respond)
@@ -44,8 +44,9 @@ class NotifiedObjects:
         """How many different events the webhook has taken."""
         return sum(map(len, self._arrived.values()))
 
-    async def prepare(self, operator: Access) -> None:
-        """Create the bucket, the target and the rule."""
+    async def prepare(self, nursery: trio.Nursery, operator: Access) -> None:
+        """Start the webhook, and create the bucket, the target and the rule."""
+        await nursery.start(self.webhook.run)
         connection = Connection(self._access)
         response = await connection.request("PUT", bucket_path(_BUCKET))
         connection.close_nowait()
@@ -62,12 +63,13 @@ class NotifiedObjects:
         finally:
             connection.close_nowait()
 
-    async def check(self, timeout_s: float) -> list[str]:
-        """Wait for the events of all acknowledged writes, and return the violations."""
+    async def check(self, timeout_s: float, report: Callable[[str], object]) -> None:
+        """Wait for the events of all acknowledged writes, and report each violation."""
         with trio.move_on_after(timeout_s):
             while self._awaited:  # noqa: ASYNC110 - only the end of a run waits for this
                 await trio.sleep(_RETRY_S)
-        return list(self._violations())
+        for violation in self._violations():
+            report(violation)
 
     def _violations(self) -> Iterator[str]:
         if self._awaited:

@@ -96,8 +96,7 @@ async def run(
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
             notified = NotifiedObjects(site.roles.access(), context.run.seed)
-            await nursery.start(notified.webhook.run)
-            await notified.prepare(site.roles.access(operator=True))
+            await notified.prepare(nursery, site.roles.access(operator=True))
             async with trio.open_nursery() as loading:
                 loading.start_soon(context.load.run, interval_s)
                 loading.start_soon(shared.run, interval_s)
@@ -121,8 +120,7 @@ async def run(
             await compare_usage(site)
             for objects in (permanent, shared, expiring, locked, coded, encrypted):
                 await objects.check()
-            for violation in await notified.check(RECOVERED_S_MAX):
-                site.violation(violation)
+            await notified.check(RECOVERED_S_MAX, site.violation)
             await watched.check()
             await replicated.check(RECOVERED_S_MAX)
             await check_history(context)

@@ -22,8 +22,7 @@ async def test_each_change_arrives_and_each_key_in_order(folder, changes, rounds
     faults = ["steward-1", "target down", "api-1", "leader", "target up"] * rounds
     async with cluster.running(), trio.open_nursery() as nursery:
         objects = NotifiedObjects(cluster.access(), seed=changes, rejected=0.002)
-        await nursery.start(objects.webhook.run)
-        await objects.prepare(cluster.access(operator=True))
+        await objects.prepare(nursery, cluster.access(operator=True))
 
         async def written(share):
             await until(lambda: objects.acknowledged >= share * changes, timeout_s=3 * PATIENCE_S)
@@ -43,6 +42,8 @@ async def test_each_change_arrives_and_each_key_in_order(folder, changes, rounds
                 await until(lambda name=name: cluster.signal(name))
             await written(1)
             writers.cancel_scope.cancel()
-        assert await objects.check(3 * PATIENCE_S) == [], cluster.logs()
+        violations = []
+        await objects.check(3 * PATIENCE_S, violations.append)
+        assert violations == [], cluster.logs()
         assert objects.arrived >= objects.acknowledged >= changes
         nursery.cancel_scope.cancel()

@@ -46,7 +46,7 @@ async def test_each_kind_of_change_arrives_signed_as_a_record_that_aws_parses():
         await s3("DELETE", f"{path}?versionId={put.headers['x-amz-version-id']}")
         await site.until(lambda: len(inbox.records) == 6)
         await s3("PUT", "/default/old")
-        await site.cluster.put("/buckets/default/lifecycle", EXPIRY.encode())
+        await site.cluster.call("PUT", "/buckets/default/lifecycle", EXPIRY.encode())
         await site.until(lambda: len(inbox.records) == 8)
 
     assert all(is_signed(posted, secret) for posted in inbox.taken)
