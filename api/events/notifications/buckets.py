@@ -6,7 +6,7 @@ import trio
 
 from api.access.call import Call
 from api.events.notifications.messages import send_test
-from api.events.notifications.rules import Rule, check_rules, configs_of, invalid, rules_of, subscribers_of
+from api.events.notifications.rules import Rule, check_rules, invalid, rules_of, subscribers_of
 from api.events.registry import read_targets
 from api.events.targets import is_open_to
 from api.operations.commits import commit, read
@@ -31,7 +31,7 @@ class Notifications:
 
     async def get(self, bucket: str, call: Call) -> list[Rule]:
         """The rules of a bucket. Raises Refused (NoSuchBucket)."""
-        return (await self._read(bucket, call))[1]
+        return rules_of((await self._read(bucket, call))[1])
 
     async def put(self, bucket: str, rules: Sequence[Rule], call: Call, *, test: bool) -> None:
         """Replace the rules. A target that stays keeps its undelivered events.
@@ -41,7 +41,8 @@ class Notifications:
         Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow).
         """
         check_rules(rules)
-        found, before = await self._read(bucket, call)
+        found, stored = await self._read(bucket, call)
+        before = rules_of(stored)
         if not rules and not before:  # also succeeds at a level that has no notifications
             return
         targets = await self._usable(found, rules, before, call)
@@ -54,11 +55,12 @@ class Notifications:
     async def change(self, bucket: str, edit: Callable[[list[Rule]], list[Rule]], call: Call) -> list[Rule]:
         """Replace the rules by an `edit` of the present ones, without a test, and return them. Raises as `put`."""
         while True:
-            found, before = await self._read(bucket, call)
+            found, stored = await self._read(bucket, call)
+            before = rules_of(stored)
             rules = edit(before)
             check_rules(rules)
             targets = await self._usable(found, rules, before, call)
-            command = SetSubscriptions(bucket, subscribers_of(rules, targets), configs_of(before))
+            command = SetSubscriptions(bucket, subscribers_of(rules, targets), stored)
             try:
                 await commit(self._meta, command, call)
             except Refused as error:
@@ -67,10 +69,12 @@ class Notifications:
             else:
                 return rules
 
-    async def _read(self, name: str, call: Call) -> tuple[Bucket, list[Rule]]:
+    async def _read(self, name: str, call: Call) -> tuple[Bucket, dict[str, bytes]]:
+        """A bucket, and its encoded rules for each target."""
         bucket = (await read(self._meta, GetBucket(name), call)).bucket
         state = (await read(self._meta, GetFeed(name), call)).state if bucket.feed else None  # older members lack it
-        return bucket, [] if state is None else rules_of(one.subscription for one in state.subscriptions)
+        subscribers = () if state is None else (one.subscription.subscriber for one in state.subscriptions)
+        return bucket, {one.name: one.config for one in subscribers}
 
     async def _usable(self, bucket: Bucket, rules: Sequence[Rule], before: list[Rule], call: Call) -> dict[str, Target]:
         """The targets of the rules. The error for a target that the caller may not use is that for a missing one."""

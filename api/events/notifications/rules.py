@@ -9,7 +9,7 @@ not overlap. So a target gets at most one event for each change.
 Source: S3 User Guide, 'Configuring event notifications using object key name filtering'.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from itertools import combinations, product
 from typing import Literal
 
@@ -18,7 +18,7 @@ import msgspec
 from api.events.records import EVENTS, kinds_of, selects
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX
-from metaraft.protocol.feed import Change, Subscriber, Subscription
+from metaraft.protocol.feed import Change, Subscriber
 from metaraft.protocol.targets import Target
 
 RULES_MAX = 100
@@ -83,23 +83,17 @@ class Selector:
         return None
 
 
-def rules_of(subscriptions: Iterable[Subscription]) -> list[Rule]:
-    """The rules in the subscriptions of a bucket, in their order."""
-    stored = (one.subscriber.config for one in subscriptions)
-    return sorted((rule for config in stored for rule in _decode(config)), key=lambda rule: rule.position)
+def rules_of(stored: Mapping[str, bytes]) -> list[Rule]:
+    """The rules in the `config` of each subscription of a bucket, in their order."""
+    return sorted((rule for config in stored.values() for rule in _decode(config)), key=lambda rule: rule.position)
 
 
 def subscribers_of(rules: Sequence[Rule], targets: Mapping[str, Target]) -> tuple[Subscriber, ...]:
     """The subscriptions that store rules."""
-    return tuple(Subscriber(name, config, targets[name].blocks) for name, config in configs_of(rules).items())
-
-
-def configs_of(rules: Sequence[Rule]) -> dict[str, bytes]:
-    """The encoded rules for each target."""
     by_target: dict[str, list[Rule]] = {}
     for position, rule in enumerate(rules):
         by_target.setdefault(rule.target, []).append(msgspec.structs.replace(rule, position=position))
-    return {name: msgspec.msgpack.encode(own) for name, own in by_target.items()}
+    return tuple(Subscriber(name, msgspec.msgpack.encode(own), targets[name].blocks) for name, own in by_target.items())
 
 
 def check_rules(rules: Sequence[Rule]) -> None:

@@ -2,23 +2,12 @@
 
 from collections.abc import Sequence
 
-from api.feed.news import read_feeds
 from api.operator.schema import FeedFacts
-from cluster.errors import TrilithError
 from cluster.limits import MIB
 from cluster.text import plural
-from metaraft.protocol.client import Metadata
 from metaraft.protocol.queries.feeds import FeedState
 
 _NAMED_MAX = 5
-
-
-async def read_feed_facts(meta: Metadata, cap_bytes: int, deadline: float) -> FeedFacts | None:
-    """The facts, or None if the metadata does not respond."""
-    try:
-        return feed_facts(await read_feeds(meta, deadline), cap_bytes)
-    except TrilithError:
-        return None
 
 
 def feed_facts(feeds: Sequence[FeedState], cap_bytes: int) -> FeedFacts:

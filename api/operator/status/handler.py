@@ -13,6 +13,7 @@ from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, is_absent
+from api.feed.news import read_feeds
 from api.kms.problems import KeyProblems
 from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
@@ -20,10 +21,10 @@ from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from api.operator.status.codings import coding_facts, coding_reasons, codings
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
-from api.operator.status.feeds import feed_notes, read_feed_facts
+from api.operator.status.feeds import feed_facts, feed_notes
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.links import read_link_states, replication_notes
-from api.operator.status.notifications import notification_notes, read_notifications
+from api.operator.status.notifications import notification_facts, notification_notes
 from api.operator.status.protection import BucketSchemes, Cluster, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
@@ -95,7 +96,6 @@ class Status:
             await self._add_lifecycle(facts)
             await self._add_replication(facts)
             degraded += await self._add_encryption(facts, space)
-            await self._add_notifications(facts)
             await self._add_feeds(facts)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
@@ -162,8 +162,11 @@ class Status:
 
     async def _add_feeds(self, facts: StatusFacts) -> None:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
-        facts.feeds = await read_feed_facts(self._meta, self._config.limits.feed_bytes_max, deadline)
-        facts.notes += [] if facts.feeds is None else feed_notes(facts.feeds)
+        with contextlib.suppress(TrilithError):
+            feeds = await read_feeds(self._meta, deadline)
+            facts.feeds = feed_facts(feeds, self._config.limits.feed_bytes_max)
+            facts.notifications = notification_facts(feeds)
+            facts.notes += (*notification_notes(facts.notifications), *feed_notes(facts.feeds))
 
     async def _add_replication(self, facts: StatusFacts) -> None:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
@@ -176,11 +179,6 @@ class Status:
         facts.lifecycle = await read_lifecycle(self._meta, timings.lifecycle_day_s, deadline)
         if facts.lifecycle is not None and facts.lifecycle.buckets:
             facts.notes.append(lifecycle_note(facts.lifecycle, timings.lifecycle_day_s))
-
-    async def _add_notifications(self, facts: StatusFacts) -> None:
-        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
-        facts.notifications = await read_notifications(self._meta, deadline)
-        facts.notes += notification_notes(facts.notifications)
 
     async def _add_replicas(self, facts: StatusFacts, nodes: list[NodeState], space: SpaceInfo) -> list[str]:
         """Add the facts of the replicas and of the layout. Returns what is wrong with them."""

@@ -1,13 +1,12 @@
 """The state of notifications in the status: the lag and the last error of each target."""
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
-from api.events.notifications.lag import deliveries, subscriptions_by_target
+from api.events.notifications.lag import by_target, deliveries
 from api.events.notifications.schema import Delivery
 from api.operator.schema import NotificationFacts
-from cluster.errors import TrilithError
 from cluster.text import plural
-from metaraft.protocol.client import Metadata
+from metaraft.protocol.queries.feeds import FeedState
 
 LATE_S = 10
 """A target gets a line of its own if an event has waited this long (chosen: a cursor is stored each second)."""
@@ -15,12 +14,9 @@ LATE_S = 10
 TARGETS_NAMED = 5
 
 
-async def read_notifications(meta: Metadata, deadline: float) -> list[NotificationFacts]:
-    """The facts of each target that has a bucket; none if the metadata does not respond."""
-    try:
-        found = await subscriptions_by_target(meta, deadline)
-    except TrilithError:
-        return []
+def notification_facts(feeds: Iterable[FeedState]) -> list[NotificationFacts]:
+    """The facts of each target that has a bucket."""
+    found = by_target(feeds)
     return [_summed(name, deliveries(found[name])) for name in sorted(found)]
 
 

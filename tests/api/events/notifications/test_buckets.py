@@ -59,7 +59,7 @@ async def test_rules_are_read_back_as_written_and_a_refusal_changes_nothing():
 
         assert "TargetInUse" in (await site.trilith("target", "remove", "hook", code=1)).stderr
         await site.trilith("target", "remove", "other", "--force")
-        assert [one["id"] for one in (await site.json("notify", "default"))["rules"]] == ["2", "3"]
+        assert [one["id"] for one in (await site.json("notify", "default", "--remove", "2"))["rules"]] == ["3"]
         await site.s3("PUT", PATH, configuration())
         assert inner(await site.s3("GET", PATH)) == ""
         await site.trilith("target", "remove", "hook")

@@ -145,6 +145,25 @@ async def test_at_the_cap_a_target_is_told_what_it_has_missed():
         assert sorted(site.inbox.keys) == [f"{number:02}" for number in range(gap["Changes"], 20)]
 
 
+async def test_at_the_cap_a_target_that_blocks_writes_misses_nothing():
+    limits = Limits(disk_reserve_bytes=0, free_bytes_min=0, free_percent_min=0, feed_bytes_max=1000)
+    async with running_site(limits=limits) as site:
+        site.inbox.is_down = True
+        await site.trilith("target", "add", "hook", site.inbox.url, "--block-writes")
+        await site.trilith("notify", "default", "hook")
+        statuses = []
+
+        async def put():
+            statuses.append((await site.s3("PUT", "/default/key")).status)
+            return statuses[-1]
+
+        await site.until(put, lambda status: status == 503)
+        site.inbox.is_down = False
+        assert (await site.delivery(lambda one: not one["lag"]))["missed"] == 0
+        assert len({record["s3"]["object"]["sequencer"] for record in site.inbox.records}) == statuses.count(200)
+        await site.until(put, lambda status: status == 200)
+
+
 async def test_the_steward_names_a_wrong_cluster_key_and_follows_a_rotation():
     async with running_site() as site:
         config, new = site.cluster.config, bytes(32)
