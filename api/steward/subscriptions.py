@@ -7,7 +7,7 @@ import trio
 from api.feed.follower import Follower, OpenHandler
 from api.feed.news import SUBSCRIPTIONS, News, read_feeds_as_of
 from api.steward.jobs import Job
-from cluster.errors import Unavailable
+from cluster.errors import TrilithError
 from cluster.limits import Timings
 from metaraft.protocol.client import TimedMetadata
 from metaraft.protocol.feed import SubscriptionId
@@ -46,7 +46,7 @@ class Subscriptions:
                 try:
                     deadline = trio.current_time() + self._timings.metadata_deadline_s
                     feeds, revision = await read_feeds_as_of(self._meta, deadline, configs=True)
-                except Unavailable:
+                except TrilithError:
                     await trio.sleep(self._timings.reconnect_s)
                     continue
                 wanted = {

@@ -115,3 +115,23 @@ def test_a_corrupt_database_ends_the_member_and_its_readers_can_retry_elsewhere(
     with pytest.raises(Corrupt):
         answers(reads, 1, rotten)
     assert reply.refusal == ("unavailable", "MemberFailed")
+
+
+def test_a_read_without_news_is_held_until_news_its_deadline_or_the_end_of_leadership() -> None:
+    reads, news = Reads(Limits()), set()
+
+    def run(ask: bytes) -> Answer:
+        return run_query(ask)._replace(can_wait=ask not in news)
+
+    woken, due, left = add(reads, "a"), add(reads, "b", deadline=12.0), add(reads, "c")
+    reads.round_started(1)
+    reads.confirmed(1, 7)
+    answers(reads, 7, run)
+    news.add(b"a")
+    answers(reads, 8, run)
+    assert (result(woken), due.open, left.open) == ("a!", True, True)
+    assert 10.0 < reads.held_until < 12.0
+    reads.serve(8, reads.held_until, 777, run)
+    assert (result(due), left.open) == ("b!", True)
+    reads.lost(None)
+    assert (left.open, left.body, reads.confirmed_waiting) == (False, None, False)
