@@ -64,7 +64,9 @@ def test_the_aws_cli_writes_copies_and_reads_each_mode(aws, source):  # noqa: F8
     ids=["s3", "kms", "customer"],
 )
 def test_rclone_synchronises_and_compares_each_mode(rclone, source, options):  # noqa: F811 - the fixture
-    bucket, options = rclone.bucket("encrypted"), (*options, "--s3-upload-cutoff", "5M")
+    bucket, store = rclone.bucket("encrypted"), rclone.programs.store
+    rclone.programs.environ |= {"RCLONE_CONFIG_T_ENDPOINT": store.https, "SSL_CERT_FILE": str(store.authority)}
+    options = (*options, "--s3-upload-cutoff", "5M")
     rclone("sync", source, f"{bucket}/in", *options)
     rclone("copy", f"{bucket}/in", f"{bucket}/copied", *options)
     rclone("check", source, f"{bucket}/copied", *options)
@@ -85,9 +87,10 @@ def test_mc_writes_and_reads_each_mode_and_sets_a_default(programs, source):
     modes = {"s3": ("--enc-s3", f"{bucket}/s3/"), "kms": ("--enc-kms", f"{bucket}/kms/=default"), "own": own}
     for prefix, options in modes.items():
         mc("cp", "--recursive", *options, f"{source}/", f"{bucket}/{prefix}/")
-        mc("cp", "--recursive", *own, f"{bucket}/{prefix}/", f"{prefix}/")
+        given = own if options is own else ()
+        mc("cp", "--recursive", *given, f"{bucket}/{prefix}/", f"{prefix}/")
         assert is_fetched(mc.folder / prefix)
-        assert "Server-Side-Encryption" in mc("stat", "--json", *own, f"{bucket}/{prefix}/large")
+        assert "Server-Side-Encryption" in mc("stat", "--json", *given, f"{bucket}/{prefix}/large")
     mc("encrypt", "set", "sse-kms", "default", bucket)
     assert json.loads(mc("encrypt", "info", "--json", bucket))["encryption"]["keyId"] == "default"
     mc("cp", *own, f"{bucket}/own/large", f"{bucket}/copy")

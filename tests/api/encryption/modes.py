@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 
 import trio
 
+from api.access.call import Call
+from api.access.principal import Principal
 from api.kms.material import new_key_id, new_version
 from cluster.limits import Limits
 from metaraft.protocol.commands.named_keys import AddNamedKey
@@ -77,6 +79,10 @@ OTHER_CUSTOMER = Mode("other-customer", customer(OTHER_KEY), OTHER_KEY)
 
 ENCRYPTED = (S3, KMS, CUSTOMER)
 MODES = (PLAIN, *ENCRYPTED)
+
+
+def root_call():
+    return Call(Principal(ACCESS, "root"), trio.current_time() + PATIENCE_S, "")
 
 
 def name_of(mode):

@@ -9,8 +9,6 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from api.access.call import Call
-from api.access.principal import Principal
 from api.data import receiver
 from api.encryption.cipher import ObjectKey
 from api.http.digests import ExpectedDigests
@@ -19,16 +17,14 @@ from api.operations.object_reads import opened
 from cluster.errors import Corrupt
 from cluster.limits import CHUNK_BYTES
 from metaraft.protocol.model import Parts
-from tests.api.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS, running_store
-from tests.api.whole_cluster import ACCESS
-from tests.polling import PATIENCE_S
+from tests.api.encryption.modes import CUSTOMER, CUSTOMER_KEY, KMS, root_call, running_store
 
 
 async def read(store, found, customer_key=CUSTOMER_KEY):
     """Read an object as if the metadata had returned these rows. Returns the first piece."""
     objects = store.cluster.apps.operations.objects
-    key = (await objects.unlock(found, "k", customer_key, call())).key
-    async with opened(objects.content(found, Span(0, found.version.size), call(), key)) as pieces:
+    key = (await objects.unlock(found, "k", customer_key, root_call())).key
+    async with opened(objects.content(found, Span(0, found.version.size), root_call(), key)) as pieces:
         return bytes(await anext(pieces))
 
 
@@ -115,7 +111,7 @@ async def key_streams(attempts, chunk_bytes):
     async with running_store() as store:
         writer, bucket = (
             store.cluster.apps.writer,
-            (await store.cluster.apps.operations.buckets.find("bucket", call())).bucket,
+            (await store.cluster.apps.operations.buckets.find("bucket", root_call())).bucket,
         )
         with patch.object(receiver, "name_chunk", named):
             for number, sizes, breaks in attempts:
@@ -127,10 +123,6 @@ async def key_streams(attempts, chunk_bytes):
                     ):
                         pass
     return streams
-
-
-def call():
-    return Call(Principal(ACCESS, "root"), trio.current_time() + PATIENCE_S, "")
 
 
 ATTEMPT = st.tuples(st.integers(1, 2), st.lists(st.integers(16, 200), min_size=1, max_size=5), st.booleans())

@@ -3,14 +3,10 @@
 import pytest
 import trio
 
-from api.access.call import Call
-from api.access.principal import Principal
 from api.operations.buckets import Buckets
 from cluster.limits import MIB
 from metaraft.protocol.model import Replicated
-from tests.api.encryption.modes import CUSTOMER, KMS, PLAIN, S3, SSE, by_default, running_store
-from tests.api.whole_cluster import ACCESS
-from tests.polling import PATIENCE_S
+from tests.api.encryption.modes import CUSTOMER, KMS, PLAIN, S3, SSE, by_default, root_call, running_store
 
 BLOCKED = "<BlockedEncryptionTypes><EncryptionType>{}</EncryptionType></BlockedEncryptionTypes>"
 BUCKET_KEY = "<BucketKeyEnabled>true</BucketKeyEnabled>"
@@ -40,7 +36,7 @@ async def test_the_default_applies_to_each_write_that_asks_for_nothing():
 async def test_another_process_has_the_default_once_it_is_acknowledged():
     async with running_store() as store:
         other = Buckets(store.cluster.apps.meta, Replicated(3), trio.current_time)
-        call = Call(Principal(ACCESS, "root"), trio.current_time() + PATIENCE_S, "")
+        call = root_call()
         assert (await other.for_writing("bucket", call)).encryption is None
         await store.set_default(by_default("AES256"))
         assert (await other.for_writing("bucket", call)).encryption.mode == "s3"

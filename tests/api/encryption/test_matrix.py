@@ -6,9 +6,13 @@ from random import Random
 
 import pytest
 from awscrt.checksums import crc64nvme
+from msgspec.structs import replace
 
 from api.data.buffers import PIECE_BYTES, SMALL_BYTES
+from api.http.ranges import Span
 from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
+from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.model import Coded
 from tests.api.encryption.modes import (
     CUSTOMER,
     ENCRYPTED,
@@ -17,8 +21,10 @@ from tests.api.encryption.modes import (
     LIMITS,
     MODES,
     OTHER_CUSTOMER,
+    S3,
     b64,
     name_of,
+    root_call,
     running_store,
 )
 
@@ -119,3 +125,36 @@ async def test_a_copy_shares_chunks_only_under_the_same_key(origin, mode):
         await store.copy("from", origin, "copy", mode)
         source, copy = [(await store.found(key)).version for key in ("from", "copy")]
         assert (source.body.parts[0].chunks == copy.body.parts[0].chunks) == (origin == mode)
+
+
+async def test_a_body_is_encrypted_in_place_while_memory_is_short():
+    data = Random(2).randbytes(CHUNK_BYTES + PIECE_BYTES)
+    async with running_store(limits=replace(LIMITS, transfer_memory_bytes_max=2 * CHUNK_BYTES)) as store:
+        written = await store.put("k", data, S3)
+        assert written.headers["etag"] == f'"{hashlib.md5(data).hexdigest()}"'
+        assert (await store.get("k", S3)).body == data
+
+
+async def test_bytes_that_a_slow_client_gives_back_are_decrypted_once():
+    data, received = Random(3).randbytes(PIECE_BYTES + 5), bytearray()
+    async with running_store() as store:
+        await store.multipart("k", [data[:700_001], data[700_001:]], S3)
+        objects, call = store.cluster.apps.operations.objects, root_call()
+        unlocked = await objects.unlock(await store.found("k"), "k", None, call)
+        async with objects.content(unlocked.found, Span(0, len(data)), call, unlocked.key)() as download:
+            async for piece in download:
+                taken = min(len(piece), 150_001)
+                received += piece[:taken]
+                download.take_back(len(piece) - taken)
+    assert received == data
+
+
+async def test_a_coded_object_is_decrypted_with_a_disk_down():
+    data = Random(4).randbytes(2 * PIECE_BYTES + 5)
+    async with running_store() as store:
+        await store.cluster.apps.meta.commit(SetScheme("bucket", Coded(2, 1)), deadline=root_call().deadline)
+        await store.put("k", data, KMS)
+        assert (await store.found("k")).version.body.parts[0].scheme == Coded(2, 1)
+        await check_reads(store, "k", KMS, [data], is_multipart=False)
+        await store.cluster.stop("chunk-1")
+        await check_reads(store, "k", KMS, [data], is_multipart=False)

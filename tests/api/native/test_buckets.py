@@ -1,5 +1,6 @@
 """Buckets and their number of copies in the native dialect."""
 
+from math import inf
 from random import Random
 
 from tests.api.whole_cluster import refused, running_cluster
@@ -40,7 +41,7 @@ async def test_a_write_to_a_bucket_that_was_created_again_ignores_the_cached_row
         row = cluster.apps.operations.buckets._cache["one"]
         await cluster.call("DELETE", "/buckets/one")
         await cluster.call("PUT", "/buckets/one")
-        cluster.apps.operations.buckets._cache["one"] = row  # as in the cache of another API process
+        cluster.apps.operations.buckets._cache["one"] = (inf, row[1])  # as in the cache of another API process
         await cluster.put("/buckets/one/objects/k", LARGE)
         assert (await cluster.get("/buckets/one/objects/k")).body == LARGE
 

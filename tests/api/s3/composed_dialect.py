@@ -9,6 +9,7 @@ from collections.abc import AsyncGenerator, ItemsView, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import trio
 
@@ -101,10 +102,11 @@ class _RecordedHeaders(Mapping[str, str]):
 @asynccontextmanager
 async def composed(root: Path, *, limits: Limits = LIMITS) -> AsyncGenerator[Composed]:
     """The dialect over three daemons in a folder, with everything that `tests.api.s3.example_requests` needs."""
-    async with running_operations(root, limits=limits) as do, trio.open_nursery() as nursery:
-        answers = LongResponses("host-1")
-        await nursery.start(answers.run)
-        s3 = Composed(do, limits, answers)
-        await s3.prepare()
-        yield s3
-        nursery.cancel_scope.cancel()
+    with patch("api.operations.buckets.CACHE_S", 0.0):  # each change of a default encryption waits for this long
+        async with running_operations(root, limits=limits) as do, trio.open_nursery() as nursery:
+            answers = LongResponses("host-1")
+            await nursery.start(answers.run)
+            s3 = Composed(do, limits, answers)
+            await s3.prepare()
+            yield s3
+            nursery.cancel_scope.cancel()

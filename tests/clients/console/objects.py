@@ -2,6 +2,8 @@
 
 import struct
 import zlib
+from base64 import b64encode
+from hashlib import md5
 from pathlib import Path
 
 from browser import Visitor, fetch, written
@@ -173,3 +175,33 @@ def resume_upload(visitor: Visitor, file: Path) -> None:
     assert fetch(visitor.field("Link").input_value()) == file.read_bytes()
     visitor.finish("Share a link", "Close")
     visitor.finish(file.name, "Close")
+
+
+def look_at_encrypted(visitor: Visitor) -> None:
+    """An encrypted object has a preview, and keeps its mode when it is restored. One with a client's key has none."""
+    page, sse, key = visitor.page, "x-amz-server-side-encryption", b"k" * 32
+    values = {"algorithm": "AES256", "key": b64encode(key).decode(), "key-md5": b64encode(md5(key).digest()).decode()}
+    customer = {f"{sse}-customer-{name}": value for name, value in values.items()}
+    put = "([path, headers, body]) => fetch(`api/rest/buckets/${path}`, {method: 'PUT', headers, body})"
+    for path, headers, body in (
+        ("sealed", {}, ""),
+        ("sealed/versioning", {}, '{"versioning": "enabled"}'),
+        ("sealed/objects/kms.txt", {sse: "aws:kms"}, "a secret"),
+        ("sealed/objects/kms.txt", {}, "plain"),
+        ("sealed/objects/own.txt", customer, "a secret"),
+    ):
+        page.evaluate(put, [path, {"x-console": "1", **headers}, body])
+    visitor.go("buckets/sealed/?show=kms.txt")
+    page.get_by_role("button", name="Restore the version").click()
+    visitor.see("SSE-KMS with the key default")
+    page.frame_locator("iframe.preview").get_by_text("a secret").wait_for()
+    with page.expect_download() as download:
+        visitor.press("Download")
+    assert download.value.path().read_bytes() == b"a secret"
+    visitor.finish("kms.txt", "Close")
+    visitor.press("Download own.txt")
+    visitor.see("only that client can read it")
+    visitor.press("own.txt", "link")
+    visitor.see("SSE-C")
+    assert page.get_by_role("button", name="Share").is_disabled()
+    visitor.finish("own.txt", "Close")

@@ -16,7 +16,7 @@ from pathlib import Path
 from random import Random
 
 from browser import Visitor, chromium, written
-from objects import change_objects, drop_files, resume_upload, upload_and_look
+from objects import change_objects, drop_files, look_at_encrypted, resume_upload, upload_and_look
 from overview import read_scrubs, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
 from replication import replicate_a_bucket
@@ -339,6 +339,7 @@ def main(url: str, large: str, count: str) -> None:
             ("live changes", lambda: watch_changes(root)),
             ("targets", lambda: notify_a_target(root)),
             ("replication", lambda: replicate_a_bucket(root)),
+            ("encrypted objects", lambda: look_at_encrypted(root)),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]
