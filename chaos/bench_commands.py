@@ -10,7 +10,7 @@ import msgspec
 from api.cli.options import Size
 from api.cli.output import command as reports_errors
 from api.cli.output import human_bytes
-from chaos.bench import against_limits, comparison, encryption, notifications, stalls
+from chaos.bench import against_limits, coding, comparison, encryption, notifications, stalls
 from chaos.bench.scaling import Row, Scaling
 from chaos.storage_commands import disks_option, results_option, run_benchmark
 from cluster.limits import MIB, Limits
@@ -198,6 +198,28 @@ def measure_encryption(rounds: int, seconds: float, folder: Path | None, json_fi
     run_benchmark(folder, functools.partial(encryption.run, rounds=rounds, seconds=seconds, done=done))
 
 
+@click.command("coding")
+@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Size of the objects.")
+@click.option("--rounds", type=_COUNT, default=3, show_default=True, help="Turns of each bucket in each workload.")
+@click.option("--seconds", type=_SECONDS, default=3.5, show_default=True, help="Length of a turn.")
+@disks_option
+@results_option
+@reports_errors
+def measure_coding(object_mib: int, rounds: int, seconds: float, folder: Path | None, json_file: Path | None) -> None:
+    """Measure PUT, GET and degraded GET with the coding 4+2 against three replicas."""
+    report: list[coding.Cost] = []
+
+    def done(cost: coding.Cost) -> None:
+        report.append(cost)
+        _print_row(cost.workload, cost.scheme, f"{cost.mb_s:,.0f}", f"{cost.ratio:.0%}", f"{cost.cpu_ms:.0f}")
+        _save(report, json_file)
+
+    quiet()
+    _print_head("workload", "scheme", "MB/s", "of 3 copies", "server CPU ms")
+    size = object_mib * MIB
+    run_benchmark(folder, functools.partial(coding.run, size=size, rounds=rounds, seconds=seconds, done=done))
+
+
 def _print_head(*columns: str) -> None:
     _print_row(*columns)
     click.echo("|---" * len(columns) + "|")
@@ -227,4 +249,11 @@ def _save(report: object, file: Path | None) -> None:
         file.write_bytes(msgspec.json.format(msgspec.json.encode(report)) + b"\n")
 
 
-COMMANDS: tuple[click.Command, ...] = (bench, scaling, measure_stalls, measure_encryption, measure_notifications)
+COMMANDS: tuple[click.Command, ...] = (
+    bench,
+    scaling,
+    measure_stalls,
+    measure_coding,
+    measure_encryption,
+    measure_notifications,
+)
