@@ -189,6 +189,8 @@ def folder(root: Path, module: str) -> str:
         return "metaraft.protocol"
     if within(module, ("metaraft.state.replication", "metaraft.state.rewriting")):
         return "metaraft.state"  # it changes versions, and the commands on versions call it
+    if within(module, ("api.data.coding",)):
+        return "api.data"  # it extends the upload and the read of a chunk, which choose by the scheme
     return module if root.joinpath(*module.split(".")).is_dir() else module.rpartition(".")[0]
 
 
