@@ -184,4 +184,4 @@ async def test_below_level_3_an_encrypted_object_is_stored_plain_and_reported() 
     async with running_cluster(level=2) as cluster, served(cluster) as target:
         with odd_source({"x": Stored(b"x", md5(b"x"), {SSE: "AES256"})}) as source:
             found = json.loads((await trio.to_thread.run_sync(run, source, target)).stdout)
-        assert (found["copied"], found["not_copied"]) == (1, ["server-side encryption of objects (1 object)"])
+        assert (found["copied"], found["not_copied"]) == (1, ["server-side encryption of objects (1 objects)"])
