@@ -4,6 +4,9 @@ A background task fetches pieces, and the request's task takes them. When the cl
 back the bytes that it has not sent. It then holds no memory of the pool and no connection to a daemon, until it
 continues at the exact offset. The metadata may be unavailable meanwhile because of an election, or a daemon because of
 a restart. The download retries such errors for a while, because a client cannot retry half of a download.
+
+If the steward rewrites the version, the parts and chunks that the download knows will go. The download then opens the
+version again, and continues at the same offset.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,7 +18,7 @@ from api.data.buffers import PIECE_BYTES, SMALL_BYTES, Buffer, BufferPool
 from api.data.pipe import Pipe, filled
 from api.data.replica_reader import Sink
 from api.data.segments import Pages
-from cluster.errors import OutcomeUnknown, Unavailable
+from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from cluster.limits import CHUNK_BYTES
 
 _DIRECT_BYTES = SMALL_BYTES
@@ -29,19 +32,34 @@ _RETRY_S = 1.0
 _FINAL = frozenset({"ObjectGone", "ShuttingDown"})
 """Errors that are not retried."""
 
+_REOPENINGS_MAX = 3
+"""How often a download opens its version again without getting a byte (chosen)."""
+
 type Fetch = Callable[[Sink, list[Buffer]], Awaitable[None]]
+
+type Reopen = Callable[[int], Awaitable[tuple[Pages, Fetch]]]
+"""The version as it is stored now, from an offset on. Raises Unavailable (ObjectGone) if it was deleted."""
 
 
 class Download:
     """The bytes [start, stop) of an object, in pieces; a piece is valid until the next one is requested."""
 
     def __init__(
-        self, nursery: trio.Nursery, buffers: BufferPool, pages: Pages, fetch: Fetch, start: int, stop: int
+        self,
+        nursery: trio.Nursery,
+        buffers: BufferPool,
+        pages: Pages,
+        fetch: Fetch,
+        start: int,
+        stop: int,
+        reopen: Reopen | None = None,
     ) -> None:
         self._nursery = nursery
         self._pool = buffers
         self._pages = pages
         self._fetch = fetch
+        self._reopen = reopen
+        self._is_stale = False
         self._at = start
         self._stop = stop
         self._buffers: list[Buffer] = []
@@ -53,6 +71,24 @@ class Download:
 
     async def begin(self) -> None:
         """Fetch from the present offset, until the first piece is there. Raises what `Reader.open` raises."""
+        for left in reversed(range(_REOPENINGS_MAX + 1)):
+            if self._is_stale and self._reopen is not None:
+                self._pages, self._fetch = await self._reopen(self._at)
+                self._is_stale = False
+            try:
+                await self._begin()
+            except Unavailable as error:
+                if not (left and self._may_reopen(error)):
+                    raise
+                self.end()
+            else:
+                return
+
+    def _may_reopen(self, error: TrilithError) -> bool:
+        self._is_stale = error.code == "ObjectGone" and self._reopen is not None
+        return self._is_stale
+
+    async def _begin(self) -> None:
         if self._stream is not None:
             await self._stream.ended.wait()  # the previous fetch may use `_pages` until it has ended
         self._pages.return_to(self._at)
@@ -107,7 +143,7 @@ class Download:
             try:
                 piece = await anext(self._pipe)
             except (Unavailable, OutcomeUnknown) as error:
-                if error.code in _FINAL:
+                if error.code in _FINAL and not self._may_reopen(error):
                     raise
                 self.end()
                 continue

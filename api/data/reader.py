@@ -7,7 +7,7 @@ they are not. See `api.data.segments` and `api.data.locations` for the queries t
 slow clients, and `api.data.read_notes` for the replicas that a read does not use.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
 from itertools import cycle
@@ -16,7 +16,7 @@ import trio
 
 from api.data.buffers import PIECE_BYTES, Buffer, BufferPool
 from api.data.coding.reader import StripeReader
-from api.data.download import Download
+from api.data.download import Download, Fetch
 from api.data.locations import Location, Locations
 from api.data.nodes import Nodes
 from api.data.pipe import filled
@@ -39,6 +39,9 @@ _log = get_logger("reader")
 
 _REPORTS_MAX = 32
 """Reports in flight; more faults are only logged."""
+
+type FindAgain = Callable[[int], Awaitable[tuple[ObjectFound, ObjectKey | None]]]
+"""Finds the version of a read as it is stored now, for a read from an offset on. Raises Unavailable (ObjectGone)."""
 
 
 class Reader:
@@ -65,7 +68,14 @@ class Reader:
 
     @asynccontextmanager
     async def open(
-        self, found: ObjectFound, start: int, stop: int, *, trace_id: str, key: ObjectKey | None = None
+        self,
+        found: ObjectFound,
+        start: int,
+        stop: int,
+        *,
+        trace_id: str,
+        key: ObjectKey | None = None,
+        again: FindAgain | None = None,
     ) -> AsyncIterator[AsyncIterator[memoryview]]:
         """The bytes [start, stop) of a version, in pieces; a piece is valid until the next one is requested.
 
@@ -74,7 +84,8 @@ class Reader:
         iterator may raise the same errors later; the bytes so far are then correct, and no more follow. For a read from
         chunks the iterator is a `Download`, which takes back the bytes that a client does not read.
 
-        An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was changed.
+        An encrypted version needs its `key`, and fails with Corrupt (BadSeal) if its metadata was changed. With
+        `again` the read outlasts a rewrite of the version.
         """
         body = found.version.body
         if not isinstance(body, Parts | Assembled):
@@ -82,17 +93,27 @@ class Reader:
             return
         if self._nursery is None:
             raise Unavailable("ShuttingDown", "this process is shutting down", retry_after_s=1.0)
-        ask, space = partial(self._query, trace_id), found.bucket.space
-        pages = Pages(found, start, stop, ask, trio.current_time, key)
-        locations = Locations(ask, found.stripes, self._timings.renew_s)
-        context = ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
-        fetch = partial(self._fetch, pages, locations, context)
-        download = Download(self._nursery, self._buffers, pages, fetch, start, stop)
+
+        async def reopen(offset: int) -> tuple[Pages, Fetch]:
+            assert again is not None
+            return self._source(*await again(offset), offset, stop, trace_id)
+
+        pages, fetch = self._source(found, key, start, stop, trace_id)
+        download = Download(self._nursery, self._buffers, pages, fetch, start, stop, None if again is None else reopen)
         try:
             await download.begin()
             yield download
         finally:
             download.end()
+
+    def _source(
+        self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str
+    ) -> tuple[Pages, Fetch]:
+        ask, space = partial(self._query, trace_id), found.bucket.space
+        pages = Pages(found, start, stop, ask, trio.current_time, key)
+        locations = Locations(ask, found.stripes, self._timings.renew_s)
+        context = ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
+        return pages, partial(self._fetch, pages, locations, context)
 
     async def _fetch(
         self, pages: Pages, locations: Locations, context: ReadContext, sink: Sink, buffers: list[Buffer]

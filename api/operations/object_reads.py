@@ -1,8 +1,10 @@
 """Reads of objects: find a version, read its bytes or its parts, and open the source of a copy."""
 
+import dataclasses
 import os
 from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, nullcontext
+from functools import partial
 from typing import Literal
 
 import trio
@@ -11,6 +13,7 @@ from msgspec.structs import replace
 from api.access.call import Call
 from api.data.pipe import filled
 from api.data.reader import Reader
+from api.data.segments import gone
 from api.encryption.cipher import ObjectKey, has_sealed
 from api.encryption.decryption import inline_content, opened_head
 from api.http.conditions import decide_read, decided_by, precondition_failed
@@ -27,6 +30,9 @@ from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, Inline, PartHead, Which
 from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
+
+_AGAIN_S = 5.0
+"""How long a download waits to find its version again, before it retries (chosen)."""
 
 type Need = Literal["content", "checksums", "headers"]
 """What a response has of a version."""
@@ -103,9 +109,33 @@ class Reads:
             return b""
 
         def stream() -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
-            return self._reader.open(found, span.start, span.stop, trace_id=call.trace_id, key=key)
+            again = partial(self._again, found, key, call)
+            return self._reader.open(found, span.start, span.stop, trace_id=call.trace_id, key=key, again=again)
 
         return stream
+
+    async def _again(
+        self, found: ObjectFound, key: ObjectKey | None, call: Call, offset: int
+    ) -> tuple[ObjectFound, ObjectKey | None]:
+        """The same version as it is stored now, and its key: the steward may have encrypted it since it was found.
+
+        Raises Unavailable (ObjectGone), and the errors of `unlock`.
+        """
+        call = dataclasses.replace(call, deadline=trio.current_time() + _AGAIN_S)
+        now = await self._find_again(found, call, offset=offset)
+        if now is None:
+            raise gone()
+        return now, key or await self._keys.open_version(now.version, (now.bucket.name, now.key), None, call)
+
+    async def _find_again(self, found: ObjectFound, call: Call, *, offset: int | None = None) -> ObjectFound | None:
+        """None if the version is gone. The call was authorized for it before, and that decision stands."""
+        which = Which(None if found.version.null else found.version.revision)
+        query = GetObject(found.bucket.name, found.key, offset is not None, which, offset or 0)
+        try:
+            now = await call.read(self._meta, query)
+        except Refused:
+            return None
+        return now if now.version.revision == found.version.revision else None
 
     async def part_heads(
         self, found: ObjectFound, after: int, limit: int, call: Call, key: ObjectKey | None = None
@@ -126,7 +156,11 @@ class Reads:
             except Refused as error:
                 if error.code != "NoSuchUpload":
                     raise
-                raise Refused("NoSuchKey", "the object was deleted while its parts were read") from error
+                now = await self._find_again(found, call)  # a rewrite gives the parts other rows
+                if now is None or not isinstance(now.version.body, Assembled) or now.version.body == body:
+                    raise Refused("NoSuchKey", "the object was deleted while its parts were read") from error
+                body = now.version.body
+                continue
             assert answer.parts, "a response has at least one part"
             heads += (opened_head(part, key) for part in answer.parts)
         return tuple(heads), len(numbers) > len(heads)

@@ -69,6 +69,7 @@ class StoredObjectFound(msgspec.Struct, frozen=True, tag="object_found", omit_de
     parts: tuple[UploadedPart, ...] = ()
     current: bool = True
     stripes: tuple[ListedStripe, ...] = ()
+    key: str = ""
 
 
 def get_object(rows: Reader, _space: int, query: GetObject, _rows_max: int) -> StoredObjectFound | Failed:
@@ -107,7 +108,8 @@ def get_object(rows: Reader, _space: int, query: GetObject, _rows_max: int) -> S
             note_holders(rows, bucket.space, part.scheme, part.chunks, holders)
         stripes = first_stripes(rows, bucket.space, decoded.parts, offset)
     version = msgspec.Raw(found[1])
-    return StoredObjectFound(msgspec.Raw(stored_bucket), version, holders, parts, found is newest, stripes)
+    name = query.key if body.startswith((_ASSEMBLED_HEAD, _PARTS_HEAD)) else ""
+    return StoredObjectFound(msgspec.Raw(stored_bucket), version, holders, parts, found is newest, stripes, name)
 
 
 type _Row = tuple[bytes, bytes]

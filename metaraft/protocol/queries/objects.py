@@ -12,7 +12,7 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
     """`holders` maps each chunk id to the disks that hold the chunk. A holder that was just added may be missing;
     `GetHolders` returns all holders. `parts` has the requested parts of an `Assembled` version. `current` is True if
     the key has no newer version. Coded chunks have no `holders`; `stripes` has the first ones that a read needs, and
-    `GetStripes` returns the others."""
+    `GetStripes` returns the others. `key` is set for a version in chunks, which a long read may have to find again."""
 
     bucket: Bucket
     version: Version
@@ -20,6 +20,7 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
     parts: tuple[UploadedPart, ...] = ()
     current: bool = True
     stripes: tuple[ListedStripe, ...] = ()
+    key: str = ""
 
 
 class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
