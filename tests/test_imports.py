@@ -54,6 +54,7 @@ api.s3.protocol < api.s3.auth, api.s3.formats < api.s3.permissions < api.s3.buck
 api.s3.formats < api.s3.settings < api.s3.buckets
 api.operations, api.s3.auth < api.iam.protocol < api.iam.entities < api.iam.sts < api.iam
 api.data, api.steward.jobs < api.steward.repair < api.steward
+api.operations, api.steward.repair < api.steward.rewriting < api.steward
 api.native, api.s3.auth < api.client
 api.client, api.events, api.s3.formats < api.replication < api.steward, api
 api.client, api.iam, api.operator, api.server < api.console
@@ -68,6 +69,7 @@ chaos.harness < chaos.load < chaos.faults
 chaos.harness < chaos.bench, chaos.fuzz
 chaos.sim.oracle < chaos.sim.cluster < chaos.sim.faults < chaos.sim.unguarded < chaos.sim
 chaos.sim.cluster < chaos.sim.chunks < chaos.sim.lifecycle < chaos.sim
+chaos.sim.lifecycle < chaos.sim.rewrites < chaos.sim
 chaos.faults < chaos.combined
 chaos.bench, chaos.combined, chaos.crash, chaos.faults, chaos.fuzz, chaos.sim < chaos
 """

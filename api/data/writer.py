@@ -62,7 +62,7 @@ class Stored:
         self._inline = received.inline
         self._refs = received.chunks
         self._scheme = scheme
-        self._chunks = chunks
+        self.pending = chunks
 
     @property
     def body(self) -> Body:
@@ -77,7 +77,7 @@ class Stored:
 
     def chunks(self) -> tuple[StoredChunk, ...]:
         """The chunks with all acknowledgements so far: call it each time a command is built."""
-        return self._chunks.for_commit()
+        return self.pending.for_commit()
 
     async def put_again(self) -> None:
         """Renew all chunks under the present revision, after a commit was refused with PutAgain; then call `chunks`
@@ -85,12 +85,12 @@ class Stored:
 
         Raises Unavailable (PutAgain) if some chunks are gone. Only the client could send them again.
         """
-        await self._chunks.put_again()
+        await self.pending.put_again()
 
     def committed(self) -> None:
         """Note that the command built from the last `chunks()` is committed. Later replicas are reported separately."""
         self.is_committed = True
-        self._chunks.committed()
+        self.pending.committed()
 
 
 class Writer:
@@ -194,6 +194,21 @@ class Writer:
             upload.close()
             if stored is None or not stored.is_committed:
                 chunks.drop(is_refused=is_refused)
+
+    @asynccontextmanager
+    async def pending(self, scheme: Scheme, space: int) -> AsyncIterator[PendingChunks]:
+        """Chunks that the caller names and stores. They count as committed if the context is left without an error.
+        Raises Unavailable as `store`."""
+        if self._shared is None:
+            raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
+        chunks = PendingChunks(self._shared, scheme, space=space, trace_id="")
+        try:
+            await chunks.check_disks()
+            yield chunks
+        except BaseException as error:
+            chunks.drop(is_refused=isinstance(error, Refused))
+            raise
+        chunks.committed()
 
     async def _trim_buffers(self) -> None:
         while True:

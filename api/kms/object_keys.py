@@ -100,6 +100,10 @@ class ObjectKeys:
                 raise
             raise Refused("InvalidRequest", _OTHER_KEY) from None
 
+    async def open_draft(self, encryption: Encryption, name: Name, call: Call) -> ObjectKey:
+        """The key under which the steward has begun to encrypt an existing version."""
+        return ObjectKey(await self._named.unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key)))
+
     async def list_key(self, encryption: Encryption, call: Call) -> bytes:
         """The list key of an upload that is completed without its client's key."""
         return await self._named.unwrap_list_key(encryption, call)

@@ -8,14 +8,15 @@ from api.http.messages import Response
 from api.native import descriptions, schema
 from api.native.bodies import json_response, read_json, read_whole
 from api.native.cursors import Cursors
-from api.native.headers import page_limit
+from api.native.headers import flag, page_limit
 from api.native.listings import marker
 from api.native.request import NativeRequest
-from api.operations.buckets import Buckets
+from api.operations.operations import Operations
 from api.operations.permissions.access_modes import AccessMode
 from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
+from cluster.config import Config
 from cluster.errors import Refused
-from cluster.limits import LIST_LIMIT_MAX, Limits
+from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import COPIES_MAX, Replicated, Scheme
 
 
@@ -41,11 +42,13 @@ class NewAccess(msgspec.Struct, forbid_unknown_fields=True):
 class BucketHandlers:
     """Requests on buckets."""
 
-    def __init__(self, buckets: Buckets, access: BucketAccess, cursors: Cursors, limits: Limits) -> None:
-        self._buckets = buckets
+    def __init__(self, operations: Operations, access: BucketAccess, cursors: Cursors, config: Config) -> None:
+        self._buckets = operations.buckets
+        self._rewrites = operations.rewrites
         self._access = access
         self._cursors = cursors
-        self._limits = limits
+        self._limits = config.limits
+        self._horizon_s = config.timings.horizon_s
 
     async def put(self, request: NativeRequest) -> Response:
         """Create a bucket: 201."""
@@ -58,6 +61,9 @@ class BucketHandlers:
     async def _scheme(self, request: NativeRequest, what: str) -> Scheme | None:
         """The scheme in the body, if any. Raises Refused (InvalidArgument) if the disks cannot carry it."""
         body = await read_json(request.http, NewScheme, self._limits.json_body_bytes_max, what=what) or NewScheme()
+        return await self._checked(body, request)
+
+    async def _checked(self, body: NewScheme, request: NativeRequest) -> Scheme | None:
         if body.copies is None:
             return None if body.coded is None else await self._buckets.coding(body.coded, request.call)
         if body.coded is not None:
@@ -113,6 +119,20 @@ class BucketHandlers:
             raise Refused("MalformedJSON", 'the body is empty; it must be like {"copies": 2} or {"coded": "4+2"}')
         await self._buckets.set_scheme(request.bucket, scheme, request.call)
         return await self.get_copies(request)
+
+    async def plan(self, request: NativeRequest) -> Response:
+        """What another number of replicas or a coding, or encrypting the existing objects, would take."""
+        query, copies = request.query, request.query.get("copies")
+        if copies is not None and not (copies.isascii() and copies.isdigit() and len(copies) <= 9):
+            raise Refused("InvalidArgument", f"copies is {copies[:40]!r}; it must be a number")
+        scheme = await self._checked(NewScheme(None if copies is None else int(copies), query.get("coded")), request)
+        plan = await self._rewrites.plan(request.bucket, scheme, request.call, encrypt=flag(query, "encrypt"))
+        return json_response(200, descriptions.rewrite_plan(plan, self._limits.repair_bytes_per_s, self._horizon_s))
+
+    async def encrypt_existing(self, request: NativeRequest) -> Response:
+        """Have the plain objects encrypted in the background: 202."""
+        await self._rewrites.encrypt_existing(request.bucket, request.call)
+        return Response(202, length=0)
 
     async def get_versioning(self, request: NativeRequest) -> Response:
         """The versioning state of a bucket."""

@@ -21,11 +21,14 @@ from api.native.schema import (
     ObjectStored,
     PartEntry,
     QuotaEntry,
+    RewritePlan,
+    Rewriting,
     UploadEntry,
     UploadMetadata,
     VersionEntry,
 )
 from api.operations.replication.states import replication_status
+from api.operations.rewrites import Plan
 from api.operations.values import PartStored, Written, shown_version, upload_id
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.locks import BucketLock, Lock
@@ -158,6 +161,35 @@ def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:
         bytes=found.usage.bytes,
         converting=found.converting,
         disks=disks,
+        rewriting=_rewriting(found),
+    )
+
+
+def _rewriting(found: BucketFound) -> Rewriting | msgspec.UnsetType:
+    sums = found.rewriting
+    if sums is None or not sums.left:
+        return msgspec.UNSET
+    left_bytes, done_bytes = sums.left_bytes - sums.staged_bytes, sums.done_bytes + sums.staged_bytes
+    return Rewriting(sums.left, left_bytes, sums.done, done_bytes, sums.failed, sums.failure, sums.obstacle)
+
+
+def rewrite_plan(plan: Plan, bytes_per_s: int, horizon_s: float) -> RewritePlan:
+    """A plan, for a steward that writes at this rate, and for old files that stay for `horizon_s`."""
+    sums, scheme = plan.sums, plan.scheme
+    growth = max(0, sums.planned_bytes - sums.stored_bytes)
+    return RewritePlan(
+        scheme=f"coded {scheme.k}+{scheme.m}" if isinstance(scheme, Coded) else f"copies {scheme.n}",
+        exact=plan.is_exact,
+        versions=sums.rewritten,
+        bytes=sums.rewritten_bytes,
+        stored_bytes=sums.stored_bytes,
+        planned_bytes=sums.planned_bytes,
+        extra_bytes=min(sums.written_bytes - growth, sums.largest_bytes + int(bytes_per_s * horizon_s)),
+        written_bytes=sums.written_bytes,
+        bytes_per_s=bytes_per_s,
+        seconds=-(-sums.written_bytes // max(1, bytes_per_s)),
+        survives_disks=plan.disks,
+        survives_zone=plan.survives_zone,
     )
 
 
@@ -171,7 +203,9 @@ def quota_entry(quota: Quota, upload_bytes: int = 0) -> QuotaEntry:
 
 def bucket_copies(found: BucketFound, disks: int) -> BucketCopies:
     """The number of replicas in a bucket."""
-    return BucketCopies(_copies(found.bucket.scheme), found.converting, disks, _coded(found.bucket.scheme))
+    return BucketCopies(
+        _copies(found.bucket.scheme), found.converting, disks, _coded(found.bucket.scheme), _rewriting(found)
+    )
 
 
 def bucket_lock(lock: BucketLock | None) -> ObjectLock:

@@ -186,7 +186,7 @@ def compose_native(
 ) -> NativeDialect:
     """The dialect over the operations, with its table of routes."""
     limits = config.limits
-    buckets = BucketHandlers(operations.buckets, access, cursors, limits)
+    buckets = BucketHandlers(operations, access, cursors, config)
     listings = ListingHandlers(operations.listing, cursors)
     objects = ObjectHandlers(operations.objects, access.authorizer, limits)
     uploads = UploadHandlers(operations, cursors, limits)
@@ -223,6 +223,8 @@ def compose_native(
                 "GET": ("s3:ListBucket", buckets.get_copies, ()),
                 "PUT": ("s3:PutReplicationConfiguration", buckets.put_copies, ()),
             },
+            "copies_plan": {"GET": ("s3:ListBucket", buckets.plan, ("copies", "coded", "encrypt"))},
+            "existing": {"PUT": ("s3:PutEncryptionConfiguration", buckets.encrypt_existing, ())},
             "encryption": {
                 "GET": ("s3:GetEncryptionConfiguration", encryption.get, ()),
                 "PUT": ("s3:PutEncryptionConfiguration", encryption.put, ()),

@@ -186,9 +186,14 @@ def known_parameters(query: Mapping[str, str], *names: str) -> None:
 
 def asks_bypass(query: Mapping[str, str]) -> bool:
     """Whether a request asks to bypass a retention of the mode GOVERNANCE. Raises Refused (InvalidArgument)."""
-    text = query.get("bypass", "false")
+    return flag(query, "bypass")
+
+
+def flag(query: Mapping[str, str], name: str) -> bool:
+    """A query parameter that is true or false, and false by default. Raises Refused (InvalidArgument)."""
+    text = query.get(name, "false")
     if text not in ("", "true", "false"):
-        raise Refused("InvalidArgument", f"query parameter 'bypass' is {text[:40]!r}; it must be true or false")
+        raise Refused("InvalidArgument", f"query parameter {name!r} is {text[:40]!r}; it must be true or false")
     return text != "false"
 
 

@@ -13,7 +13,9 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/policy                        its policy
     /buckets/{bucket}/access                        its access mode
     /buckets/{bucket}/copies                        its number of replicas
+    /buckets/{bucket}/copies/plan                   what a change of its existing objects would take
     /buckets/{bucket}/encryption                    the encryption of its new objects
+    /buckets/{bucket}/encryption/existing           encrypts its other objects too
     /buckets/{bucket}/quota                         its quota
     /buckets/{bucket}/lifecycle                     its lifecycle rules
     /buckets/{bucket}/lifecycle/plan                what given rules would delete
@@ -40,6 +42,8 @@ type Target = Literal[
     "bucket",
     "changes",
     "copies",
+    "copies_plan",
+    "existing",
     "feed",
     "encryption",
     "hold",
@@ -73,6 +77,8 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"policy": "policy",
     b"access": "access",
     b"copies": "copies",
+    b"copies/plan": "copies_plan",
+    b"encryption/existing": "existing",
     b"feed": "feed",
     b"changes": "changes",
     b"encryption": "encryption",

@@ -128,13 +128,50 @@ class BucketEntry(msgspec.Struct):
     coded: str | msgspec.UnsetType = msgspec.UNSET
 
 
+class Rewriting(msgspec.Struct):
+    """The versions of a bucket that the steward has yet to store anew, and those that it has since the bucket's last
+    change. `failure` is about the latest of the `failed` ones, and `obstacle` says why all of them wait."""
+
+    left: int
+    left_bytes: int
+    done: int
+    done_bytes: int
+    failed: int
+    failure: str
+    obstacle: str
+
+
+class RewritePlan(msgspec.Struct):
+    """What a change of a bucket to `scheme`, or its encryption, would do. It is estimated unless it is `exact`.
+
+    `versions` with `bytes` of content would be stored anew. The bucket's files take `stored_bytes` now, `planned_bytes`
+    afterwards, and up to `extra_bytes` more than the larger of these meanwhile. Writing `written_bytes` at
+    `bytes_per_s` takes `seconds`. The result survives the loss of any `survives_disks` disks, or of a zone if
+    `survives_zone`.
+    """
+
+    scheme: str
+    exact: bool
+    versions: int
+    bytes: int
+    stored_bytes: int
+    planned_bytes: int
+    extra_bytes: int
+    written_bytes: int
+    bytes_per_s: int
+    seconds: int
+    survives_disks: int
+    survives_zone: bool
+
+
 class BucketMetadata(BucketEntry, kw_only=True):
-    """A bucket with its exact usage. `converting` and `disks` as in `BucketCopies`."""
+    """A bucket with its exact usage. `converting`, `disks` and `rewriting` as in `BucketCopies`."""
 
     objects: int
     bytes: int
     converting: bool
     disks: int
+    rewriting: Rewriting | msgspec.UnsetType = msgspec.UNSET
 
 
 class QuotaEntry(msgspec.Struct, omit_defaults=True):
@@ -169,12 +206,13 @@ class QuotaChange(msgspec.Struct, forbid_unknown_fields=True):
 class BucketCopies(msgspec.Struct):
     """The number of replicas of each chunk. `converting`: objects stored before the last change may still have another
     number. `disks`: how many disks there are; with fewer than `copies`, that many replicas are missing. A bucket
-    that is `coded`, like `4+2`, has no `copies`."""
+    that is `coded`, like `4+2`, has no `copies`. `rewriting` is present while versions wait for new files."""
 
     copies: int | None
     converting: bool
     disks: int
     coded: str | msgspec.UnsetType = msgspec.UNSET
+    rewriting: Rewriting | msgspec.UnsetType = msgspec.UNSET
 
 
 class BucketVersioning(msgspec.Struct):

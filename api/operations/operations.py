@@ -14,6 +14,7 @@ from api.operations.listings import Listing
 from api.operations.objects import Objects
 from api.operations.quotas import Quotas
 from api.operations.replications import Replications
+from api.operations.rewrites import Rewrites
 from api.operations.upload_parts import UploadParts
 from api.operations.upload_reads import UploadReads
 from api.operations.uploads import Uploads
@@ -36,6 +37,7 @@ class Operations:
     lifecycles: Lifecycles
     replications: Replications
     feeds: Feeds
+    rewrites: Rewrites
 
     @classmethod
     def over(
@@ -67,4 +69,5 @@ class Operations:
         uploads, listing = Uploads(reads, objects, buckets, commits, keys, limits), Listing(meta, clock)
         quotas, lifecycles = Quotas(meta, buckets), Lifecycles(meta, buckets, day_s)
         replications, feeds = Replications(meta, buckets), Feeds(meta, limits, clock, commit_s)
-        return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles, replications, feeds)
+        rewrites = Rewrites(meta, buckets, keys, clock)
+        return cls(buckets, objects, uploads, parts, reads, listing, quotas, lifecycles, replications, feeds, rewrites)

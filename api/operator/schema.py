@@ -168,6 +168,20 @@ class FeedFacts(msgspec.Struct):
     full: list[str]
 
 
+class RewriteFacts(msgspec.Struct):
+    """A bucket whose versions are being stored anew. The other fields are those of `RewriteProgress`."""
+
+    bucket: str
+    left: int
+    left_bytes: int
+    staged_bytes: int
+    failed: int
+    done: int
+    done_bytes: int
+    failure: str
+    obstacle: str
+
+
 class LifecycleFacts(msgspec.Struct):
     """Of the `buckets` with lifecycle rules, `backlog` have a scan that is due or in progress. The oldest of these has
     been due for `backlog_s`, and none has advanced for `stalled_s`. The other numbers are sums over all scans."""
@@ -262,6 +276,7 @@ class StatusFacts(msgspec.Struct):
     usable_bytes: int | None = None
     notifications: list[NotificationFacts] = []
     codings: list[CodingFacts] = []
+    rewrites: list[RewriteFacts] | None = None
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

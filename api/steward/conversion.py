@@ -1,8 +1,9 @@
-"""Converts the objects of a bucket after the bucket's number of replicas has changed.
+"""Converts the objects of a bucket after the bucket's scheme or encryption has changed.
 
 Each `Convert` command moves a bounded number of references to the bucket's new scheme. The command stores a cursor,
 from which another steward can continue. Conversion moves no data. Afterwards repair
-(`api.steward.repair.reconciler`) makes the missing replicas and drops the surplus ones.
+(`api.steward.repair.reconciler`) makes the missing replicas and drops the surplus ones. Versions that
+need new files are only queued here, for `api.steward.rewriting`.
 """
 
 from collections.abc import Callable

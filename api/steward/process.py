@@ -10,6 +10,7 @@ import trio
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.reader import Reader
+from api.data.writer import Writer
 from api.events.notifications.delivery import Deliveries
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
@@ -27,6 +28,8 @@ from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
 from api.steward.replication import Replication
 from api.steward.rewrapping import Rewrapping
+from api.steward.rewriting.content import StoredContent
+from api.steward.rewriting.job import rewriting_job
 from api.steward.subscriptions import Subscriptions
 from cluster.config import Config, StewardConfig
 from cluster.identity import NodeIdentity
@@ -62,16 +65,20 @@ async def run_steward(
     meta = MetaClient(config, me)
     nodes = Nodes.of(config, me, meta)
     keys = KeyService(meta, FileSealer(config.path(config.identity.cluster_key)))
-    reader = Reader(nodes, meta, BufferPool(config.limits, wait_s=config.timings.memory_wait_s), config)
-    replication = Replication(config, meta, Reads(meta, reader, ObjectKeys(meta, keys)), keys.sealer)
+    buffers, object_keys = BufferPool(config.limits, wait_s=config.timings.memory_wait_s), ObjectKeys(meta, keys)
+    reader, writer = Reader(nodes, meta, buffers, config), Writer(nodes, meta, buffers, config)
+    replication = Replication(config, meta, Reads(meta, reader, object_keys), keys.sealer)
+    content = StoredContent(reader, writer, buffers, object_keys, config.timings)
+    rewriting = partial(rewriting_job, meta, nodes, content, config)
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
         await nursery.start(keys.run)
         await nursery.start(nodes.run)
         await nursery.start(reader.run)
+        await nursery.start(writer.run)
         nursery.start_soon(reader.notes.run)
         task_status.started()
-        await maintain(config, node.name, meta, nodes, keys, [replication.job])
+        await maintain(config, node.name, meta, nodes, keys, [replication.job, rewriting])
 
 
 async def maintain(

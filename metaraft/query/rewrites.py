@@ -4,9 +4,9 @@ from itertools import islice
 
 import msgspec
 
-from metaraft.protocol.model import Bucket, Coded, Scheme, Version, Which, is_storable
+from metaraft.protocol.model import Bucket, Version, Which, is_storable
 from metaraft.protocol.results import Failed, refused
-from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewriting.goals import file_bytes, goal_of
 from metaraft.protocol.rewriting.model import RewriteProgress
 from metaraft.protocol.rewriting.queries import (
     ListedQueued,
@@ -86,8 +86,9 @@ def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: i
         if goal.encrypt or any(map(goal.needs_rewrite, parts)):
             survey.rewritten += 1
             survey.rewritten_bytes += version.size
+            survey.largest_bytes = max(survey.largest_bytes, file_bytes(goal.scheme, version.size) if parts else 0)
         for part in parts:
-            before, after = _file_bytes(part.scheme, part.size), _file_bytes(goal.scheme_of(part.size), part.size)
+            before, after = file_bytes(part.scheme, part.size), file_bytes(goal.scheme_of(part.size), part.size)
             survey.stored_bytes += before
             survey.planned_bytes += after
             survey.written_bytes += after if goal.encrypt or goal.needs_rewrite(part) else max(0, after - before)
@@ -96,7 +97,3 @@ def survey_bucket(rows: Reader, bucket: Bucket, query: SurveyBucket, rows_max: i
             survey.cursor = key[VERSION_HEAD_BYTES:]
             break
     return survey
-
-
-def _file_bytes(scheme: Scheme, size: int) -> int:
-    return size * scheme.disks // (scheme.k if isinstance(scheme, Coded) else 1)

@@ -1,7 +1,7 @@
 """Compares the reference counts and usage counters of a snapshot with the rows that they count. Pure reads.
 
 A snapshot has the rows of one log index, so a difference is always a fault and never a change in progress. Three kinds
-of rows reference chunks: versions, parts (of uploads and of completed objects), and trash rows. A trash row keeps its
+of rows reference chunks: versions, parts (of uploads, objects and drafts), and trash rows. A trash row keeps its
 references until the steward removes them. A stripe that has references references each of its fragments once.
 
 Memory does not grow with the number of chunks. The first bytes of a chunk's id select a group, and the next bytes,
@@ -35,6 +35,7 @@ from metaraft.snapshot.access_references import wrong_access_rows
 from metaraft.snapshot.backlogs import wrong_backlogs
 from metaraft.snapshot.feeds import wrong_feed_rows
 from metaraft.snapshot.key_references import KeyFindings, compare_key_uses
+from metaraft.snapshot.rewrite_references import wrong_rewrites
 
 NAMED_MAX = 100_000
 """The most wrong chunks that the result lists (chosen: some 20 MB). The result still counts all of them."""
@@ -73,7 +74,7 @@ class UsageCount(msgspec.Struct, frozen=True):
 class WrongCounters(msgspec.Struct):
     """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
     first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
-    wrong rows of change feeds, `replication` wrong backlogs, and
+    wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, and
     `lifecycle` buckets whose rows of lifecycle rules are missing or left over."""
 
     wrong_chunks: int = 0
@@ -82,6 +83,7 @@ class WrongCounters(msgspec.Struct):
     access: list[str] = []
     quotas: list[str] = []
     lifecycle: list[str] = []
+    rewrites: list[str] = []
     named_keys: KeyFindings = msgspec.field(default_factory=KeyFindings)
     feeds: list[str] = []
     replication: list[str] = []
@@ -104,6 +106,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.feeds += wrong_feed_rows(rows, space)
     found.replication += wrong_backlogs(rows, space)
     found.lifecycle += _wrong_lifecycle_rows(rows, space)
+    found.rewrites += wrong_rewrites(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):
             found.wrong_chunks += 1

@@ -297,6 +297,7 @@ CAUSES = {
     "TrilithClocksDiffer": {'trilith_member_clock_skew_seconds{member="meta-1"}': "5"},
     "TrilithLifecycleBacklog": {"trilith_lifecycle_stalled_seconds": "3600"},
     "TrilithNotificationsLate": {'trilith_notification_lag_seconds{target="hook"}': "3600"},
+    "TrilithRewriteStuck": {"trilith_rewrite_failed_versions": "1"},
     "TrilithFeedBacklog": {"trilith_feed_backlog_bytes": "600", "trilith_feed_cap_bytes": "1000"},
     "TrilithReplicationBehind": {'trilith_replication_lag_seconds{bucket="b",target="t"}': "7200"},
     "TrilithClockUnconfirmed": {"trilith_clock_unconfirmed_seconds": "86400"},

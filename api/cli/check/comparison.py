@@ -115,7 +115,8 @@ class Report(msgspec.Struct):
         counters = self.counters
         wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
-        return not (of_chunks or wrong or counters.feeds or counters.replication or counters.named_keys.any)
+        of_jobs = counters.feeds or counters.replication or counters.rewrites
+        return not (of_chunks or wrong or of_jobs or counters.named_keys.any)
 
 
 class Comparison:

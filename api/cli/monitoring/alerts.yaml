@@ -73,6 +73,15 @@ groups:
         annotations:
           summary: "An event has waited {{ $value | humanizeDuration }} for the target {{ $labels.target }}. `trilith target list` shows its last error."
           runbook_url: docs/notifications.md#a-target-is-down
+      - alert: TrilithRewriteStuck
+        expr: >-
+          max without (instance) (trilith_rewrite_failed_versions) > 0
+          or max without (instance) (trilith_rewrite_waiting_buckets) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: Existing objects cannot be encrypted or get their new scheme. `trilith status` names the bucket and the reason.
+          runbook_url: docs/operating.md#rewrites
       - alert: TrilithFeedBacklog
         expr: max without (instance) (trilith_feed_backlog_bytes / trilith_feed_cap_bytes) >= 0.5
         for: 1m

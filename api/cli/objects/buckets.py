@@ -7,6 +7,7 @@ import click
 import msgspec
 
 from api.cli.objects.bucket_encryption import describe_encryption, set_encryption, takes_default_encryption
+from api.cli.objects.rewrites import describe_rewriting, encrypt_existing, show_plan, takes_rewrite
 from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
 from api.cli.output import Skipped, command, human_bytes, print_json
@@ -256,6 +257,7 @@ def describe_lock(found: dict[str, Any]) -> str:
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
 @click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
 @takes_default_encryption
+@takes_rewrite
 @takes_quota
 @reaches_cluster
 @command
@@ -267,6 +269,8 @@ def set_bucket(
     feed: bool | None,
     encrypt: bool | None,
     key: str | None,
+    existing: bool,
+    plan: bool,
     quota: int | None,
     quota_objects: int | None,
     directory: str | None,
@@ -279,8 +283,12 @@ def set_bucket(
     stay; the output names those that keep the bucket public.
     """
     limits, scheme = quota_body(quota, quota_objects), _scheme_body(copies, coded)
-    if key is not None and not encrypt:
-        raise click.UsageError("--key needs --encrypt")
+    if (key is not None or existing) and not encrypt:
+        raise click.UsageError(f"{'--existing' if existing else '--key'} needs --encrypt")
+    if plan:
+        with client_of(directory, endpoint) as client:
+            show_plan(client, name, {**scheme, "encrypt": "true" if existing else None}, as_json=as_json)
+        return
     if not scheme and encrypt is None and access is None and feed is None and not limits:
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
     found: dict[str, Any] = {}
@@ -295,19 +303,22 @@ def set_bucket(
             found["feed"] = msgspec.to_builtins(switch_feed(client, name, on=feed))
         if scheme:
             found |= decode(put_json(client, f"{bucket_path(name)}/copies", **scheme), dict[str, Any])
-    if as_json:
-        print_json({"bucket": name, **found})
-        return
+        if existing:  # after the scheme, so that each object is rewritten once
+            encrypt_existing(client, name)
+    print_json({"bucket": name, **found}) if as_json else _print_changes(name, found)
+
+
+def _print_changes(name: str, found: dict[str, Any]) -> None:
     click.echo(shown(name))
-    if limits and not found["quotas"]:
+    if found.get("quotas") == []:
         click.echo("  no quota")
     _print_quotas(found)
     _print_feed(found)
-    if encrypt is not None:
+    if "encryption" in found:
         click.echo(f"  {describe_encryption(found['encryption'])}")
-    if access is not None:
+    if "access" in found:
         _print_access(found)
-    if scheme:
+    if "copies" in found:
         _print_copies(found)
 
 
@@ -341,5 +352,7 @@ def _print_copies(found: dict[str, Any]) -> None:
     else:
         scheme, files, needed = f"copies {found['copies']}", "copies", found["copies"]
     click.echo(f"  {scheme}{', older objects are being converted' if found['converting'] else ''}")
+    for line in describe_rewriting(found):
+        click.echo(f"  {line}")
     if found["disks"] < needed:
         click.echo(f"  degraded: {needed} {files} need {needed} disks, and there are {found['disks']}")

@@ -17,6 +17,7 @@ from api.operator.schema import (
     NotificationFacts,
     ProtectionFacts,
     RepairFacts,
+    RewriteFacts,
     ServiceFacts,
     StatusFacts,
 )
@@ -186,6 +187,26 @@ _NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
     ("trilith_notification_missed_total", "Changes that were skipped, or dropped at the cap.", lambda one: one.missed),
 )
 
+_REWRITES: tuple[Row[list[RewriteFacts]], ...] = (
+    ("trilith_rewrite_buckets", "Buckets with versions that must be stored anew.", len),
+    (
+        "trilith_rewrite_waiting_buckets",
+        "Of these, those that wait for a key, for disks or for space.",
+        lambda buckets: sum(bool(one.obstacle) for one in buckets),
+    ),
+    ("trilith_rewrite_left_versions", "Versions to be stored anew.", lambda buckets: sum(one.left for one in buckets)),
+    (
+        "trilith_rewrite_left_bytes",
+        "Their content that is not stored anew yet.",
+        lambda buckets: sum(one.left_bytes - one.staged_bytes for one in buckets),
+    ),
+    (
+        "trilith_rewrite_failed_versions",
+        "Of these versions, those whose last attempt failed.",
+        lambda buckets: sum(one.failed for one in buckets),
+    ),
+)
+
 _USAGE: tuple[Row[UsageFound], ...] = (
     ("trilith_buckets", "Buckets.", lambda found: found.buckets),
     ("trilith_objects", "Objects, with all versions.", lambda found: found.usage.objects),
@@ -237,6 +258,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges(("target",), _NOTIFICATIONS, [((one.target,), one) for one in facts.notifications])
     links = [((one.bucket, one.target), one) for one in facts.replication or ()]
     yield from gauges(("bucket", "target"), _REPLICATION, links)
+    yield from gauges((), _REWRITES, [] if facts.rewrites is None else [((), facts.rewrites)])
     yield from gauges((), _REPAIR, [] if facts.repair is None else [((), facts.repair)])
 
 

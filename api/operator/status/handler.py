@@ -28,6 +28,7 @@ from api.operator.status.notifications import notification_facts, notification_n
 from api.operator.status.protection import BucketSchemes, Cluster, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
+from api.operator.status.rewrites import read_rewrites, rewrite_notes
 from api.operator.status.services import services
 from chunkd.protocol.client import NodeStatus
 from cluster.config import Address, Config, TcpAddress, address
@@ -97,6 +98,7 @@ class Status:
             await self._add_replication(facts)
             degraded += await self._add_encryption(facts, space)
             await self._add_feeds(facts)
+            await self._add_rewrites(facts)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
@@ -172,6 +174,11 @@ class Status:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
         facts.replication = await read_link_states(self._meta, deadline)
         facts.notes += replication_notes(facts.replication or [])
+
+    async def _add_rewrites(self, facts: StatusFacts) -> None:
+        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
+        facts.rewrites = await read_rewrites(self._meta, deadline)
+        facts.notes += rewrite_notes(facts.rewrites or ())
 
     async def _add_lifecycle(self, facts: StatusFacts) -> None:
         timings = self._config.timings

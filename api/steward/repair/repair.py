@@ -27,6 +27,7 @@ from api.steward.repair.located import Located, LocatedFile
 from api.steward.repair.rebuild import rebuild
 from api.steward.repair.replica_plan import ChunkPlan, DiskSet
 from api.steward.repair.stripe_plan import plan_chunk
+from api.steward.repair.throttle import Pace
 from chunkd.protocol.client import ChunkClient
 from cluster.errors import Corrupt, TrilithError
 from cluster.limits import MIB, Timings
@@ -131,7 +132,7 @@ class Repair:
         self._meta = meta
         self._on_made = on_made
         self._bytes_per_s = bytes_per_s
-        self._start_at = 0.0
+        self._pace = Pace()
         self._timings = timings
         self._small = trio.CapacityLimiter(SMALL_AT_ONCE)
         self._large = trio.CapacityLimiter(LARGE_AT_ONCE)
@@ -229,7 +230,7 @@ class Repair:
                         if (source := failures.next_source(sources, target)) is None:
                             break
                         sources.remove(source)
-                        await self._pace(job.chunk.size)
+                        await self._pace.wait(job.chunk.size, self._bytes_per_s)
                         began = trio.current_time()
                         outcome = await self._copy(job.chunk.chunk_id, disks[source], disks[target], seen)
                         failures.note(outcome, job, source, target)
@@ -257,7 +258,7 @@ class Repair:
         async with self._slot(stripe.size):
             if all(failures.targets.issuperset(targets) for targets in job.targets.values()):
                 return
-            await self._pace(stripe.size)
+            await self._pace.wait(stripe.size, self._bytes_per_s)
             began = trio.current_time()
             fragments = await decode_fragments(job.stripe, disks, self._timings, failures.sources, job.targets)
             for index, fragment in fragments.items():
@@ -279,7 +280,7 @@ class Repair:
         """Whether the first of the replicas that can be verified is good. A corrupt one goes to quarantine."""
         for disk in disks:
             async with self._slot(chunk.size):
-                await self._pace(chunk.size)
+                await self._pace.wait(chunk.size, self._bytes_per_s)
                 with suppress(TrilithError):
                     deadline = trio.current_time() + self._timings.request_deadline_s
                     return await disk.report(chunk.chunk_id, deadline=deadline) == "good"
@@ -288,12 +289,6 @@ class Repair:
     def _slot(self, size: int) -> trio.CapacityLimiter:
         """The limiter for copies of chunks of this size."""
         return self._small if size <= SMALL_BYTES else self._large
-
-    async def _pace(self, size: int) -> None:
-        """Wait until a copy of so many bytes may start."""
-        start_at = max(trio.current_time(), self._start_at)
-        self._start_at = start_at + size / max(1, self._bytes_per_s)
-        await trio.sleep_until(start_at)
 
     async def _copy(self, chunk_id: bytes, source: ChunkClient, target: ChunkClient, seen: int) -> Outcome:
         """Copy a chunk between two daemons. A corrupt source goes to quarantine."""

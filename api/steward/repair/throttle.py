@@ -19,3 +19,16 @@ async def throttled(sleep_per_step: float = SLEEP_PER_STEP) -> AsyncIterator[Non
     began = trio.current_time()
     yield
     await trio.sleep(sleep_per_step * (trio.current_time() - began))
+
+
+class Pace:
+    """Spaces transfers, so that together they keep to a rate."""
+
+    def __init__(self) -> None:
+        self._start_at = 0.0
+
+    async def wait(self, size: int, bytes_per_s: float) -> None:
+        """Wait until a transfer of so many bytes may start."""
+        start_at = max(trio.current_time(), self._start_at)
+        self._start_at = start_at + size / max(1, bytes_per_s)
+        await trio.sleep_until(start_at)

@@ -8,6 +8,7 @@ import msgspec
 
 from metaraft.protocol.model import (
     Bucket,
+    Coded,
     DeleteMarker,
     Part,
     PartHead,
@@ -48,3 +49,8 @@ def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
     """How a version or an upload in this bucket should be stored. An upload is encrypted once it is completed."""
     has_content = isinstance(stored, Version) and not isinstance(stored.body, DeleteMarker)
     return Goal(bucket.scheme, bucket.encrypts_existing and has_content and stored.encryption is None)
+
+
+def file_bytes(scheme: Scheme, content_bytes: int) -> int:
+    """About how much space content takes on all disks together."""
+    return content_bytes * scheme.disks // (scheme.k if isinstance(scheme, Coded) else 1)

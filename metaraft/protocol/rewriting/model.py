@@ -3,6 +3,7 @@
 import msgspec
 
 from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import Assembled, Body, Parts
 from metaraft.protocol.rewriting.goals import Goal
 
 
@@ -44,3 +45,10 @@ class RewriteProgress(msgspec.Struct, frozen=True, array_like=True):
     done_bytes: int = 0
     failure: str = ""
     obstacle: str = ""
+
+
+def part_sizes(body: Body) -> tuple[tuple[int, int], ...]:
+    """The number and size of each part that a draft of this body needs."""
+    if isinstance(body, Parts):
+        return tuple(enumerate((part.size for part in body.parts), 1))
+    return body.parts if isinstance(body, Assembled) else ()

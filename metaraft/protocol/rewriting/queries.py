@@ -31,8 +31,8 @@ class QueuedFound(msgspec.Struct, frozen=True, tag="queued_found"):
 
 class Survey(msgspec.Struct, tag="survey"):
     """Sums over versions with `content_bytes`, of which some would be rewritten. Their files take `stored_bytes`, and
-    would take `planned_bytes`; `written_bytes` of these would be new. Chunks that copies share count for each copy.
-    `cursor` is None at the end."""
+    would take `planned_bytes`; `written_bytes` of these would be new, and at most `largest_bytes` for one version.
+    Chunks that copies share count for each copy. `cursor` is None at the end."""
 
     content_bytes: int = 0
     rewritten: int = 0
@@ -40,6 +40,7 @@ class Survey(msgspec.Struct, tag="survey"):
     stored_bytes: int = 0
     planned_bytes: int = 0
     written_bytes: int = 0
+    largest_bytes: int = 0
     cursor: bytes | None = None
 
 

@@ -19,7 +19,7 @@ from metaraft.protocol.rewriting.commands import (
     staged_references_max,
 )
 from metaraft.protocol.rewriting.goals import goal_of
-from metaraft.protocol.rewriting.model import Draft, Queued
+from metaraft.protocol.rewriting.model import Draft, Queued, part_sizes
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import decode_part_head, find_part
 from metaraft.rows.rewrites import find_queued
@@ -54,11 +54,7 @@ def _subject(counters: Counters, bucket: Bucket, key: str, revision: int) -> _Su
     queued = None if found is None else find_queued(counters.rows, found.row_key)
     if found is None or queued is None or queued.goal != goal_of(bucket, found.version):
         return refused("NotQueued", f"the version of revision {revision} does not wait for a rewrite")
-    body = found.version.body
-    if isinstance(body, Assembled):
-        return _Subject(bucket, key, found, queued, body.parts)
-    parts = body.parts if isinstance(body, Parts) else ()
-    return _Subject(bucket, key, found, queued, tuple(enumerate((part.size for part in parts), 1)))
+    return _Subject(bucket, key, found, queued, part_sizes(found.version.body))
 
 
 # ---- staging
@@ -79,9 +75,8 @@ def stage_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result
     head, source = _source(counters, subject, command.number)
     seal = command.seal or head.seal
     begun = None if draft is None else find_part(rows, space, draft.upload_id, command.number)
-    kept = begun.chunks if begun is not None and command.start else ()
-    # Each attempt to encrypt a part has its own key and seal, so references of two attempts must not be joined.
-    if len(kept) != command.start or (kept and begun is not None and begun.seal != seal):
+    kept = _kept(begun, command.start, seal)
+    if kept is None:
         return _DRAFT_CHANGED
     changes = _check_references(counters, subject, command, source, kept)
     if isinstance(changes, Failed):
@@ -102,6 +97,14 @@ def stage_part(counters: Counters, bucket: Bucket, command: StagePart) -> Result
     set_queued(counters, bucket, subject.found.row_key, subject.queued, replace(subject.queued, draft=draft))
     put_progress(counters, bucket, replace(progress_of(counters, bucket), obstacle=""))
     return Done(revision)
+
+
+def _kept(begun: Part | None, start: int, seal: bytes) -> tuple[ChunkRef, ...] | None:
+    """The references of a begun part that come before `start`, or None if the part does not continue there. Each
+    attempt to encrypt a part has its own key and seal, so the references of two attempts must not be joined."""
+    if not start:
+        return ()
+    return begun.chunks if begun is not None and (len(begun.chunks), begun.seal) == (start, seal) else None
 
 
 def _source(counters: Counters, subject: _Subject, number: int) -> tuple[PartHead, Part]:

@@ -192,6 +192,7 @@ def encrypt_an_object(visitor: Visitor) -> None:
     visitor.go("settings/salaries")
     visitor.press("Turn on encryption")
     visitor.page.get_by_label("Named key").fill("pay")
+    visitor.page.get_by_label("Also encrypt the existing objects").check()
     visitor.finish("Encryption", "Save")
     visitor.see("New objects are encrypted: SSE-KMS, with the key pay.")
     put = "() => fetch('api/rest/buckets/salaries/objects/k', {method: 'PUT', headers: {'x-console': '1'}, body: 'x'})"

@@ -142,6 +142,7 @@ export function BucketEncryption({ bucket }) {
     const key = form.get("key").trim();
     const mode = form.get("on") ? (key ? "SSE-KMS" : "SSE-S3") : null;
     await call("PUT", path, { ...found.data, mode, key: mode === "SSE-KMS" ? key : null });
+    if (mode && form.get("existing")) await call("PUT", `${path}/existing`);
     notify("Encryption is saved.");
     found.reload();
   }
@@ -158,7 +159,10 @@ export function BucketEncryption({ bucket }) {
             <label><input type="checkbox" name="on" role="switch" defaultChecked /> Encrypt new objects</label>
             <label>Named key
               <input name="key" defaultValue=${present.mode === "SSE-KMS" ? present.key || "default" : ""} spellcheck="false" autocapitalize="off" />
-              <small>Leave it empty for the default key. Existing objects do not change.</small>
+              <small>Leave it empty for the default key.</small>
+            </label>
+            <label><input type="checkbox" name="existing" /> Also encrypt the existing objects, in the background
+              <small>Their ETags stay readable. Their plain text remains in earlier backups and in freed blocks of the disks.</small>
             </label>
             <${KeepClusterKey} />
           <//>

@@ -10,6 +10,7 @@ import { failed, notify } from "../parts/notices.js";
 import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
 import { go, to } from "../parts/route.js";
 import { BucketEncryption } from "./encryption.js";
+import { Rewriting } from "./rewriting.js";
 import { Quota } from "./quota.js";
 import { Lifecycle } from "./lifecycle.js";
 import { Website } from "./website.js";
@@ -229,6 +230,7 @@ export function Settings({ route, session }) {
       <${Versions} bucket=${bucket} round=${round} />
       <${BucketLock} bucket=${bucket} onChange=${change} />
       <${BucketEncryption} bucket=${bucket} />
+      <${Rewriting} bucket=${bucket} />
       <${Lifecycle} bucket=${bucket} />
       ${session.root && html`<${Notifications} bucket=${bucket} />`}
       <${Replication} bucket=${bucket} />

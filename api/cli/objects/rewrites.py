@@ -1,0 +1,81 @@
+"""The options of `trilith bucket set` that concern a bucket's existing objects, and the lines that show them."""
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import click
+import msgspec
+
+from api.cli.output import human_bytes, print_json, say
+from api.client.http import Client, decode
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from api.native.schema import RewritePlan, Rewriting
+from cluster.text import plural
+
+PLAIN_REMAINS = """\
+note: the objects are encrypted in the background; `trilith bucket show` has the progress. Even then:
+  their old chunks stay on the disks until garbage collection, and in freed blocks until those are overwritten
+  objects of up to 4 KiB stay readable in the members' logs, snapshots and freed pages, and in earlier backups
+  their ETags and checksums, such as the MD5, stay readable in the metadata, and can confirm a guess of the content
+  uploads in progress are plain until they are completed; copies in other buckets and clusters stay plain"""
+
+
+def takes_rewrite[**P, R](function: Callable[P, R]) -> Callable[P, R]:
+    """The options `existing` and `plan`."""
+    existing = click.option("--existing", is_flag=True, help="With --encrypt: also the objects that it has.")
+    plan = click.option("--plan", is_flag=True, help="Change nothing; show the space and the time that it takes.")
+    return existing(plan(function))
+
+
+def encrypt_existing(client: Client, bucket: str) -> None:
+    """Start to encrypt the plain versions, and say what that leaves readable."""
+    client.call("PUT", f"{bucket_path(bucket)}/encryption/existing").body()
+    say(PLAIN_REMAINS)
+
+
+def show_plan(client: Client, bucket: str, options: dict[str, object], *, as_json: bool) -> None:
+    """Print the plan for the query parameters in `options` that are not None."""
+    query = {name: str(value) for name, value in options.items() if value is not None}
+    if not query:
+        raise click.UsageError("--plan needs --copies, --coded, or --encrypt --existing")
+    plan = decode(client.call("GET", f"{bucket_path(bucket)}/copies/plan", query=query), RewritePlan)
+    if as_json:
+        print_json({"bucket": bucket, **msgspec.structs.asdict(plan)})
+    else:
+        click.echo("\n  ".join((f"{shown(bucket)}: nothing was changed", *_describe_plan(plan))))
+
+
+def _describe_plan(plan: RewritePlan) -> Iterator[str]:
+    about = "" if plan.exact else "about "
+    yield f"scheme    {shown(plan.scheme)}"
+    yield f"rewrites  {about}{plural(plan.versions, 'version')}, {human_bytes(plan.bytes)}"
+    yield f"space     {about}{human_bytes(plan.stored_bytes)} now, {human_bytes(plan.planned_bytes)} afterwards"
+    if plan.extra_bytes:
+        yield f"          up to {human_bytes(plan.extra_bytes)} more meanwhile, until the old files are collected"
+    if plan.written_bytes:
+        rate = f"{human_bytes(plan.bytes_per_s)}/s (limits.repair_bytes_per_s)"
+        yield f"time      at least {_duration(plan.seconds)}: {human_bytes(plan.written_bytes)} to write at {rate}"
+    disks = f"any {plan.survives_disks} disks" if plan.survives_disks > 1 else "any one disk"
+    losses = f"the loss of {disks}{', or of any one zone' if plan.survives_zone else ''}"
+    yield f"survives  {losses if plan.survives_disks else 'no loss of a disk'}"
+
+
+def describe_rewriting(found: dict[str, Any]) -> Iterator[str]:
+    """The lines for the rewrites in the description of a bucket; none if nothing is left to do."""
+    if found.get("rewriting") is None:
+        return
+    progress = msgspec.convert(found["rewriting"], Rewriting)
+    left = f"{plural(progress.left, 'version')} left, {human_bytes(progress.left_bytes)}"
+    yield f"rewriting: {left}; {progress.done} done, {human_bytes(progress.done_bytes)}"
+    if progress.obstacle:
+        yield f"  it waits: {shown(progress.obstacle)}"
+    if progress.failed:
+        yield f"  {progress.failed} failed, such as {shown(progress.failure)}"
+
+
+def _duration(seconds: int) -> str:
+    for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
+        if seconds >= 2 * length:
+            return plural(seconds // length, unit)
+    return plural(seconds, "second")

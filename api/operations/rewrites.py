@@ -1,0 +1,74 @@
+"""Operations that have the steward store a bucket's existing objects anew, or say what that would take."""
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from api.access.call import Call
+from api.encryption.choice import chosen
+from api.kms.object_keys import ObjectKeys
+from api.operations.buckets import Buckets
+from api.operations.commits import commit, read
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import Coded, Scheme
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.rewriting.commands import EncryptExisting
+from metaraft.protocol.rewriting.queries import Survey, SurveyBucket
+from metaraft.protocol.zones import ZONES_MIN, Zones
+
+SURVEY_S = 5.0
+"""How long a plan examines versions, before it estimates the rest (chosen: about a million versions)."""
+
+_SUMS = ("rewritten", "rewritten_bytes", "stored_bytes", "planned_bytes", "written_bytes")
+
+
+@dataclass(frozen=True, slots=True)
+class Plan:
+    """What a change of a bucket would do. Unless it `is_exact`, the sums are extrapolated from the first versions.
+
+    Afterwards the objects survive the loss of any `disks` disks, and if `survives_zone` that of any one zone.
+    """
+
+    scheme: Scheme
+    sums: Survey
+    is_exact: bool
+    disks: int
+    survives_zone: bool
+
+
+class Rewrites:
+    """Operations on the existing objects of a bucket."""
+
+    def __init__(self, meta: Metadata, buckets: Buckets, keys: ObjectKeys, clock: Callable[[], float]) -> None:
+        self._meta = meta
+        self._buckets = buckets
+        self._keys = keys
+        self._clock = clock
+
+    async def encrypt_existing(self, name: str, call: Call) -> None:
+        """Have the plain versions of a bucket encrypted. The caller must be able to use the bucket's key.
+
+        Raises Refused (NoSuchBucket, InvalidBucketState, LevelTooLow), and the errors of `KeyService`.
+        """
+        choice = chosen(None, (await self._buckets.find(name, call)).bucket)
+        if choice is not None:
+            await self._keys.new(choice, (name, "*"), call)
+        await commit(self._meta, EncryptExisting(name), call, call.commit_key("EncryptExisting", name, "", None))
+
+    async def plan(self, name: str, scheme: Scheme | None, call: Call, *, encrypt: bool) -> Plan:
+        """The plan for another scheme, for encrypting the plain versions, or both. Changes nothing.
+
+        Raises Refused (NoSuchBucket, InvalidScheme).
+        """
+        found = await self._buckets.find(name, call)
+        scheme, sums, until = scheme or found.bucket.scheme, Survey(cursor=b""), self._clock() + SURVEY_S
+        while sums.cursor is not None and (self._clock() < until or not sums.cursor):
+            page = await read(self._meta, SurveyBucket(name, scheme, encrypt, sums.cursor), call)
+            for field in ("content_bytes", *_SUMS):
+                setattr(sums, field, getattr(sums, field) + getattr(page, field))
+            sums.largest_bytes, sums.cursor = max(sums.largest_bytes, page.largest_bytes), page.cursor
+        if sums.cursor is not None and sums.content_bytes:
+            for field in _SUMS:
+                setattr(sums, field, getattr(sums, field) * found.usage.bytes // sums.content_bytes)
+        zones = Zones.of((await read(self._meta, GetSpace(), call)).space.disks)
+        disks = scheme.m if isinstance(scheme, Coded) else min(scheme.n, len(zones.by_disk)) - 1
+        return Plan(scheme, sums, sums.cursor is None, disks, disks > 0 and zones.count >= ZONES_MIN)

@@ -1,0 +1,1 @@
+"""Stores the content of existing versions anew: encrypted, or under another scheme."""

@@ -1,0 +1,154 @@
+"""Reads the content of a version and stores it again, through the same data path as the requests of clients."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from typing import Protocol, Self
+
+import trio
+
+from api.access.call import Call
+from api.access.principal import Principal
+from api.data.buffers import BufferPool
+from api.data.chunk_upload import NamedChunk
+from api.data.pending_chunks import PendingChunks
+from api.data.reader import Reader
+from api.data.writer import Writer
+from api.encryption.choice import chosen
+from api.encryption.cipher import ObjectKey
+from api.http.digests import ExpectedDigests
+from api.kms.object_keys import NewKey, ObjectKeys
+from chunkd.protocol.chunk_format import name_chunk
+from cluster.errors import Corrupt, Refused, Unavailable
+from cluster.limits import Timings
+from metaraft.protocol.encryption import Encryption
+from metaraft.protocol.model import Bucket, ChunkRef, Part, Parts, Scheme, Version
+from metaraft.protocol.queries.objects import ObjectFound
+
+_STEWARD = Principal("steward", "root")
+_NO_DIGESTS = ExpectedDigests(algorithms=())
+
+type Paced = Callable[[int], Awaitable[None]]
+"""Waits until so many bytes of content may be stored."""
+
+
+class Content(Protocol):
+    """What a rewrite does with bytes and keys; the simulator has none. The methods raise the errors of the data path.
+
+    The chunks that a context yields count as committed if it is left without an error.
+    """
+
+    async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
+        """An object key under the bucket's encryption, and whether it is the `drafted` one. Raises Unavailable."""
+
+    def encrypt(
+        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey, paced: Paced
+    ) -> AbstractAsyncContextManager[tuple[Part, PendingChunks]]:
+        """Store a plain part encrypted."""
+
+    def recode(
+        self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
+    ) -> AbstractAsyncContextManager[PendingChunks]:
+        """Store the whole chunk of a reference under another scheme. It keeps its id."""
+
+    async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
+        """Read one verified block of a chunk."""
+
+
+class StoredContent:
+    """The `Content` of a cluster."""
+
+    def __init__(self, reader: Reader, writer: Writer, buffers: BufferPool, keys: ObjectKeys, timings: Timings) -> None:
+        self._reader = reader
+        self._writer = writer
+        self._buffers = buffers
+        self._keys = keys
+        self._timings = timings
+
+    async def key(self, bucket: Bucket, key: str, drafted: Encryption | None) -> tuple[NewKey, bool]:
+        """See `Content`. The key leaves digests readable, because the version keeps its ETag."""
+        call, name = Call(_STEWARD, trio.current_time() + self._timings.metadata_deadline_s, ""), (bucket.name, key)
+        choice, kept = chosen(None, bucket), None
+        if choice is None:
+            raise Refused("NotQueued", "the bucket has stopped encrypting")
+        if drafted is not None:
+            with suppress(Refused, Corrupt):  # its named key was rotated or removed meanwhile
+                kept = await self._keys.open_draft(drafted, name, call)
+        try:
+            return await self._keys.new(choice, name, call, kept or ObjectKey()), kept is not None
+        except (Refused, Corrupt) as error:
+            raise Unavailable(error.code, error.message) from error
+
+    @asynccontextmanager
+    async def encrypt(
+        self, bucket: Bucket, source: Part, number: int, scheme: Scheme, key: ObjectKey, paced: Paced
+    ) -> AsyncIterator[tuple[Part, PendingChunks]]:
+        """See `Content`."""
+        async with (
+            self._open(bucket, source.scheme, source.chunks) as pieces,
+            self._writer.store(
+                _PacedPieces(pieces, paced),
+                bucket=bucket,
+                size=source.size,
+                expected=_NO_DIGESTS,
+                trace_id="",
+                inline=False,
+                key=key,
+                number=number,
+                scheme=scheme,
+            ) as stored,
+        ):
+            yield stored.part, stored.pending
+            stored.committed()
+
+    @asynccontextmanager
+    async def recode(
+        self, bucket: Bucket, source: Scheme, chunk: ChunkRef, scheme: Scheme
+    ) -> AsyncIterator[PendingChunks]:
+        """See `Content`."""
+        size = chunk.chunk_bytes
+        async with self._writer.pending(scheme, bucket.space) as pending:
+            buffer = await self._buffers.acquire(pending.buffer_bytes)
+            try:
+                await buffer.prepare()
+                async with self._open(bucket, source, (ChunkRef(chunk.chunk_id, 0, size, size),)) as pieces:
+                    filled = 0
+                    async for piece in pieces:
+                        buffer.view[filled : filled + len(piece)] = piece
+                        filled += len(piece)
+                chunk_id, hashes = await trio.to_thread.run_sync(name_chunk, buffer.view[:size])
+                if chunk_id != chunk.chunk_id:
+                    raise Corrupt("BadChunk", f"chunk {chunk.chunk_id.hex()} has changed in this process's memory")
+                upload = await pending.store(NamedChunk(chunk_id, hashes, buffer, size))
+            finally:
+                buffer.release()
+            await upload.wait_stored()
+            yield pending
+
+    async def probe(self, bucket: Bucket, scheme: Scheme, chunk: ChunkRef) -> None:
+        """See `Content`."""
+        async with self._open(bucket, scheme, (ChunkRef(chunk.chunk_id, 0, 1, chunk.chunk_bytes),)):
+            pass
+
+    def _open(
+        self, bucket: Bucket, scheme: Scheme, chunks: tuple[ChunkRef, ...]
+    ) -> AbstractAsyncContextManager[AsyncIterator[memoryview]]:
+        """The bytes of references as they are stored, so without decryption."""
+        size = sum(ref.length for ref in chunks)
+        version = Version(0, 0, size, "", "", Parts((Part(size, b"", chunks, scheme),)))
+        return self._reader.open(ObjectFound(bucket, version), 0, size, trace_id="")
+
+
+class _PacedPieces:
+    """Pieces that come no faster than the pace allows. Unlike a generator, it needs no closing."""
+
+    def __init__(self, pieces: AsyncIterator[memoryview], paced: Paced) -> None:
+        self._pieces = pieces
+        self._paced = paced
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> memoryview:
+        piece = await anext(self._pieces)
+        await self._paced(len(piece))
+        return piece
