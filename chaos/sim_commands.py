@@ -10,7 +10,15 @@ from pathlib import Path
 import click
 import msgspec
 
-from chaos.sim import campaign, mutation_test, report, simulate_chunks, simulate_feeds, simulate_lifecycle
+from chaos.sim import (
+    campaign,
+    mutation_test,
+    report,
+    simulate_chunks,
+    simulate_feeds,
+    simulate_lifecycle,
+    simulate_rewrites,
+)
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
 from chaos.sim.unguarded import campaign as unguarded_campaign
@@ -119,6 +127,17 @@ def feeds(seeds: str, as_json: bool) -> None:
     _run_seeds(seeds, lambda seed, lines: simulate_feeds.simulate(seed, transcript=lines), as_json=as_json)
 
 
+@click.command()
+@click.option("--seeds", default="0-19", show_default=True, metavar="A-B", help="The seeds.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
+def rewrites(seeds: str, as_json: bool) -> None:
+    """Simulate the encryption and recoding of existing objects against writers and garbage collection.
+
+    Exits with 1 on a violation.
+    """
+    _run_seeds(seeds, lambda seed, lines: simulate_rewrites.simulate(seed, transcript=lines), as_json=as_json)
+
+
 def _run_seeds(seeds: str, simulate_one: Callable[[int, Transcript], Outcome], *, as_json: bool) -> None:
     first, last = first_and_last(seeds)
     tally = campaign.run_each(range(first, last + 1), simulate_one, echo=functools.partial(click.echo, err=True))
@@ -150,4 +169,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, feeds, lifecycle, mutants, unguarded, bare)
+COMMANDS = (chunks, feeds, lifecycle, mutants, rewrites, unguarded, bare)

@@ -9,7 +9,15 @@ from collections.abc import Iterable, Sequence
 
 import msgspec
 
-from chaos.sim import chunk_mutants, direct_mutants, feed_mutants, lifecycle_mutants, lock_mutants, stripe_mutants  # noqa: F401 - they register their mutants
+from chaos.sim import (  # noqa: F401 - they register their mutants
+    chunk_mutants,
+    direct_mutants,
+    feed_mutants,
+    lifecycle_mutants,
+    lock_mutants,
+    rewrite_mutants,
+    stripe_mutants,
+)
 from chaos.sim.mutants import MUTANTS, Mutant
 
 SEEDS = 200

@@ -1,0 +1,1 @@
+"""The parts of the simulation of rewrites: content without bytes, clients, and invariants."""

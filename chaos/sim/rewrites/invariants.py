@@ -1,0 +1,141 @@
+"""Invariants of rewrites.
+
+* A command of a rewrite changes no usage, quota or feed, and of a version only its body and its encryption.
+* A version decrypts to the same content after its swap as before it.
+* No disk deletes a file that a referenced row names there.
+* When all faults have ended, every version reaches its goal, all counts are exact, and nothing else remains.
+"""
+
+from collections.abc import Iterator, Sequence
+
+import msgspec
+from msgspec.structs import replace
+
+from api.encryption.cipher import ObjectKey
+from api.encryption.decryption import inline_content
+from chaos.sim.chunks.daemon import Disk
+from chaos.sim.chunks.metadata import State
+from chaos.sim.chunks.world import World
+from chaos.sim.rewrites.content import Ciphertexts
+from cluster.errors import Corrupt
+from metaraft.protocol.commands import AnyCommand
+from metaraft.protocol.model import Assembled, Inline, Part, Parts, Version
+from metaraft.protocol.results import Failed, Result
+from metaraft.protocol.rewriting.commands import Rewrite, StagePart
+from metaraft.protocol.rewriting.goals import goal_of
+from metaraft.protocol.rewriting.model import part_sizes
+from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, find_part
+from metaraft.rows.schema import (
+    CHUNK_ID_BYTES,
+    VERSION_HEAD_BYTES,
+    Kind,
+    chunk_key,
+    prefix,
+    space_key,
+    successor,
+    version_key,
+)
+from metaraft.snapshot.references import WrongCounters, compare
+
+_UNTOUCHED = (Kind.BUCKET_USAGE, Kind.OWNER_USAGE, Kind.QUOTA, Kind.FEED)
+_UNFINISHED = (Kind.REWRITE, Kind.CONVERSION, Kind.TRASH, Kind.ZERO, Kind.UPLOAD)
+
+_decode_version = msgspec.msgpack.Decoder(Version).decode
+
+
+class CheckedState(State):
+    """The metadata, which checks each command of a rewrite."""
+
+    def __init__(self, world: World, ciphertexts: Ciphertexts) -> None:
+        super().__init__(world, lambda _keys, _command: None)
+        self._ciphertexts = ciphertexts
+
+    def apply(self, command: AnyCommand, envelope: bytes) -> Result:
+        """Apply one command."""
+        if not isinstance(command, StagePart | Rewrite):
+            return super().apply(command, envelope)
+        others, before = [*self._rows(*_UNTOUCHED)], dict(self._rows(Kind.VERSION))
+        meant = {
+            key: self._meaning(row) for key, row in before.items() if key.endswith(version_key(b"", command.revision))
+        }
+        result = super().apply(command, envelope)
+        outcome = f"refused with {result.code}" if isinstance(result, Failed) else "applied"
+        self._world.counts[f"{type(command).__name__} {outcome}"] += 1
+        if others != [*self._rows(*_UNTOUCHED)]:
+            self._world.fail("unchanged", f"{command} has changed a usage, a quota or a feed")
+        for key, row in self._rows(Kind.VERSION):
+            if row != before[key] and self._meaning(row) != meant.get(key):
+                self._world.fail("unchanged", f"{meant.get(key)} has become {self._meaning(row)}")
+        return result
+
+    def on_deleted(self, disk: Disk, file_id: bytes) -> None:
+        """A daemon has deleted a file."""
+        self._world.counts["deleted files"] += 1
+        for scheme in chunk_schemes(self.rows, 1):
+            row = self.rows.get(chunk_key(1, scheme, file_id))
+            if row is not None and (chunk := decode_chunk(row)).count and disk.disk_id in chunk.holders:
+                self._world.fail("dangling reference", f"{file_id.hex()[:8]} was deleted from a holder: {chunk}")
+
+    def unsettled(self, disks: Sequence[Disk]) -> str | None:
+        """What is not yet as it should be, or None."""
+        for key, _ in self._rows(*_UNFINISHED):
+            return f"there are rows of the kind {Kind(key[0]).name}"
+        needed = set()
+        for key, row in self._rows(Kind.VERSION):
+            version, bucket = _decode_version(row), self.rows.get(prefix(Kind.BUCKET) + key[1:VERSION_HEAD_BYTES])
+            assert bucket is not None, "no bucket is deleted"
+            goal, parts = goal_of(decode_bucket(bucket), version), self._parts(version)
+            if goal.encrypt or any(map(goal.needs_rewrite, parts)):
+                return f"the version of revision {version.revision} has not reached {goal}"
+            if isinstance(version.body, Assembled):
+                needed |= {version.body.upload_id + number.to_bytes(2) for number, _ in version.body.parts}
+        if leaked := {key[len(space_key(1)) :] for key, _ in self._rows(Kind.PART)} - needed:
+            return f"{len(leaked)} parts belong to no version"
+        named = {key[-CHUNK_ID_BYTES:] for key, _ in self._rows(Kind.CHUNK)}
+        files = sum(len(disk.replicas.keys() - named) for disk in disks)
+        return f"the disks have {files} files without a row" if files else None
+
+    def check_counts(self) -> None:
+        """Count all references, and open every version."""
+        if (wrong := compare(self.rows)) != WrongCounters():
+            self._world.fail("reference counts", str(wrong))
+        for _, row in self._rows(Kind.VERSION):
+            self._meaning(row)
+
+    def _meaning(self, row: bytes) -> tuple[Version, object]:
+        """A version without its body and its encryption, and its plain content."""
+        version = _decode_version(row)
+        try:
+            content = self._content(version)
+        except Corrupt as error:
+            self._world.fail("content", f"the version of revision {version.revision} does not open: {error.message}")
+            content = None
+        return replace(version, body=Inline(b""), encryption=None), content
+
+    def _content(self, version: Version) -> object:
+        key = None if version.encryption is None else ObjectKey(version.encryption.key.sealed)
+        if key is not None:
+            key.check_list(version)
+        if isinstance(version.body, Inline):
+            return inline_content(version, version.body, key)
+        content = []
+        for (number, size), part in zip(part_sizes(version.body), self._parts(version), strict=True):
+            ids = [ref.chunk_id for ref in part.chunks]
+            if key is not None:
+                secret = key.open_part(number, size, part.chunks, part.seal).key.secret
+                ids = [plain if used == secret else b"" for plain, used in map(self._ciphertexts.__getitem__, ids)]
+            content.append((number, size, part.md5, ids))
+        return content
+
+    def _parts(self, version: Version) -> list[Part]:
+        body = version.body
+        if not isinstance(body, Assembled):
+            return [*body.parts] if isinstance(body, Parts) else []
+        parts = [part for number, _ in body.parts if (part := find_part(self.rows, 1, body.upload_id, number))]
+        if len(parts) < len(body.parts):
+            raise Corrupt("NoSuchPart", "a part of it is gone")
+        return parts
+
+    def _rows(self, *kinds: Kind) -> Iterator[tuple[bytes, bytes]]:
+        for kind in kinds:
+            yield from self.rows.scan(space_key(1, kind), successor(space_key(1, kind)))

@@ -1,0 +1,146 @@
+"""Simulates rewrites for one seed: two stewards encrypt and recode versions that clients overwrite, copy and delete,
+while garbage is collected, stewards die or pause, and old commands arrive again."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from unittest.mock import patch
+
+import trio
+from msgspec.structs import replace
+
+from api.data.buffers import BufferPool
+from api.data.nodes import Nodes
+from api.data.writer import Writer
+from api.steward.conversion import BucketConversion
+from api.steward.garbage_collector import GarbageCollector
+from api.steward.horizon import Horizon
+from api.steward.jobs import Job, run_jobs
+from api.steward.lease import StewardLease
+from api.steward.orphans import OrphanSweep
+from api.steward.rewriting import version
+from api.steward.rewriting.job import rewriting_job
+from chaos.sim.chunks.client import SimulatedClient
+from chaos.sim.chunks.daemon import Daemon, Disk
+from chaos.sim.chunks.metadata import MetadataClient
+from chaos.sim.chunks.world import LIMITS, TIMINGS, Process, World, node_config
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.rewrites.content import Ciphertexts, SimulatedContent
+from chaos.sim.rewrites.invariants import CheckedState
+from chaos.sim.rewrites.replays import ReplayingClient
+from chaos.sim.rewrites.workload import Workload
+from chaos.sim.simulate import Outcome
+from chaos.sim.simulate_lifecycle import simulate_with
+from cluster.config import ChunkdConfig, Config
+from cluster.identity import NodeIdentity
+from cluster.limits import MIB
+
+OPERATIONS = 300
+"""Operations of clients in one seed (chosen: some three simulated minutes)."""
+
+CLIENTS = 3
+DISKS = 6
+
+SETTLE_S = 1500
+"""How long it may take until all is rewritten and collected (chosen: far more than any backoff)."""
+
+
+def simulate(seed: int, *, operations: int = OPERATIONS, transcript: Transcript | None = None) -> Outcome:
+    """Run one seed. A violation is part of the outcome, not an exception."""
+    with patch.object(version, "staged_references_max", lambda _scheme: 1):  # so that parts need several commands
+        return simulate_with(_play, seed, operations, transcript)
+
+
+async def _play(world: World, nursery: trio.Nursery) -> None:
+    cluster = _Cluster(world)
+    async with cluster.connected(Process(world, "api")) as (meta, nodes, content):
+        workload = Workload(world, meta, content)
+        await nodes.wait_registered()
+        await workload.create_buckets()
+        for steward in cluster.stewards:
+            nursery.start_soon(steward.run, cluster.maintain)
+        world.is_faulty = True
+        async with trio.open_nursery() as faults:
+            faults.start_soon(cluster.inject)
+            faults.start_soon(workload.run_operator)
+            async with trio.open_nursery() as clients:
+                for _ in range(CLIENTS):
+                    clients.start_soon(workload.run_client)
+            faults.cancel_scope.cancel()
+        world.is_faulty = False
+    cluster.state.check_counts()
+    until = trio.current_time() + SETTLE_S
+    while reason := cluster.state.unsettled([daemon.disk for daemon in cluster.daemons.values()]):
+        if trio.current_time() > until:
+            world.fail("convergence", reason)
+        await trio.sleep(10)
+    cluster.state.check_counts()
+
+
+class _Cluster:
+    """Six disks in three zones, the metadata, and two stewards. No fault destroys a file, so repair is left out."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._ciphertexts: Ciphertexts = {}
+        self.state = CheckedState(world, self._ciphertexts)
+        self.stewards = [Process(world, f"steward{number}") for number in (1, 2)]
+        disks = [Disk(world.random.randbytes(16)) for _ in range(DISKS)]
+        nodes = [node_config(number, disk.disk_id, f"zone{number % 3}") for number, disk in enumerate(disks)]
+        pairs = zip(nodes, disks, strict=True)
+        self.daemons = {node.name: Daemon(node, disk, self.state.on_deleted) for node, disk in pairs}
+        world.config = replace(world.config, chunkd=tuple(nodes), limits=replace(LIMITS, repair_bytes_per_s=20 * MIB))
+
+    @asynccontextmanager
+    async def connected(self, process: Process) -> AsyncIterator[tuple[MetadataClient, Nodes, SimulatedContent]]:
+        """The connections and the writer of one process."""
+        world, config = self._world, self._world.config
+        meta, me = ReplayingClient(world, process, self.state), NodeIdentity(config.cluster_id, process.name)
+
+        def client(node: ChunkdConfig, _config: Config, _me: NodeIdentity) -> SimulatedClient:
+            return SimulatedClient(world, process, self.daemons[node.name], node)
+
+        nodes = Nodes([client(node, config, me) for node in config.chunkd], meta, config, me, client)
+        buffers = BufferPool(config.limits, wait_s=TIMINGS.memory_wait_s)
+        writer = Writer(nodes, meta, buffers, config)
+        async with trio.open_nursery() as nursery:
+            await nursery.start(nodes.run)
+            await nursery.start(writer.run)
+            yield meta, nodes, SimulatedContent(world, writer, buffers, self._ciphertexts)
+            nursery.cancel_scope.cancel()
+
+    async def maintain(self, process: Process) -> None:
+        """One steward."""
+        async with self.connected(process) as (meta, nodes, content):
+            horizon = Horizon(int(1000 * TIMINGS.horizon_s))
+
+            async def sample() -> float:
+                horizon.note(meta.state_time_ms, (await nodes.space.read(since=trio.current_time())).revision)
+                return 1.0
+
+            def jobs(epoch: int) -> list[Job]:
+                return [
+                    Job("horizon", sample, 1.0),
+                    BucketConversion(meta, nodes, TIMINGS, lambda: None).job(epoch),
+                    rewriting_job(meta, nodes, content, self._world.config, epoch),
+                    GarbageCollector(meta, nodes, horizon, TIMINGS).job(epoch),
+                    OrphanSweep(meta, nodes, TIMINGS).job(),
+                ]
+
+            await StewardLease(process.name, meta, TIMINGS).hold(lambda epoch: run_jobs(jobs(epoch), TIMINGS))
+
+    async def inject(self) -> None:
+        """Inject faults until cancelled."""
+        world, random = self._world, self._world.random
+        while True:
+            await trio.sleep(random.uniform(0, 20))
+            kind, now = random.choice(("kill", "pause", "no leader", "restart a daemon")), trio.current_time()
+            world.counts[f"fault: {kind}"] += 1
+            world.trace("faults", "{}", kind)
+            if kind == "kill":
+                random.choice(self.stewards).kill()
+            elif kind == "pause":
+                random.choice(self.stewards).paused_until = now + random.uniform(0, 15)
+            elif kind == "no leader":
+                self.state.available_from = now + random.uniform(0, 4)
+            else:
+                random.choice([*self.daemons.values()]).start()

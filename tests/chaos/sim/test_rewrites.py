@@ -1,0 +1,36 @@
+"""The simulator of rewrites: no seed changes an object or leaks space, and each planted fault is found."""
+
+import os
+
+import click
+import pytest
+from click.testing import CliRunner
+
+from chaos.__main__ import main
+from chaos.sim import mutation_test
+from chaos.sim.campaign import run_each
+from chaos.sim.rewrite_mutants import REWRITE_MUTANTS
+from chaos.sim.simulate_rewrites import simulate
+from tests.conftest import SIM_SEED
+
+
+def test_no_object_changes_and_no_space_leaks_in_a_fresh_seed():
+    first = int(os.environ[SIM_SEED])
+    tally = run_each([first], lambda seed, lines: simulate(seed, operations=150, transcript=lines), echo=click.echo)
+    assert tally.broken == {}
+    assert tally.counts["operations"] == 150
+
+
+@pytest.mark.exhaustive
+def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds():
+    first = int(os.environ[SIM_SEED]) + 1
+    ended = CliRunner().invoke(main, ["rewrites", "--seeds", f"{first}-{first + 9}"])
+    assert ended.exit_code == 0, ended.output
+    assert "Rewrite applied" in ended.output
+    assert "chunks of resumed drafts" in ended.output
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("mutant", REWRITE_MUTANTS, ids=lambda mutant: mutant.name)
+def test_a_planted_fault_of_a_rewrite_is_found(mutant):
+    assert mutation_test.run(mutant, range(mutation_test.SEEDS)).invariant
