@@ -27,7 +27,7 @@ from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.locks import BucketLock
-from metaraft.protocol.model import CODING_LEVEL, Bucket, Coded, Replicated, Scheme, Upload
+from metaraft.protocol.model import Bucket, Coded, Replicated, Scheme, Upload
 from metaraft.protocol.named_keys import DEFAULT_KEY
 from metaraft.protocol.queries.buckets import (
     BucketAccessFound,
@@ -86,34 +86,31 @@ class Buckets:
         """Create a bucket. `scheme` None: the default of the cluster; `region`: the one that the client named, if any;
         `settings` and `lock`: those that it starts with.
 
-        Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a region, settings or a lock).
+        Raises Refused (InvalidBucketName, BucketAlreadyExists; LevelTooLow for a coding, a region, settings or a lock;
+        InvalidArgument for a default coding that the disks cannot carry).
         """
         check_bucket(name)
-        scheme = scheme or await self._default_scheme(call)
-        command = CreateBucket(name, call.principal.name, scheme, region, settings or {}, lock, self._encryption)
-        content: object = (command.scheme, region) if region else command.scheme
-        content = content if lock is None else (content, lock)
-        done = await commit(self._meta, command, call, call.commit_key("CreateBucket", name, "", content))
-        return done.bucket
 
-    async def _default_scheme(self, call: Call) -> Scheme:
-        """With `auto`, a cluster that is too small or too old for any coding gets replicas."""
-        if not self._coded:
-            return self._scheme
-        try:
-            return await self.coding(self._coded, call)
-        except Refused as error:
-            if self._coded == "auto" and error.code in ("InvalidArgument", "LevelTooLow"):
-                return self._scheme
-            raise
+        async def create(scheme: Scheme) -> Bucket:
+            command = CreateBucket(name, call.principal.name, scheme, region, settings or {}, lock, self._encryption)
+            content: object = (scheme, region) if region else scheme
+            content = content if lock is None else (content, lock)
+            return (await commit(self._meta, command, call, call.commit_key("CreateBucket", name, "", content))).bucket
+
+        if scheme is None and self._coded:
+            try:
+                return await create(await self.coding(self._coded, call))
+            except Refused as error:  # with `auto`, a cluster that is too small or too old gets replicas
+                if self._coded != "auto" or error.code not in ("InvalidArgument", "LevelTooLow"):
+                    raise
+        return await create(scheme or self._scheme)
 
     async def coding(self, text: str, call: Call) -> Coded:
-        """The scheme that `4+2` or `auto` names. Raises Refused (LevelTooLow; InvalidArgument, which names the schemes
-        that the disks can carry)."""
+        """The scheme that `4+2` or `auto` names. Raises Refused (InvalidArgument), which names the schemes that the
+        disks can carry."""
         if (match := CODING.fullmatch(text)) is None:
             raise Refused("InvalidArgument", f"coded is {text[:20]!r}; it must be like 4+2, or auto")
         disks = (await read(self._meta, GetSpace(), call)).space.disks
-        await self._meta.require_level(CODING_LEVEL, "Erasure coding")
         scheme = automatic(disks) if text == "auto" else Coded(int(match[1]), int(match[2]))
         if reason := not_carried(scheme, disks):
             raise Refused("InvalidArgument", reason)

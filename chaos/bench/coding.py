@@ -51,18 +51,23 @@ async def run(folder: Path, *, size: int, rounds: int, seconds: float, done: Cal
             del keys[: -2 * CLIENTS]  # reads come from the page cache, where decoding costs most
             return figure
 
-        for method in ("PUT", "GET"):
+        async def compare(method: str) -> list[Figure]:
+            """Report both schemes, and return the figures of the replicas."""
             figures: dict[str, list[Figure]] = {scheme: [] for scheme in SCHEMES}
             for number in range(rounds):
                 for scheme in [*SCHEMES][:: -1 if number % 2 else 1]:
                     figures[scheme].append(await turn(method, scheme))
             for scheme, own in figures.items():
                 done(_cost(method, scheme, own, figures["3 copies"]))
+            return figures["3 copies"]
+
+        await compare("PUT")
+        healthy = await compare("GET")
         try:
             for name in PAUSED:
                 cluster.signal(name, signal.SIGSTOP)
             await trio.sleep(DOWN_S)
-            done(_cost("degraded GET", "4+2", [await turn("GET", "4+2") for _ in range(rounds)], figures["3 copies"]))
+            done(_cost("degraded GET", "4+2", [await turn("GET", "4+2") for _ in range(rounds)], healthy))
         finally:
             for name in PAUSED:
                 cluster.signal(name, signal.SIGCONT)

@@ -1,5 +1,7 @@
 """The coding of a bucket: chosen when it is made, changed later, or the default of the cluster."""
 
+from contextlib import contextmanager, nullcontext
+
 import msgspec
 import pytest
 
@@ -56,3 +58,25 @@ async def test_new_buckets_get_the_default_coding_and_only_auto_falls_back(tmp_p
         except Refused as error:
             result = error.code
         assert result == outcome
+
+
+async def test_an_encrypted_object_is_coded_and_decoded():
+    async with running_cluster() as cluster:
+        json = {"content-type": "application/json"}
+        await cluster.call("PUT", "/buckets/cold", b'{"coded": "2+1"}', json)
+        assert (await cluster.call("PUT", "/buckets/cold/encryption", b'{"mode": "SSE-S3"}', json)).status == 200
+        data = random_bytes(2 * MIB + 77)
+        await cluster.put("/buckets/cold/objects/k", data)
+        files = [path.read_bytes() for path in cluster.config.path(".").glob("chunk-*/space-1/??/*")]
+        assert [data[:32] in file for file in files] == [False] * 3
+        for path in [None, *cluster.config.path(".").glob("chunk-*/space-1/??/*")]:
+            with nullcontext() if path is None else moved_away(path):
+                assert (await cluster.get("/buckets/cold/objects/k")).body == data
+                assert (await cluster.get("/buckets/cold/objects/k", range="bytes=-100")).body == data[-100:]
+
+
+@contextmanager
+def moved_away(path):
+    aside = path.rename(path.parents[3] / "aside")
+    yield
+    aside.rename(path)

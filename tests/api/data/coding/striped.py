@@ -14,10 +14,10 @@ ZONES = {Coded(2, 1): "abc", Coded(4, 2): "aabbcc", Coded(8, 3): "aaabbbcccdd"}
 
 
 @asynccontextmanager
-async def coded_operations(root, scheme=Coded(4, 2), zones=None, limits=LIMITS, **timings):  # noqa: B008 - frozen
+async def coded_operations(root, scheme=Coded(4, 2), zones=None, limits=LIMITS, most_s=120, **timings):  # noqa: B008 - frozen
     """The operations with `scheme` on the bucket `bucket`, and a daemon for each letter of `zones`."""
     zones = zones or ZONES[scheme]
-    async with running_operations(root, nodes=len(zones), zones=zones, limits=limits, most_s=120, **timings) as o:
+    async with running_operations(root, nodes=len(zones), zones=zones, limits=limits, most_s=most_s, **timings) as o:
         o.meta.state.do(SetScheme("bucket", scheme))
         yield o
 
