@@ -32,7 +32,7 @@ class EncryptionHandlers:
         encryption = (await self.buckets.find(request.bucket, request.call)).bucket.encryption
         if encryption is None:
             message = "The server side encryption configuration was not found"
-            raise Refused(f"{_ROOT}NotFoundError", message, detail={"bucket": request.bucket})
+            raise Refused("ServerSideEncryptionConfigurationNotFoundError", message, detail={"bucket": request.bucket})
         return xml_response(_write(encryption))
 
     async def put(self, request: S3Request) -> Response:
