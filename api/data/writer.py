@@ -29,7 +29,7 @@ from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
-from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme
+from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme, is_storable
 
 _CHECK_S = 0.5
 """How often running uploads are checked (chosen)."""
@@ -163,8 +163,13 @@ class Writer:
         """
         if self._shared is None:
             raise Unavailable("ShuttingDown", "this process takes no uploads now", retry_after_s=1.0)
+        scheme = scheme or bucket.scheme
+        if not is_storable(scheme):
+            raise Refused(
+                "UnknownScheme", f"bucket {bucket.name!r} has the scheme {scheme!r}, which this release lacks"
+            )
         check_size(self._config.limits, size or 0)
-        chunks = PendingChunks(self._shared, scheme or bucket.scheme, space=bucket.space, trace_id=trace_id)
+        chunks = PendingChunks(self._shared, scheme, space=bucket.space, trace_id=trace_id)
         if size is not None:
             chunks.fit(size)
         inline_max = self._config.limits.inline_bytes if inline else -1

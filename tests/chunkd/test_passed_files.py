@@ -174,3 +174,24 @@ async def test_a_slow_disk_that_gets_memory_may_take_until_the_deadline(tmp_path
     async with daemon(config, Slow()) as (client, store):
         await put_shared(client, random_bytes(CHUNK_BYTES))
         assert store.count == 1
+
+
+@pytest.mark.parametrize("is_shared", [True, False])
+async def test_a_chunk_may_lie_within_the_memory_and_end_with_a_tail(tmp_path: Path, is_shared: bool) -> None:
+    memory, tail = SharedMemory(CHUNK_BYTES), random_bytes(BLOCK_BYTES + 9)
+    memory[: 3 * PIECE_BYTES] = random_bytes(3 * PIECE_BYTES)
+    async with daemon(make_config(tmp_path)) as (client, store):
+
+        async def put_slice(offset: int, size: int) -> tuple[bytes, bytes]:
+            data = memory[PIECE_BYTES:][:size]
+            chunk_id, hashes = name_chunk(data + tail)
+            place = {"file": memory.file if is_shared else None, "file_offset": offset, "tail": tail}
+            await client.put(chunk_id, hashes, data, seen=1, deadline=soon(), cached=False, **place)
+            return chunk_id, data + tail
+
+        for offset, size in [(1, PIECE_BYTES), (CHUNK_BYTES, PIECE_BYTES), (PIECE_BYTES, PIECE_BYTES + 1)] * is_shared:
+            with pytest.raises(Refused) as raised:
+                await put_slice(offset, size)
+            assert (raised.value.code, store.count) == ("BadMemory", 0)
+        chunk_id, content = await put_slice(PIECE_BYTES, PIECE_BYTES + BLOCK_BYTES)
+        assert await get(client, chunk_id, 0, len(content)) == content
