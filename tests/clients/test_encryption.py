@@ -80,6 +80,7 @@ def test_mc_writes_and_reads_each_mode_and_sets_a_default(programs, source):
     programs.environ |= {
         "MC_HOST_t": programs.store.https.replace("//", f"//{access.access_key}:{access.secret_key}@"),
         "SSL_CERT_FILE": str(programs.store.authority),
+        "HTTPS_PROXY": access.endpoint,  # so that a request for any other host fails here
     }
     mc = Client(programs, "mc", "--config-dir", programs.home / "mc", "--quiet", scheme="t/")
     bucket = mc.bucket("encrypted")
@@ -88,7 +89,7 @@ def test_mc_writes_and_reads_each_mode_and_sets_a_default(programs, source):
     for prefix, options in modes.items():
         mc("cp", "--recursive", *options, f"{source}/", f"{bucket}/{prefix}/")
         given = own if options is own else ()
-        mc("cp", "--recursive", *given, f"{bucket}/{prefix}/", f"{prefix}/")
+        mc("cp", "--recursive", *given, f"{bucket}/{prefix}/", f"{mc.folder / prefix}/")  # "s3/" would name Amazon
         assert is_fetched(mc.folder / prefix)
         assert "Server-Side-Encryption" in mc("stat", "--json", *given, f"{bucket}/{prefix}/large")
     mc("encrypt", "set", "sse-kms", "default", bucket)
