@@ -1,0 +1,177 @@
+"""A bucket changes from replicas to 4+2 and back, and is then encrypted, under load and with kills: no read fails, and
+no space leaks. `TRILITH_REWRITE_MIB` sets the size of its content."""
+
+import http.client
+import os
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from random import Random
+from urllib.parse import urlsplit
+
+import pytest
+
+from chaos.harness.local_cluster import LocalCluster
+from cluster.limits import KIB, MIB
+from cluster.local.create import Shape
+from tests.patience import patient
+from tests.polling import PATIENCE_S, block_until
+from tests.probe.conftest import Http
+
+pytestmark = [pytest.mark.probe, pytest.mark.long]
+
+TOTAL_MIB = int(os.environ.get("TRILITH_REWRITE_MIB", "256"))
+PART_MIB = 8
+CHANGE_S = 300 + TOTAL_MIB / 2
+"""How long one change may take, with its kills and its garbage collection."""
+
+CHANGES = (
+    (("--coded", "4+2"), 1.5),
+    (("--copies", "3"), 3.0),
+    (("--encrypt", "--existing"), 3.0),
+)
+"""The options of each change, and the space afterwards in multiples of the content."""
+
+
+def block(key, number):
+    """One MiB of an object."""
+    return Random(f"{key} {number}").randbytes(MIB)
+
+
+class Bucket:
+    """The bucket `default`. Half of its content is one PUT, a quarter one multipart upload, and the rest are smaller
+    objects. `mibs` has their sizes."""
+
+    def __init__(self, cluster):
+        self.cluster, self.http = cluster, Http(cluster.access())
+        self.mibs = {"whole": TOTAL_MIB // 2, "parts": TOTAL_MIB // 4 // PART_MIB * PART_MIB}
+        self.mibs |= {f"smaller-{number}": 4 for number in range(TOTAL_MIB // 16)}
+
+    def fill(self):
+        for key, mibs in self.mibs.items():
+            if key != "parts":
+                self._put(f"/objects/{key}", key, range(mibs))
+        upload = self.http("POST", "/buckets/default/uploads?key=parts").json["upload_id"]
+        for number, first in enumerate(range(0, self.mibs["parts"], PART_MIB), 1):
+            path = f"/buckets/default/uploads/{upload}/parts/{number}?key=parts"
+            self._put(path, "parts", range(first, first + PART_MIB))
+        assert self.http("POST", f"/buckets/default/uploads/{upload}?key=parts").status in (200, 201)
+
+    def _put(self, path, key, numbers):
+        body = (block(key, number) for number in numbers)
+        answer = self.http("PUT", path, body, content_length=str(len(numbers) * MIB))
+        assert answer.status in (200, 201), answer.body
+
+    def describe(self):
+        return block_until(lambda: self.http("GET", "/buckets/default"), lambda answer: answer.status == 200).json
+
+    def listing(self):
+        entries = self.http("GET", "/buckets/default/versions").json["versions"]
+        return [entry for entry in entries if entry["key"] in self.mibs]
+
+    def space(self):
+        """The bytes of all chunk files, in multiples of the content."""
+        total = 0
+        for file in self.cluster.folder.glob("chunk-*/space-1/??/*"):
+            with suppress(FileNotFoundError):
+                total += file.stat().st_size
+        return total / (MIB * sum(self.mibs.values()))
+
+    def read_until(self, done):
+        """Read random ranges, without any retry. Returns their number."""
+        random, reads = Random(1), 0
+        while not done.wait(0.1):
+            reads += 1
+            key = random.choice([*self.mibs] if reads % 2 else ["whole", "parts"])
+            number = random.randrange(self.mibs[key])
+            answer = self.http("GET", f"/objects/{key}", range=f"bytes={number * MIB}-{(number + 1) * MIB - 1}")
+            assert answer.status == 206, (key, answer.body)
+            assert answer.body == block(key, number), (key, number)
+        return reads
+
+    def write_until(self, done):
+        """Overwrite a few objects, read each back, and delete them in the end."""
+        random = Random(2)
+        while not done.wait(0.5):
+            path, data = f"/objects/busy-{random.randrange(4)}", random.randbytes(random.choice((KIB, 2 * MIB)))
+            block_until(lambda: self.http("PUT", path, data).status in (200, 201))  # noqa: B023
+            assert self.http("GET", path).body == data
+        for number in range(4):
+            block_until(lambda: self.http("DELETE", f"/objects/busy-{number}").status != 503)  # noqa: B023
+
+    def download_until(self, key, done):
+        """One download that is so slow that it outlasts the old files."""
+        access = self.cluster.access()
+        with closing(http.client.HTTPConnection(urlsplit(access.endpoint).netloc, timeout=PATIENCE_S)) as connection:
+            headers = {"Authorization": f"Bearer {access.access_key}:{access.secret_key}"}
+            connection.request("GET", f"/objects/{key}", headers=headers)
+            response = connection.getresponse()
+            for number in range(self.mibs[key]):
+                pieces = []
+                for _ in range(16):
+                    done.wait(0.25)
+                    pieces.append(response.read(MIB // 16))
+                assert b"".join(pieces) == block(key, number), (key, number)
+
+    @contextmanager
+    def under_load(self):
+        done = threading.Event()
+        with ThreadPoolExecutor(4) as pool:
+            reads = pool.submit(self.read_until, done)
+            others = [pool.submit(self.write_until, done)]
+            others += [pool.submit(self.download_until, key, done) for key in ("whole", "parts")]
+            try:
+                yield
+            finally:
+                done.set()
+        for one in others:
+            one.result()
+        assert reads.result() > 0
+
+
+def kill_during_the_change(bucket):
+    """Kill the steward, a chunk daemon and the leader, each when the work has advanced. Returns the killed nodes."""
+    cluster, killed, done_bytes = bucket.cluster, [], 0
+    for name in ("steward-1", "chunk-2", None):
+
+        def has_advanced(found, before=done_bytes):
+            return not found["converting"] or found.get("rewriting", {}).get("done_bytes", 0) > before
+
+        found = block_until(bucket.describe, has_advanced, timeout_s=CHANGE_S, logs=cluster.logs)
+        if not found["converting"]:
+            break
+        killed.append(name or cluster.leader())
+        pid = cluster.signal(killed[-1])
+        cluster.wait_until(lambda: cluster.pid(killed[-1]) not in (None, pid) and cluster.all_up())  # noqa: B023
+        done_bytes = bucket.describe().get("rewriting", {}).get("done_bytes", 0)
+    return killed
+
+
+def test_a_bucket_is_coded_changed_back_and_encrypted_under_load_and_with_kills(folder, record_property):
+    cluster = LocalCluster(patient(folder, Shape(chunkds=6), horizon_s=10.0, renew_s=1.0))
+    cluster.set_limits(repair_bytes_per_s=min(64 * MIB, TOTAL_MIB * MIB // 10))  # slow enough for the kills
+    with cluster:
+        bucket = Bucket(cluster)
+        bucket.fill()
+        listing = bucket.listing()
+        for options, space in CHANGES:
+            began = time.monotonic()
+            with bucket.under_load():
+                cluster.command("bucket", "set", "default", *options, "--dir", str(folder))
+                killed = kill_during_the_change(bucket)
+                block_until(
+                    bucket.describe, lambda found: not found["converting"], timeout_s=CHANGE_S, logs=cluster.logs
+                )
+                took_s = time.monotonic() - began
+                block_until(bucket.space, lambda found: found < space + 0.5, timeout_s=CHANGE_S)  # noqa: B023
+            found = block_until(bucket.space, lambda found: space <= found < 1.02 * space, timeout_s=CHANGE_S)  # noqa: B023
+            record_property(" ".join(options), f"{took_s:.0f} s, killed {killed}, {found:.3f} times the content")
+            assert "steward-1" in killed
+            assert bucket.listing() == listing
+            block_until(
+                lambda: cluster.command("check", str(folder), "--read", check=False).stdout,
+                lambda said: "no differences" in said,
+                timeout_s=CHANGE_S,
+            )
+        assert bucket.http.s3("HEAD", "/default/whole").headers["x-amz-server-side-encryption"] == "AES256"
