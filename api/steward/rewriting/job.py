@@ -132,6 +132,8 @@ class _Rewriting:
             this.failed.postpone()
         if this.obstacle is None:
             this.after_obstacle.pause_s = 0.0
+            if progress.obstacle and due:  # only a success would clear it otherwise
+                await self._rewriter.commit(NoteRewriteError(bucket, "", 0, "", "", self._rewriter.epoch))
             return bool(this.cursor)
         await self._note_obstacle(bucket, progress, this.obstacle)
         this.after_obstacle.postpone()

@@ -4,9 +4,11 @@ import json
 
 import trio
 
+from api.operations import rewrites
 from cluster.limits import MIB
 from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.rewriting.commands import NoteRewriteError
+from metaraft.query import rewrites as queries
 from tests.api.kms.keyed_cluster import Keyed
 from tests.api.whole_cluster import CLUSTER_KEY, refused, running_cluster
 from tests.polling import PATIENCE_S, until
@@ -95,3 +97,13 @@ async def test_a_plan_shows_space_time_and_protection_and_changes_nothing():
         assert "--plan needs" in (await keyed.trilith("bucket", "set", "default", "--plan")).stderr
         for query in ("copies=x", "copies=99", "coded=4%2B2", "encrypt=perhaps"):
             refused(await cluster.get(f"/buckets/default/copies/plan?{query}"), 400, "InvalidArgument")
+
+
+async def test_the_plan_of_a_large_bucket_is_estimated_from_its_first_versions(monkeypatch):
+    monkeypatch.setattr(rewrites, "SURVEY_S", 0.0)
+    monkeypatch.setattr(queries, "SURVEYED_MAX", 2)
+    async with running_cluster() as cluster:
+        for number in range(6):
+            await cluster.put(f"/objects/{number}", b"text")
+        plan = (await cluster.get("/buckets/default/copies/plan?encrypt=true")).json
+        assert (plan["exact"], plan["versions"], plan["bytes"]) == (False, 6, 24)

@@ -11,18 +11,19 @@ from api.http.ranges import Span
 from api.kms.object_keys import ObjectKeys
 from api.kms.service import KeyService
 from api.steward.conversion import BucketConversion
-from api.steward.rewriting import job, version
+from api.steward.rewriting import job, room, version
 from api.steward.rewriting.content import StoredContent
 from cluster.errors import Unavailable
 from cluster.limits import CHUNK_BYTES, GIB, KIB, MIB
 from cluster.sealing import Sealer
+from cluster.volumes import Capacity
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme
 from metaraft.protocol.commands.objects import CopyObject
 from metaraft.protocol.commands.uploads import CompleteUpload, CopyPart
 from metaraft.protocol.encryption import BucketEncryption
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.queries.buckets import GetBucket
-from metaraft.protocol.rewriting.commands import EncryptExisting, Rewrite, StagePart
+from metaraft.protocol.rewriting.commands import EncryptExisting, NoteRewriteError, Rewrite, StagePart
 from metaraft.rows.rewrites import heads_of
 from metaraft.rows.schema import Kind
 from metaraft.snapshot.references import WrongCounters, compare
@@ -247,6 +248,9 @@ async def test_a_lost_chunk_fails_its_version_alone(tmp_path):
         await b.rewrite()
         assert (b.progress.left, b.progress.failed, b.progress.done, b.progress.obstacle) == (1, 1, 1, "")
         assert b.progress.failure.startswith("a-lost: ")
+        o.meta.state.do(NoteRewriteError("bucket", "", 0, "DisksDown", "an obstacle that has gone"))
+        await b.rewrite()
+        assert (b.progress.failed, b.progress.obstacle) == (1, "")
         await delete(o, "a-lost")
         assert (b.progress.failed, b.progress.failure) == (0, "")
 
@@ -277,3 +281,14 @@ async def test_new_files_are_written_no_faster_than_repair_may_write(tmp_path):
         await b.rewrite()
         assert trio.current_time() - began >= 1, "the third part starts after 3 MiB of fragments"
         assert b.progress.done == 1
+
+
+async def test_a_version_that_would_fill_the_disks_is_left_as_it_is(tmp_path, monkeypatch):
+    async with bucket(tmp_path) as (b, o):
+        await o.put("fits", random_bytes(MIB))
+        await o.put("too-large", random_bytes(2 * MIB))
+        await b.change(*RECODE)
+        monkeypatch.setattr(room, "capacity_of", lambda _nodes: Capacity(GIB, 4 * MIB, 1))
+        await b.rewrite()
+        assert (await b.schemes("fits"), await b.schemes("too-large")) == ([CODED], [COPIES])
+        assert b.progress.failure.startswith("too-large: its new files need 3145728 bytes")
