@@ -1,8 +1,9 @@
 """MinIO's ListenBucketNotification, which `mc watch`, `mc mirror --watch` and MinIO's SDKs call.
 
 It is a GET of a bucket with one or more `events`. The response never ends, and has one JSON document a line: S3's event
-records with `s3:` before their names, or no records as a sign of life. It begins at the present. A client that connects
-again cannot name a cursor, so the response outlasts outages of the metadata.
+records, or no records as a sign of life. As these clients expect, event names begin with `s3:`, and keys are not
+encoded. The response begins at the present. A client that connects again cannot name a cursor, so the response outlasts
+outages of the metadata.
 """
 
 import time
@@ -85,7 +86,8 @@ class Listening:
             if change.kind not in kinds or not change.key.endswith(suffix):
                 return b""
             record = event_record(change if with_origin else replace(change, origin=Origin()), source, "")
-            return msgspec.json.encode({"Records": [record | {"eventName": f"s3:{record['eventName']}"}]}) + b"\n"
+            record["eventName"], record["s3"]["object"]["key"] = f"s3:{record['eventName']}", change.key
+            return msgspec.json.encode({"Records": [record]}) + b"\n"
 
         query = ReadChanges(bucket.bucket_id, cursor, prefix=prefix)
         return Response(200, _HEADERS, stream=lambda: aclosing(self._lines(bucket, query, line, call)))

@@ -169,5 +169,5 @@ async def test_listening_as_in_minio_switches_the_feed_on_and_filters_the_record
             async with response.stream() as lines:
                 assert json.loads(await anext(lines)) == {"Records": None}
                 [record] = json.loads(await anext(lines))["Records"]
-            assert (record["eventName"], record["s3"]["object"]["key"]) == ("s3:ObjectCreated:Put", "open/a+b.jpg")
+            assert (record["eventName"], record["s3"]["object"]["key"]) == ("s3:ObjectCreated:Put", "open/a b.jpg")
             assert record["requestParameters"]["sourceIPAddress"] == address
