@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import math
 import os
 import signal
 import socket
@@ -29,13 +30,14 @@ KEYS = [f"key {number}/ü+" for number in range(8)]
 
 
 class Link(socketserver.ThreadingTCPServer):
-    """Forwards connections to an endpoint. While it is cut, each connection breaks at its next bytes."""
+    """Forwards connections to an endpoint. Once it has forwarded its `allowance` of bytes, connections break if it
+    `cuts`, and stall otherwise."""
 
     daemon_threads, block_on_close, request_queue_size = True, False, 128
 
     def __init__(self, endpoint):
         super().__init__(("127.0.0.1", 0), None)
-        self.port, self.is_cut, self.forwarded = int(endpoint.rpartition(":")[2]), False, 0
+        self.port, self.allowance, self.cuts = int(endpoint.rpartition(":")[2]), 3 * MIB, True
 
     def finish_request(self, near, _address):
         with socket.create_connection(("127.0.0.1", self.port)) as far:
@@ -46,8 +48,9 @@ class Link(socketserver.ThreadingTCPServer):
 
     def _pump(self, source, sink):
         with suppress(OSError):
-            while (data := source.recv(1 << 16)) and not self.is_cut:
-                self.forwarded += len(data)
+            while (data := source.recv(1 << 16)) and (self.allowance > 0 or not self.cuts):
+                block_until(lambda: self.allowance > 0, timeout_s=600)
+                self.allowance -= len(data)
                 sink.sendall(data)
         for end in (source, sink):
             with suppress(OSError):
@@ -126,27 +129,27 @@ def test_a_second_cluster_and_minio_get_every_version_once_and_in_order(folder):
         links = [stack.enter_context(linked(access.endpoint)) for access in stores.values()]
         write(s3, draw, 30)
         for (name, access), link in zip(stores.items(), links, strict=True):
-            add_target(first, name, link.server_address[1], access, "--bandwidth", "8MiB")
+            add_target(first, name, link.server_address[1], access)
             run(first, "target", "test", name)
             run(first, "replicate", "data", name)
 
-        def forward_more():
-            before = [link.forwarded for link in links]
-            block_until(lambda: all(one.forwarded > n + 2 * MIB for one, n in zip(links, before, strict=True)))
+        def allow(size):
+            for link in links:
+                link.allowance, link.cuts = size, False
 
-        forward_more()
-        for link in links:
-            link.is_cut = True
+        def stall_in_a_transfer():
+            allow(8 * MIB)
+            block_until(lambda: all(link.allowance <= 0 for link in links), logs=first.logs)
+
         write(s3, draw, 30)
         block_until(lambda: all(one["error"] and one["waiting"] > 30 for one in first.status()["replication"]))
-        for link in links:
-            link.is_cut = False
-        forward_more()
+        stall_in_a_transfer()
         first.signal("steward-1")
         write(s3, draw, 30)
-        forward_more()
+        stall_in_a_transfer()
         first.signal("steward-1", signal.SIGSTOP)
         try:
+            allow(math.inf)
             write(s3, draw, 30)
         finally:
             first.signal("steward-1", signal.SIGCONT)
