@@ -5,6 +5,7 @@ responses that show it. `ACCEPTS_REPLICAS` in the response to HeadBucket tells a
 """
 
 import re
+from typing import Any
 
 import msgspec
 
@@ -21,6 +22,7 @@ REPLICA = "x-trilith-replica"
 ACCEPTS_REPLICAS = "x-trilith-accepts-replicas"
 
 _ORIGIN = re.compile(r"([0-9a-f]{32})\.([0-9]{1,18})\.([0-9]{1,15})", re.ASCII)
+_UNSET = ({"Status": ""}, {"ReplicaModifications": {"Status": ""}})
 _SHAPE = Shape(
     {(ROOT, "Rule"): "Rules", ("And", "Tag"): "Tags"},
     {"Rule", "Filter", "And", "Tag", "SourceSelectionCriteria", "EncryptionConfiguration", "EventThreshold", "Time"},
@@ -30,10 +32,15 @@ _SHAPE = Shape(
 def parse_configuration(document: xml.Node) -> Configuration:
     """The configuration in a document. Raises Refused (MalformedXML, and as `configuration.parse`)."""
     fields = {"Rules": []} | _SHAPE.fields(document)
-    for rule in fields["Rules"]:
-        if isinstance(conditions := rule.get("Filter"), dict) and len(conditions) > 1:
-            rule["Filter"] = {name: value for name, value in conditions.items() if value}  # `mc` sends all, empty
-    return parse(fields)
+    return parse(fields | {"Rules": [_without_unset(rule) for rule in fields["Rules"]]})
+
+
+def _without_unset(rule: dict[str, Any]) -> dict[str, Any]:
+    """`mc` sends every element of a rule, and leaves empty those that are not set."""
+    conditions = rule.get("Filter")
+    if isinstance(conditions, dict) and len(conditions) > 1:
+        rule = rule | {"Filter": {name: value for name, value in conditions.items() if value}}
+    return {name: value for name, value in rule.items() if value not in _UNSET}
 
 
 def write_configuration(configuration: Configuration) -> bytes:

@@ -41,6 +41,14 @@ def test_rules_are_read_back_as_they_were_written(rules):
     assert write_configuration(parsed(rules)).decode().endswith(f"<Role></Role>{rules}</{ROOT}>")
 
 
+def test_the_empty_elements_of_mc_mean_nothing():
+    unset = "<Status></Status>"
+    more = f"<DeleteReplication>{unset}</DeleteReplication><SourceSelectionCriteria><ReplicaModifications>{unset}"
+    sent = rule(scope="<Prefix>a</Prefix><And></And><Tag></Tag>")
+    sent = sent.replace("</Rule>", f"{more}</ReplicaModifications></SourceSelectionCriteria></Rule>")
+    assert parsed(sent) == parsed(rule(scope="<Prefix>a</Prefix>"))
+
+
 @pytest.mark.parametrize(
     ("rules", "error", "words"),
     [

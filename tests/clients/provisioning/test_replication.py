@@ -104,7 +104,7 @@ def test_botocore_reads_back_what_it_has_set_and_mc_exports_and_imports_it(progr
     access, name = store.access, f"here/{bucket}"
     programs.environ["MC_HOST_here"] = access.endpoint.replace("//", f"//{access.access_key}:{access.secret_key}@")
     exported = programs("mc", "replicate", "export", name)
-    programs("mc", "replicate", "rm", "--all", "--force", name)
+    s3.delete_bucket_replication(Bucket=bucket)
     programs("mc", "replicate", "import", name, given=exported.encode())
     (found,) = s3.get_bucket_replication(Bucket=bucket)["ReplicationConfiguration"]["Rules"]
     assert rule.items() <= found.items()
