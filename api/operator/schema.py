@@ -155,6 +155,7 @@ class RepairFacts(msgspec.Struct):
     bytes_per_s: int
     seconds_left: int | None
     garbage_bytes: int
+    fragile: int = 0
 
 
 class FeedFacts(msgspec.Struct):

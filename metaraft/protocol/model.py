@@ -348,6 +348,7 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     * `draining` has the number of chunks that each draining disk still holds.
     * `garbage_bytes` is the size of the chunks without references, with each chunk counted once.
     * `crowded` is the number of chunks whose replicas shared a host or a drive at the last count.
+    * `fragile` is the number of readable stripes that would not have survived the loss of a zone at the last count.
     """
 
     disks: bytes
@@ -364,8 +365,9 @@ class RepairProgress(msgspec.Struct, frozen=True, array_like=True):
     draining: dict[bytes, int] = {}
     garbage_bytes: int = 0
     crowded: int = 0
+    fragile: int = 0
 
-    added: ClassVar = {"crowded": 3}
+    added: ClassVar = {"crowded": 3, "fragile": 3}
 
 
 class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):

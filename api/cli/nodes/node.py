@@ -25,6 +25,7 @@ from cluster.local.role_logs import last_error
 from cluster.local.supervisor import READY_SUFFIX, RUN_NAME, STOP_SUFFIX, STOPPED_SUFFIX, ask_to_start, ask_to_stop
 from cluster.ports import host_of
 from cluster.process import read_pid
+from cluster.text import plural
 from metaraft.protocol.model import Coded, Replicated
 from metaraft.protocol.zones import Zones
 
@@ -215,10 +216,9 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     if own is None:
         return None
     zones = Zones({chunkd.name.encode(): chunkd.zone for chunkd in facts.chunkds})
-    away = [one.name for one in facts.chunkds if not stays(one) or one.state in ("failed", "new_disk")]
-    for coding in facts.codings if own.up and own.state not in ("failed", "new_disk") else ():
-        if zones.fragments_max(Coded(coding.k, coding.m), map(str.encode, away)) > coding.m:
-            return f"without {', '.join(away)}, some objects coded {coding.k}+{coding.m} could not be read"
+    away = [one.name for one in facts.chunkds if not stays(one) or not _serves(one)]
+    if _serves(own) and (why := _unreadable(facts, zones, away)):
+        return why
     others, verb = list(filter(stays, facts.chunkds)), "be up"
     if _takes_chunks(own):  # otherwise the node could not be restarted while all disks are full
         others, verb = list(filter(_takes_chunks, others)), "take new chunks"
@@ -229,6 +229,20 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
         return f"without {name}, only disks of the zone {others[0].zone} would {verb}, and writes need two zones"
     count = f"{len(others)} of {len(facts.chunkds)} chunkds"
     return f"without {name}, {count} would {verb}, and writes need {scheme.write_quorum}"
+
+
+def _unreadable(facts: StatusFacts, zones: Zones, away: list[str]) -> str | None:
+    """Why coded objects might not be readable without these daemons, or None."""
+    for coding in facts.codings:
+        if zones.fragments_max(Coded(coding.k, coding.m), map(str.encode, away)) > coding.m:
+            return f"without {', '.join(away)}, some objects coded {coding.k}+{coding.m} could not be read"
+    if facts.repair is not None and facts.repair.fragile:
+        return f"{plural(facts.repair.fragile, 'coded chunk')} may need this disk until the steward's repair has ended"
+    return None
+
+
+def _serves(chunkd: ChunkdFacts) -> bool:
+    return chunkd.up and chunkd.state not in ("failed", "new_disk")
 
 
 def _takes_chunks(chunkd: ChunkdFacts) -> bool:

@@ -137,6 +137,7 @@ _REPAIR: tuple[Row[RepairFacts], ...] = (
     ("trilith_repair_made_bytes", "Bytes of these replicas.", lambda repair: repair.made_bytes),
     ("trilith_repair_left_replicas", "Replicas still to be made.", lambda repair: repair.left),
     ("trilith_repair_left_bytes", "Bytes of these replicas.", lambda repair: repair.left_bytes),
+    ("trilith_fragile_stripes", "Coded chunks that would not survive the loss of a zone.", lambda one: one.fragile),
     ("trilith_garbage_bytes", "Chunks of deleted objects, which will be freed.", lambda repair: repair.garbage_bytes),
 )
 

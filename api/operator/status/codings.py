@@ -8,7 +8,7 @@ from api.operator.schema import CodingFacts
 from api.operator.status.protection import listed
 from chunkd.protocol.messages import NodeStatus
 from cluster.text import plural
-from metaraft.protocol.model import Coded, Disk, Scheme
+from metaraft.protocol.model import Coded, Disk, Scheme, SpaceInfo
 
 
 def codings(buckets: Mapping[Scheme, Sequence[str]]) -> dict[Coded, Sequence[str]]:
@@ -33,8 +33,10 @@ def coding_facts(
     ]
 
 
-def coding_reasons(coded: Mapping[Coded, Sequence[str]], disks: Collection[Disk]) -> Iterator[str]:
-    """The codings that the disks cannot carry."""
+def coding_reasons(coded: Mapping[Coded, Sequence[str]], space: SpaceInfo) -> Iterator[str]:
+    """The stripes at risk, and the codings that the disks cannot carry."""
+    if space.repair is not None and space.repair.fragile:
+        yield f"{plural(space.repair.fragile, 'coded chunk')} would not survive the loss of a further zone"
     for scheme, names in coded.items():
-        if reason := not_carried(scheme, disks):
+        if reason := not_carried(scheme, space.disks):
             yield f"too few disks for {plural(len(names), 'coded bucket')} ({listed(names)}): {reason}"

@@ -214,7 +214,7 @@ class Status:
         facts.wrong_zones = [wrong.name for wrong in wrong_zones]
         return [
             *replica_reasons(found, config.base, has_codings=bool(coded)),
-            *coding_reasons(coded, space.disks),
+            *coding_reasons(coded, space),
             *(wrong.describe(config.base) for wrong in wrong_zones),
         ]
 
@@ -233,6 +233,7 @@ def _repair(progress: RepairProgress) -> RepairFacts:
         bytes_per_s=int(rate),
         seconds_left=0 if not progress.left else int(progress.left_bytes / rate) if rate else None,
         garbage_bytes=progress.garbage_bytes,
+        fragile=progress.fragile,
     )
 
 

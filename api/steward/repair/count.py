@@ -17,7 +17,7 @@ class Count:
     counts the short chunks by how many more files they may lose, and `names` lists the first `remembered_max` of each
     group. `missing` is the number and the bytes of the files to make for short chunks. `moving` is the same for files
     that belong on another disk. `surplus` counts the files to drop, and `crowded` the chunks with too many files on one
-    host or drive.
+    host or drive. `fragile` counts the readable stripes that would not survive the loss of a zone.
     """
 
     remembered_max: int
@@ -29,6 +29,7 @@ class Count:
     moving: tuple[int, int] = (0, 0)
     surplus: int = 0
     crowded: int = 0
+    fragile: int = 0
     garbage_bytes: int = 0
     draining: dict[bytes, int] = field(default_factory=dict)
 

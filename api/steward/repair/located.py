@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import Redundancy, redundancy
+from metaraft.protocol.zones import Zones
 
 type Found = Mapping[bytes, Set[bytes]]
 """The ids of the files on each disk whose daemon has responded."""
@@ -68,6 +69,12 @@ class Located:
     def expected(self, absent: Set[bytes] = frozenset()) -> Redundancy:
         """The redundancy if all daemons return that do not respond, except those of the `absent` disks."""
         return redundancy(self.chunk.scheme, [one.there - absent for one in self.files])
+
+    def is_fragile(self, zones: Zones, absent: Set[bytes]) -> bool:
+        """Whether it is a stripe that can be read, but would not survive the loss of a zone."""
+        if not self.chunk.fragments or self.expected().state == "lost":
+            return False
+        return not zones.keeps(self.chunk.scheme, [one.there - absent for one in self.files])
 
     def confirmed(self) -> Redundancy:
         """The redundancy on the daemons that respond."""

@@ -315,6 +315,7 @@ class Reconciler:
             located = await self._replicas.locate(page.chunks)
             for one, plan in self._replicas.plan(located, disks):
                 found.add(one, plan, disks.absent)
+                found.fragile += one.is_fragile(disks.zones, disks.absent)
                 for disk_id in disks.draining.intersection(one.chunk.holders):
                     found.draining[disk_id] = found.draining.get(disk_id, 0) + 1
             return Work()
@@ -340,6 +341,7 @@ class Reconciler:
             left_bytes=found.missing[1] + found.moving[1],
             garbage_bytes=found.garbage_bytes,
             crowded=found.crowded,
+            fragile=found.fragile,
             draining={disk_id: found.draining.get(disk_id, 0) for disk_id in sorted(disks.draining)},
         )
         self._triggers.note_finished()

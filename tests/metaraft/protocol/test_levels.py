@@ -123,7 +123,7 @@ FIELDS_OF_2 = {
 FIELDS_OF_3 = {
     "DeleteObjects": ["bucket", "deletions", "owner"],
     "Deletion": ["key", "condition", "which", "checks_access", "access", "bypass"],
-    "RepairProgress": ["crowded"],
+    "RepairProgress": ["crowded", "fragile"],
     "CreateBucket": ["settings", "lock", "encryption"],
     "CreateUpload": ["initiator", "lock", "encryption", "origin"],
     "PutObject": ["lock", "encryption", "origin"],

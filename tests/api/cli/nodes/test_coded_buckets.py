@@ -6,11 +6,12 @@ import pytest
 from api.cli.nodes import node
 from api.cli.nodes.last_replicas import restore_if_needed
 from api.cli.nodes.movement import leaving, loses_coding, why_needed
-from api.operator.schema import CodingFacts
+from api.operator.schema import CodingFacts, RepairFacts
 from cluster.errors import Refused
 from metaraft.protocol.commands.disks import RemoveDisk
 from tests.api.cli.nodes.test_node import config, three_hosts
 from tests.api.cli.nodes.test_remove import disks_of, removal
+from tests.api.cli.status_facts import facts_of
 from tests.api.steward.local_steward import stop_daemon
 from tests.api.steward.local_stripes import coded
 
@@ -22,6 +23,13 @@ def test_a_disk_is_not_stopped_if_coded_objects_could_not_be_read(tmp_path, down
     facts.codings = [CodingFacts(4, 2, 1, True, None)]
     why = "without chunk-1, chunk-2, chunk-4, some objects coded 4+2 could not be read"
     assert node._outage(config(tmp_path), "chunk-1", facts) == (why if is_refused else None)
+
+
+def test_only_a_disk_that_is_down_is_stopped_while_stripes_are_fragile(tmp_path):
+    facts = three_hosts(2)
+    facts.repair = facts_of(RepairFacts, seconds_left=None, fragile=3)
+    assert "3 coded chunks may need this disk" in node._outage(config(tmp_path), "chunk-1", facts)
+    assert node._outage(config(tmp_path), "chunk-2", facts) is None
 
 
 async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(tmp_path):

@@ -118,7 +118,9 @@ async def test_a_second_zone_may_be_lost_once_the_first_is_absent(tmp_path):
             await stop_daemon(c.o, number)
             await c.commit(NoteDown(c.ids[number], c.o.meta.state.now_ms))
         c.o.meta.state.now_ms += 901_000
+        assert (await c.reconciler().count(c.steward.epoch)).fragile == 1
         await c.repair()
+        assert (await c.o.disks.nodes.space.read(since=trio.current_time())).repair.fragile == 0
         for number in (0, 3):
             await stop_daemon(c.o, number)
         assert await c.o.get("k") == c.contents["k"]
