@@ -217,7 +217,8 @@ async def acts_as_named(s3: Composed, operation: Operation, ask: Example) -> Non
             writes = operation.method not in ("GET", "HEAD") and operation.name != "PostObject"  # has fields
             is_condition = writes and name.startswith("x-amz-if-")
             is_lock = name.startswith("x-amz-object-lock-")  # a lock is never ignored
-            expected = 501 if is_condition or is_lock else 400 if "side-encryption" in name else again
+            is_origin = name == "x-trilith-replica" and operation.name != "PostObject"  # nor is a replica's origin
+            expected = 501 if is_condition or is_lock else 400 if is_origin or "side-encryption" in name else again
             assert await with_damaged(name) == expected, (operation.name, name)
     read = s3.read[operation.name]
     for name in understood(operation):
