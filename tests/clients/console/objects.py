@@ -193,7 +193,7 @@ def look_at_encrypted(visitor: Visitor) -> None:
         page.evaluate(put, [path, {"x-console": "1", **headers}, body])
     visitor.go("buckets/sealed/?show=kms.txt")
     page.get_by_role("button", name="Restore the version").click()
-    visitor.see("SSE-KMS with the key default")
+    visitor.see("SSE-KMS, with the key default")
     page.frame_locator("iframe.preview").get_by_text("a secret").wait_for()
     with page.expect_download() as download:
         visitor.press("Download")
