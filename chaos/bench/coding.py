@@ -20,7 +20,7 @@ from cluster.local.create import default_apis
 
 SCHEMES: dict[str, dict[str, object]] = {"3 copies": {"copies": 3}, "4+2": {"coded": "4+2"}}
 PAUSED = ("chunk-5", "chunk-6")
-CLIENTS = 2
+CLIENTS = 4
 
 
 class Cost(msgspec.Struct):
@@ -48,7 +48,7 @@ async def run(folder: Path, *, size: int, rounds: int, seconds: float, done: Cal
             make = putter(target, method, size, keys) if method == "PUT" else getter(target, keys, size)
             figure = await timed(method, CLIENTS, size, seconds, make, servers)
             target.close()
-            del keys[: -2 * CLIENTS]  # reads come from the page cache, where decoding costs most
+            del keys[:-CLIENTS]  # reads come from the page cache, where decoding costs most
             return figure
 
         async def compare(method: str) -> list[Figure]:

@@ -257,7 +257,7 @@ async def running_daemons(
     """Start daemons and wait until they are registered. Only the first `configured` ones are known at first. Raises
     TooSlowError after `most_s`."""
     config = make_config(root, zones=zones, nodes=nodes, limits=limits)
-    quick = Timings(reconnect_s=0.05, late_acks_s=0.01, **timings)
+    quick = Timings(**{"reconnect_s": 0.05, "late_acks_s": 0.01} | timings)
     config = msgspec.structs.replace(config, timings=quick)
     await trio.Path(config.base, "run").mkdir(mode=0o700, exist_ok=True)
     with trio.fail_after(most_s):
