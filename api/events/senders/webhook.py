@@ -9,6 +9,7 @@ request (httpx2, measured), which would limit all targets together to 1,000 even
 
 import binascii
 import hmac
+import os
 import re
 import secrets
 import ssl
@@ -222,4 +223,6 @@ def _reason(error: BaseException) -> str:
         return _reason(error.exceptions[0])
     if error.__cause__ is not None:
         return _reason(error.__cause__)
+    if isinstance(error, ConnectionError) and error.errno:  # trio's text repeats the address
+        return os.strerror(error.errno)
     return getattr(error, "strerror", None) or str(error)

@@ -113,7 +113,7 @@ function NewRule({ targets, onAdd, onClose }) {
   const add = (form) => onAdd({ ...Object.fromEntries(form), events: form.getAll("events"), id: `${form.get("target")}-${Date.now().toString(36)}` });
   return html`
     <${FormDialog} title="New notification" action="Add the notification" onSubmit=${add} onClose=${onClose}>
-      <label>Target<select name="target" required>${targets.map(({ name }) => html`<option>${name}</option>`)}</select></label>
+      <label>Target<select name="target" required>${targets.map(({ name }) => html`<option value=${name}>${name}</option>`)}</select></label>
       <fieldset><legend>Events</legend><div class="choices">
         ${EVENTS.map(([value, text, isUsual]) => html`<label><input type="checkbox" name="events" value=${value} defaultChecked=${isUsual} /> ${text}</label>`)}
       </div></fieldset>
