@@ -22,7 +22,7 @@ const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}
 const useTargets = () => useLoaded(async (signal) => (await call("GET", path("targets"), undefined, { signal })).targets, [], REFRESH_MS);
 
 const State = ({ delivery: { failing, lag, lag_s } }) => html`
-  <${Badge} kind=${failing ? "bad" : "good"}>${failing ? "failing" : "working"}<//>
+  <${Badge} kind=${failing ? "bad" : "good"}>${failing ? "failing" : lag ? "sending" : "up to date"}<//>
   ${lag > 0 && ` ${count(lag)} waiting, the oldest for ${duration(lag_s)}`}
 `;
 
