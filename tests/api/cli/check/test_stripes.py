@@ -30,6 +30,7 @@ def printed(report, capsys):
     return capsys.readouterr().out
 
 
+@pytest.mark.exhaustive
 async def test_short_stripes_are_repaired_and_lost_objects_are_named_and_deleted(tmp_path, capsys):
     async with coded(tmp_path) as c:
         for key, count in {"fine": 0, "lost": 3, "short": 1, "thin": 2}.items():
@@ -54,6 +55,7 @@ async def test_short_stripes_are_repaired_and_lost_objects_are_named_and_deleted
         await c.assert_whole()
 
 
+@pytest.mark.exhaustive
 async def test_reading_finds_corrupt_fragments_and_their_valid_blocks_count(tmp_path, capsys):
     async with coded(tmp_path) as c:
         stripe = await c.put("k")
@@ -82,6 +84,7 @@ async def test_reading_finds_parity_that_was_computed_wrongly(tmp_path, monkeypa
         assert "has fragments that disagree" in printed(report, capsys)
 
 
+@pytest.mark.exhaustive
 async def test_fragments_that_have_moved_since_a_backup_are_found(tmp_path):
     async with coded(tmp_path) as c:
         stripe = await c.put("k")

@@ -35,6 +35,7 @@ async def sweep(c):
         await OrphanSweep(c.o.meta, c.o.disks.nodes, c.o.disks.config.timings).sweep(node)
 
 
+@pytest.mark.exhaustive
 async def test_any_two_fragments_are_decoded_from_the_others(tmp_path):
     async with coded(tmp_path) as c:
         stripe = await c.put("k")
@@ -46,7 +47,7 @@ async def test_any_two_fragments_are_decoded_from_the_others(tmp_path):
                 assert c.file(stripe, index).read_bytes().endswith(bytes(made[index].blocks) + made[index].tail)
 
 
-@pytest.mark.parametrize("remembered", [1, 100])
+@pytest.mark.parametrize("remembered", [pytest.param(1, marks=pytest.mark.exhaustive), 100])
 async def test_the_stripes_closest_to_loss_are_restored_first(tmp_path, monkeypatch, remembered):
     monkeypatch.setattr(reconciler, "REMEMBERED_MAX", remembered)
     async with coded(tmp_path) as c:
@@ -87,6 +88,7 @@ async def test_fragments_in_quarantine_are_made_again_from_all_valid_blocks(tmp_
         assert [c.file(stripe, index).read_bytes() for index in range(6)] == good
 
 
+@pytest.mark.exhaustive
 async def test_a_source_that_turns_out_corrupt_is_restored_too(tmp_path):
     async with coded(tmp_path) as c:
         stripe = await c.put("k")
@@ -126,6 +128,7 @@ async def test_a_second_zone_may_be_lost_once_the_first_is_absent(tmp_path):
         assert await c.o.get("k") == c.contents["k"]
 
 
+@pytest.mark.exhaustive
 async def test_a_drain_only_copies(tmp_path, monkeypatch):
     monkeypatch.setattr(repair, "decode_fragments", None)
     async with coded(tmp_path, "abcabca") as c:
@@ -140,6 +143,7 @@ async def test_a_drain_only_copies(tmp_path, monkeypatch):
         await c.assert_whole()
 
 
+@pytest.mark.exhaustive
 async def test_a_fragment_is_not_dropped_for_a_corrupt_one(tmp_path):
     async with coded(tmp_path) as c:
         for number in (2, 5):
