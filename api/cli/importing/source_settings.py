@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from api.cli.importing import lifecycle, notifications, replication
+from api.cli.importing import lifecycle, notifications
 from api.client.http import status_of
 from api.client.s3 import S3Client, path_of, root_of
 from api.s3.protocol import xml
@@ -58,10 +58,21 @@ WITH_ACLS = {OWNERSHIP: "Rule(ObjectOwnership(ObjectWriter))", BLOCK: ""}
 
 GROUPS = "http://acs.amazonaws.com/groups/"
 
+
+def name_replication(document: bytes) -> tuple[bytes, list[str]]:
+    """No rules to copy, and a line for each destination: no store reveals its address and key through S3."""
+    try:
+        rules = xml.parse(document, "ReplicationConfiguration").all("Rule")
+    except Refused as error:
+        return b"", [f"replication: {error.message}"]
+    arns = {one.value("Bucket") or "": None for rule in rules for one in rule.all("Destination")}
+    return b"", [f"replication to {arn}; set it up with `trilith target add` and `trilith replicate`" for arn in arns]
+
+
 _COPYABLE = {
     "lifecycle": lifecycle.copyable,
     "notification": notifications.copyable,
-    "replication": replication.copyable,
+    "replication": name_replication,
 }
 """Settings of which this cluster may accept only a part."""
 
