@@ -100,6 +100,9 @@ def fill(site: Site) -> Content:
         assert reply.status in (200, 201), reply
     assert http("POST", f"/buckets/default/uploads/{upload}?key=parts").status == 201
     content.objects["/objects/parts"] = digest(b"".join(parts))
+    site.trilith("mb", "coded", "--dir", site.folder)
+    site.trilith("bucket", "set", "coded", "--coded", "2+1", "--dir", site.folder)
+    content.put(site, "/buckets/coded/objects/k", random_bytes(3 * MIB))
     site.trilith("mb", "versions", "--dir", site.folder)
     site.trilith("versioning", "versions", "enable", "--dir", site.folder)
     for number in range(3):
@@ -218,7 +221,7 @@ def test_only_orphans_are_deleted_from_the_disks_after_a_restore(restored: Resto
     def orphans_deleted() -> bool:
         # a write advances the state time, and with it the horizon; this object is inline and has no chunk
         assert site.http("PUT", "/objects/inline", b"x").status in (200, 201)
-        return len({path.name for path in chunk_files(disks)}) == referenced
+        return len({path.name for path in chunk_files(disks)}) == referenced + 2  # the stripe has three files
 
     block_until(orphans_deleted, logs=site.logs)
     restored.content.check(site)
