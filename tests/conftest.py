@@ -32,7 +32,7 @@ and 1 everywhere else."""
 
 MEMORY = "/dev/shm"
 MEMORY_FREE_MIN = 4 << 30
-"""Chosen: the largest test leaves 300 MB, and a folder is removed after its test."""
+"""Chosen: the largest test needs about 2 GiB, and a folder is removed after its test."""
 
 _CLIENTS = PurePosixPath("tests/clients")
 

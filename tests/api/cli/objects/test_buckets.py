@@ -53,7 +53,7 @@ def test_the_access_mode_is_changed() -> None:
     assert (requests(script), script.seen[0].body) == (["PUT /buckets/box/access"], b'{"access":"public-read"}')
     nothing = trilith(script, "bucket", "set", "box")
     assert nothing.exit_code == 2
-    assert "give --copies, --access, --feed, --quota or --quota-objects" in nothing.stderr
+    assert "give an option such as --copies, --access, --encrypt or --quota" in nothing.stderr
 
 
 def test_a_bucket_that_stays_public_is_not_just_called_private() -> None:
