@@ -170,6 +170,7 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
         call(second, "PUT", "k", b"during")
 
         first.up()
+        second.run(f"trilith target set first --url s3+{first.access().endpoint}/photos")  # it has another free port
         for line in commands("Switch back to the first site"):
             second.run(line)
         first.run(wait)
