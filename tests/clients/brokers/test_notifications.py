@@ -44,4 +44,4 @@ async def test_each_event_arrives_in_order_across_a_restart(broker):
             event = S3Event(json.loads(body))
             assert (event.bucket_name, event.record.event_name) == ("default", "ObjectCreated:Put")
             sizes[event.object_key][event.record.s3.get_object.size] = None
-    assert {key: list(found) for key, found in sizes.items()} == dict.fromkeys(KEYS, list(range(ROUNDS)))
+    assert {key: list(found) for key, found in sizes.items()} == {key: list(range(ROUNDS)) for key in KEYS}
