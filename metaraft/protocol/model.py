@@ -38,10 +38,13 @@ COPIES_MAX = 15
 """The most replicas that a chunk may have (chosen: nobody needs more)."""
 
 
-class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies"):
-    """Scheme with n full replicas on distinct disks; W = n // 2 + 1 of them acknowledge a write."""
+class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies", repr_omit_defaults=True):
+    """Scheme with n full replicas on distinct disks of a pool; W = n // 2 + 1 of them acknowledge a write."""
 
     n: int
+    pool: int = 0
+
+    added: ClassVar = {"pool": 3}
 
     @property
     def disks(self) -> int:
@@ -53,11 +56,14 @@ class Replicated(msgspec.Struct, frozen=True, array_like=True, tag="copies"):
         return self.n // 2 + 1
 
 
-class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded"):
-    """Scheme with k data fragments and m parity fragments, of which any k restore a chunk."""
+class Coded(msgspec.Struct, frozen=True, array_like=True, tag="coded", repr_omit_defaults=True):
+    """Scheme with k data fragments and m parity fragments on disks of a pool, of which any k restore a chunk."""
 
     k: int
     m: int
+    pool: int = 0
+
+    added: ClassVar = {"pool": 3}
 
     @property
     def disks(self) -> int:
@@ -73,6 +79,9 @@ type Scheme = Replicated | Coded
 
 CODING_LEVEL = 3
 """The feature level that introduced coded schemes."""
+
+POOLS = range(64)
+"""The pools that a row's key can name. Pool 0 has the disks that belong to no storage class."""
 
 FRAGMENTS_MAX = 16
 """The most fragments of a stripe. The acknowledgements of a 5 GiB object then fill most of a command."""
@@ -91,6 +100,8 @@ def invalid_coding(scheme: Coded) -> str | None:
 
 def is_storable(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
     """Whether rows can have this scheme at a feature level."""
+    if scheme.pool not in POOLS:
+        return False
     if isinstance(scheme, Coded):
         return level >= CODING_LEVEL and invalid_coding(scheme) is None
     return 0 < scheme.n <= 255
@@ -98,7 +109,26 @@ def is_storable(scheme: Scheme, level: int = CODING_LEVEL) -> bool:
 
 def scheme_for(scheme: Scheme, part_bytes: int) -> Scheme:
     """How a part of this size is stored where `scheme` is set. Small parts survive the loss of as many disks."""
-    return Replicated(scheme.m + 1) if isinstance(scheme, Coded) and part_bytes < CODED_BYTES_MIN else scheme
+    if isinstance(scheme, Coded) and part_bytes < CODED_BYTES_MIN:
+        return Replicated(scheme.m + 1, scheme.pool)
+    return scheme
+
+
+class StorageClass(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A storage class other than STANDARD. It never changes, so versions and uploads keep a copy of it."""
+
+    name: str
+    scheme: Scheme
+    archive: bool = False
+
+
+class DefinedClass(msgspec.Struct, frozen=True, array_like=True):
+    """A CLASS row: the class, the size and number of its versions, and the number of its uploads."""
+
+    storage_class: StorageClass
+    bytes: int = 0
+    objects: int = 0
+    uploads: int = 0
 
 
 class Checksum(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -188,8 +218,9 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     lock: Lock | None = None
     encryption: Encryption | None = None
     replicas: Replicas | None = None
+    storage_class: StorageClass | None = None
 
-    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "replicas": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "replicas": 3, "storage_class": 3}
 
     @property
     def origin(self) -> VersionOrigin:
@@ -223,8 +254,9 @@ class Upload(msgspec.Struct, frozen=True, array_like=True):
     lock: Lock | None = None
     encryption: Encryption | None = None
     origin: VersionOrigin | None = None
+    storage_class: StorageClass | None = None
 
-    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3, "origin": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3, "origin": 3, "storage_class": 3}
 
 
 class PartHead(msgspec.Struct, frozen=True, array_like=True):
@@ -306,7 +338,8 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
     since which the daemon has not responded, if the steward has found the daemon down.
 
     If `seat` is not empty, placement hashes the seat instead of the id. The seat is the id of the first disk in a chain
-    of replacements, so a replacement gets the same chunks as the disk that it replaces.
+    of replacements, so a replacement gets the same chunks as the disk that it replaces. `pool` is that of its
+    storage class.
     """
 
     disk_id: bytes
@@ -317,8 +350,9 @@ class Disk(msgspec.Struct, frozen=True, array_like=True):
     address: str = ""
     down_since_ms: int | None = None
     seat: bytes = b""
+    pool: int = 0
 
-    added: ClassVar = {"address": 2, "down_since_ms": 2, "seat": 2}
+    added: ClassVar = {"address": 2, "down_since_ms": 2, "seat": 2, "pool": 3}
 
 
 class UnderReplicated(msgspec.Struct, frozen=True, array_like=True):
@@ -440,3 +474,4 @@ class SpaceInfo(msgspec.Struct, frozen=True, array_like=True):
     repair: RepairProgress | None = None
     converting: bool = False
     clock: Clock | None = None
+    classes: dict[str, DefinedClass] = {}

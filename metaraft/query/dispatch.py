@@ -39,6 +39,7 @@ from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
 from metaraft.query.stripes import get_stripes
+from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
     BUCKET_NAME_CHARACTERS_MAX,
     access_news,
@@ -193,6 +194,7 @@ def _get_space(rows: Reader, space: int, _query: queries.chunks.GetSpace, _rows_
             repair=None if repair is None else _decode_repair(repair),
             converting=rows.first(conversions, successor(conversions)) is not None,
             clock=None if state is None else _decode_state(state).clock,
+            classes=all_classes(rows),
         )
     )
 

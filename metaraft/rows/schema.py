@@ -45,6 +45,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_RULES | space, bucket id | the lifecycle rules of a bucket, as encoded by the API |
 | LIFECYCLE_SCAN | space, bucket id | `LifecycleScan` of a bucket with such rules |
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
+| CLASS | name | `DefinedClass` |
 | TARGET | name | `Target` |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
@@ -149,6 +150,7 @@ class Kind(enum.IntEnum):
     NAMED_KEY = 0x48
     REWRITE = 0x4C
     REWRITE_PROGRESS = 0x4D
+    CLASS = 0x50
 
 
 class State(msgspec.Struct, array_like=True):
@@ -406,18 +408,18 @@ def conversion_bucket(row_key: bytes) -> bytes:
 
 
 def scheme_bytes(scheme: Scheme) -> bytes:
-    """A scheme as part of a key: `SCHEME_BYTES` long."""
+    """A scheme as part of a key: `SCHEME_BYTES` long. The upper six bits of the first byte are the pool."""
     match scheme:
-        case Replicated(n):
-            return bytes([1, n, 0])
-        case Coded(k, m):
-            return bytes([2, k, m])
+        case Replicated(n, pool):
+            return bytes([pool << 2 | 1, n, 0])
+        case Coded(k, m, pool):
+            return bytes([pool << 2 | 2, k, m])
 
 
 def parse_scheme(data: bytes) -> Scheme:
     """The inverse of `scheme_bytes`."""
     kind, first, second = data
-    return Replicated(first) if kind == 1 else Coded(first, second)
+    return Replicated(first, kind >> 2) if kind & 1 else Coded(first, second, kind >> 2)
 
 
 def chunk_key(space: int, scheme: bytes, chunk_id: bytes) -> bytes:

@@ -36,7 +36,9 @@ def register_disk(counters: Counters, space: int, command: RegisterDisk) -> Resu
     if invalid is not None:
         return invalid
     state, since, seat = ("active", None, b"") if known is None else (known.state, known.down_since_ms, known.seat)
-    renewed = msgspec.structs.replace(disk, state=state, down_since_ms=since, seat=seat)
+    renewed = msgspec.structs.replace(
+        disk, state=state, down_since_ms=since, seat=seat, pool=known.pool if known else 0
+    )
     if renewed == known:
         return Done(counters.revision(space))
     counters.put_disk(renewed)
@@ -44,7 +46,7 @@ def register_disk(counters: Counters, space: int, command: RegisterDisk) -> Resu
 
 
 def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result:
-    """Register a disk in place of another one, whose replicas no longer count."""
+    """Register a disk in place of another one, whose replicas no longer count. It joins the same class."""
     disk, old = command.disk, counters.disks.get(command.disk_id)
     invalid = _invalid(disk)
     if invalid is not None:
@@ -59,7 +61,7 @@ def replace_disk(counters: Counters, space: int, command: ReplaceDisk) -> Result
     counters.put_disk(msgspec.structs.replace(old, state="removed", down_since_ms=None))
     seat = old.seat or old.disk_id
     seat = b"" if seat == disk.disk_id else seat  # the first disk is back
-    counters.put_disk(msgspec.structs.replace(disk, state="active", down_since_ms=None, seat=seat))
+    counters.put_disk(msgspec.structs.replace(disk, state="active", down_since_ms=None, seat=seat, pool=old.pool))
     return _recount(counters, space)
 
 

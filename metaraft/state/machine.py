@@ -28,6 +28,7 @@ import msgspec
 from cluster.errors import UNDECODABLE
 from metaraft.protocol import commands
 from metaraft.protocol.base import Done
+from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
 from metaraft.protocol.clock import TOLERANCE_MS, Clock
 from metaraft.protocol.envelope import Batch, Envelope
 from metaraft.protocol.iam import commands as access
@@ -71,6 +72,7 @@ from metaraft.state import (
     trash,
     uploads,
 )
+from metaraft.state.classes.definitions import add_class, remove_class, set_class_disks
 from metaraft.state.counters import Counters, no_such_bucket
 from metaraft.state.feed import subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
@@ -150,6 +152,9 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.buckets.SetBucketEncryption: _in_bucket(buckets.set_bucket_encryption),
     commands.buckets.SetBucketSetting: _in_bucket(buckets.set_bucket_setting),
     SetQuota: quotas.set_quota,
+    AddClass: add_class,
+    SetClassDisks: set_class_disks,
+    RemoveClass: remove_class,
     SetTarget: targets.set_target,
     RemoveTarget: targets.remove_target,
     commands.objects.PutObject: objects.put_object,

@@ -28,9 +28,11 @@ from metaraft.protocol.envelope import ObjectName, access_of
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Assembled, Body, Bucket, DeleteMarker, Inline, Part, Parts, Version
 from metaraft.protocol.results import DeletionDone, Failed, ObjectDone, ObjectsDeleted, Result, refused
+from metaraft.protocol.rewriting.goals import goal_of
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import find_part, is_converting
 from metaraft.rows.schema import object_key_of
+from metaraft.state.classes.members import named_class
 from metaraft.state.counters import Counters
 from metaraft.state.feed.changes import feed_full, record_changed
 from metaraft.state.key_uses import recount
@@ -62,6 +64,9 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     place = destination(counters, space, command, command.bucket_id)
     if isinstance(place, Failed):
         return place
+    storage_class = named_class(counters, command.storage_class)
+    if isinstance(storage_class, Failed):
+        return storage_class
     reason = _invalid_body(command.body, command.size) or _invalid_seals(command)
     if reason is not None:
         return refused("BadBody", reason)
@@ -92,6 +97,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
         lock=new_lock(counters.state, place.bucket, command.lock),
         replicas=as_replica(command.origin),
         encryption=command.encryption,
+        storage_class=storage_class,
     )
     write_references(counters, space, changes)
     return add_version(counters, place, newest, version)
@@ -138,6 +144,9 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
     place = destination(counters, space, command)
     if isinstance(place, Failed):
         return place
+    storage_class = named_class(counters, command.storage_class)
+    if isinstance(storage_class, Failed):
+        return storage_class
     source_bucket = counters.bucket_of(space, command.source_bucket)
     if isinstance(source_bucket, Failed):
         return source_bucket
@@ -177,11 +186,13 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         acl=command.acl,
         lock=new_lock(counters.state, place.bucket, command.lock),
         encryption=command.encryption,
+        storage_class=storage_class,
     )
     write_references(counters, space, changes)
     if isinstance(source.body, Assembled):
         share_parts(counters, space, source.body.upload_id, source_bucket, place.bucket)
-    converted = source_bucket.scheme == place.bucket.scheme and not is_converting(counters.rows, source_bucket)
+    is_alike = goal_of(source_bucket, source).scheme == goal_of(place.bucket, version).scheme
+    converted = is_alike and not is_converting(counters.rows, source_bucket)
     return add_version(counters, place, newest, version, converted=converted)
 
 

@@ -23,6 +23,7 @@ from metaraft.protocol.results import Failed, ObjectDone, Result, UploadDone, re
 from metaraft.protocol.rewriting.goals import goal_of
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, PartRows, Trash, assembly_key, parts_key, successor, upload_key
+from metaraft.state.classes.members import count_member, named_class
 from metaraft.state.counters import Counters
 from metaraft.state.key_uses import recount, unusable_key
 from metaraft.state.locks import new_lock
@@ -52,6 +53,9 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
     place = destination(counters, space, command)
     if isinstance(place, Failed):
         return place
+    storage_class = named_class(counters, command.storage_class)
+    if isinstance(storage_class, Failed):
+        return storage_class
     if len(command.nonce) != NONCE_BYTES:
         return refused("BadCommand", f"a nonce has {NONCE_BYTES} bytes, not {len(command.nonce)}")
     newest = None if command.origin is None else newest_version(counters, place)
@@ -73,10 +77,12 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
         lock=command.lock,
         origin=command.origin,
         encryption=command.encryption,
+        storage_class=storage_class,
     )
     row_key = upload_key(space, place.bucket.bucket_id, command.key.encode(), upload.upload_id)
     counters.rows.insert(row_key, encode_row(upload))
     recount(counters, None, upload)
+    count_member(counters, upload, 1)
     return UploadDone(upload)
 
 
@@ -122,10 +128,12 @@ def complete_upload(counters: Counters, bucket: Bucket, command: CompleteUpload)
         lock=new_lock(counters.state, bucket, upload.lock),
         replicas=as_replica(upload.origin),
         encryption=_encryption_of(upload, command),
+        storage_class=upload.storage_class,
     )
     assembly = Assembly(1, version.revision, present(newest) is not None, bucket.versioning)
     counters.rows.delete(found.row_key)
     recount(counters, upload, None)
+    count_member(counters, upload, -1)
     _release_parts(counters, found)
     counters.rows.insert(assembly_key(bucket.space, upload.upload_id), encode_row(assembly))
     unlisted = tuple(sorted(heads.keys() - command.parts))
@@ -184,6 +192,7 @@ def end_upload(counters: Counters, found: OpenUpload) -> int:
     revision = counters.revise(bucket.space)
     counters.rows.delete(found.row_key)
     recount(counters, upload, None)
+    count_member(counters, upload, -1)
     _release_parts(counters, found)
     heads = parts_key(bucket.space, upload.upload_id)
     if counters.rows.first(heads, successor(heads)) is not None:

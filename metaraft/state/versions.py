@@ -38,6 +38,7 @@ from metaraft.rows.schema import (
     versions_key,
     versions_stop,
 )
+from metaraft.state.classes.members import count_member
 from metaraft.state.conversion import convert_version
 from metaraft.state.counters import OWNER_BYTES_MAX, Counters
 from metaraft.state.feed.changes import feed_full, record_added, record_removed
@@ -238,6 +239,7 @@ def add_version(
         convert_version(counters, place.bucket, row_key, version.revision)
     _add_usage(counters, place.bucket, version, 1)
     recount(counters, None, version)
+    count_member(counters, version, 1)
     revision = 0 if replaced is None else replaced.version.revision
     trash = Trash(place.bucket.bucket_id, place.key, revision, released.parts, released.rows + unlisted)
     add_trash(counters, place.bucket.space, version.revision, trash)
@@ -273,6 +275,7 @@ def _remove(counters: Counters, place: Place, found: Found) -> Released:
     note_removed(counters, place.bucket, place.key, found.version)
     _add_usage(counters, place.bucket, found.version, -1)
     recount(counters, found.version, None)
+    count_member(counters, found.version, -1)
     parts, rows = release_body(counters, place.bucket.space, found.version.body)
     return Released(parts, rows + unqueue(counters, place.bucket, found.row_key))
 

@@ -12,6 +12,7 @@ The field `epoch` of a command is the epoch of the steward's lease. The command 
 steward has acquired the lease since. The epoch 0 marks a command that does not come from a steward.
 """
 
+from metaraft.protocol.classes.commands import ClassCommand
 from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
 from metaraft.protocol.commands.disks import DiskCommand
@@ -34,6 +35,7 @@ type AnyCommand = (
     | UploadCommand
     | DiskCommand
     | ChunkCommand
+    | ClassCommand
     | StewardCommand
     | AccessCommand
     | FeedCommand

@@ -66,8 +66,10 @@ class PutObject(Command[ObjectDone], frozen=True, tag="put_object"):
     lock: Lock | None = None
     encryption: Encryption | None = None
     origin: VersionOrigin | None = None
+    storage_class: str = ""
+    """The name of a class that is defined (InvalidStorageClass), or empty for STANDARD."""
 
-    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "origin": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "origin": 3, "storage_class": 3}
     level_min, heavy, grows = 1, False, True
 
     @property
@@ -105,8 +107,10 @@ class CopyObject(Command[ObjectDone], frozen=True, tag="copy_object"):
     acl: Acl | None = None
     lock: Lock | None = None
     encryption: Encryption | None = None
+    storage_class: str = ""
+    """As in PutObject; the source's class is never copied."""
 
-    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "storage_class": 3}
     level_min, heavy, grows = 1, True, True
 
 

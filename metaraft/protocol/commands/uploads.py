@@ -31,8 +31,9 @@ class CreateUpload(Command[UploadDone], frozen=True, tag="create_upload"):
     lock: Lock | None = None
     encryption: Encryption | None = None
     origin: VersionOrigin | None = None
+    storage_class: str = ""
 
-    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3, "origin": 3}
+    added: ClassVar = {"acl": 2, "initiator": 3, "lock": 3, "encryption": 3, "origin": 3, "storage_class": 3}
     level_min, heavy, grows = 1, False, True
 
 

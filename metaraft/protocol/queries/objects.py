@@ -3,6 +3,7 @@
 import msgspec
 
 from metaraft.protocol.base import Query
+from metaraft.protocol.classes.names import STANDARD
 from metaraft.protocol.locks import Lock
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, UploadedPart, Version, Which
 from metaraft.protocol.queries.stripes import ListedStripe
@@ -46,6 +47,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     tags: dict[str, str] = {}
     lock: Lock | None = None
+    storage_class: str = STANDARD
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
@@ -70,6 +72,7 @@ class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
     owner: str
     sha256: bytes | None
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
+    storage_class: str = STANDARD
 
 
 class ObjectsFound(msgspec.Struct, frozen=True, tag="objects_found"):

@@ -37,7 +37,7 @@ class Goal(msgspec.Struct, frozen=True, array_like=True):
     def move_to(self, part: Part | PartHead) -> Replicated | None:
         """The scheme that a part gets by a move of its references, because only the number of replicas differs."""
         scheme = self.scheme_of(part.size)
-        is_movable = isinstance(part.scheme, Replicated) and part.scheme != scheme
+        is_movable = isinstance(part.scheme, Replicated) and part.scheme != scheme and part.scheme.pool == scheme.pool
         return scheme if is_movable and isinstance(scheme, Replicated) else None
 
     def needs_rewrite(self, part: Part | PartHead) -> bool:
@@ -48,7 +48,8 @@ class Goal(msgspec.Struct, frozen=True, array_like=True):
 def goal_of(bucket: Bucket, stored: Version | Upload) -> Goal:
     """How a version or an upload in this bucket should be stored. An upload is encrypted once it is completed."""
     has_content = isinstance(stored, Version) and not isinstance(stored.body, DeleteMarker)
-    return Goal(bucket.scheme, bucket.encrypts_existing and has_content and stored.encryption is None)
+    scheme = bucket.scheme if stored.storage_class is None else stored.storage_class.scheme
+    return Goal(scheme, bucket.encrypts_existing and has_content and stored.encryption is None)
 
 
 def file_bytes(scheme: Scheme, content_bytes: int) -> int:

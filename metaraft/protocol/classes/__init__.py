@@ -1,0 +1,1 @@
+"""Storage classes: their names, their pools of disks, and the commands that define them."""

@@ -1,0 +1,53 @@
+"""Which disks take the chunks of a scheme, and whether they are enough. Pure.
+
+Rules:
+* A pool has the disks of one storage class. Pool 0 has all other disks, and serves every class without disks.
+* A pool decides only where chunks belong. A replica on a disk of another pool counts until it has moved.
+* Durability is judged by the zones of the whole cluster, so a class promises no less than STANDARD does.
+"""
+
+from collections.abc import Collection, Iterable
+
+from cluster.text import plural
+from metaraft.protocol.classes.names import CLASS_NAMES
+from metaraft.protocol.model import Coded, Disk, Scheme
+from metaraft.protocol.zones import ZONES_MIN, Zones
+
+
+def pool_disks(disks: Iterable[Disk], pool: int) -> list[Disk]:
+    """The disks in use on which the chunks of a pool belong."""
+    used = [disk for disk in disks if disk.state != "removed"]
+    return [disk for disk in used if disk.pool == pool] or [disk for disk in used if disk.pool == 0]
+
+
+def taking_disks(disks: Iterable[Disk], pool: int) -> list[Disk]:
+    """The disks of a pool that get new chunks while they are up."""
+    return [disk for disk in pool_disks(disks, pool) if disk.state == "active" and disk.weight > 0]
+
+
+def shortage(scheme: Scheme, disks: Collection[Disk]) -> str | None:
+    """Why its pool among all these disks cannot keep a scheme whole, and writable while a zone is down; or None."""
+    zones, taking = Zones.of(disks), taking_disks(disks, scheme.pool)
+    spread = Zones.of(taking).count
+    zones_min = ZONES_MIN if zones.count >= ZONES_MIN and scheme.disks > 1 else 1
+    needs = plural(scheme.disks, "disk") + (f" and {zones_min} zones" if zones_min > 1 else "")
+    if isinstance(scheme, Coded):
+        is_enough = zones.carries(scheme, [disk.disk_id for disk in taking])
+        needs = f"{scheme.k}+{scheme.m} needs {needs}"
+        needs += f", with at most {scheme.m} of these disks in a zone" if zones_min > 1 else ""
+    else:
+        is_enough = len(taking) >= scheme.n
+        needs = f"{plural(scheme.n, 'copy needs', 'copies need')} {needs}"
+    if is_enough and spread >= zones_min:
+        return None
+    has = f"{plural(len(taking), 'disk')} in {plural(spread, 'zone')}"
+    return f"{CLASS_NAMES[scheme.pool]} would have {has}, but {needs}"
+
+
+def new_shortage(schemes: Iterable[Scheme], before: Collection[Disk], after: Collection[Disk]) -> str | None:
+    """The first shortage that a change of the disks would cause or worsen; or None."""
+    for scheme in schemes:
+        old, new = ({disk.disk_id for disk in taking_disks(disks, scheme.pool)} for disks in (before, after))
+        if (reason := shortage(scheme, after)) and (old - new or not shortage(scheme, before)):
+            return reason
+    return None

@@ -1,0 +1,26 @@
+"""Rows of storage classes: their keys, and lookups that queries and commands share. Pure reads."""
+
+import msgspec
+
+from metaraft.protocol.classes.names import CLASS_NAMES
+from metaraft.protocol.model import DefinedClass
+from metaraft.rows.schema import Kind, Reader, prefix, successor
+
+_CLASSES = prefix(Kind.CLASS)
+
+_decode = msgspec.msgpack.Decoder(DefinedClass).decode
+
+
+def class_key(name: str) -> bytes:
+    return _CLASSES + name.encode()
+
+
+def find_class(rows: Reader, name: str) -> DefinedClass | None:
+    """The class of a name, which may be any text."""
+    row = rows.get(class_key(name)) if name in CLASS_NAMES else None
+    return None if row is None else _decode(row)
+
+
+def all_classes(rows: Reader) -> dict[str, DefinedClass]:
+    """All classes but STANDARD, by their names."""
+    return {key[1:].decode(): _decode(value) for key, value in rows.scan(_CLASSES, successor(_CLASSES))}

@@ -1,0 +1,1 @@
+"""Storage classes in the state machine."""
