@@ -93,6 +93,7 @@ class _Attempt:
                 await self._stage_part(number, part)
         if isinstance(version.body, Assembled):
             await self._each_part(version.body.upload_id, left, self._stage_part)
+        await self._rewriter.room.check(self._goal.scheme_of(version.size), 0)  # disks may have failed meanwhile
         await self._swap(sizes, None)
 
     async def _each_part(self, upload_id: bytes, numbers: Sequence[int], visit: _Visit) -> None:

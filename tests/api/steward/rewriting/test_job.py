@@ -272,6 +272,18 @@ async def test_a_bucket_waits_for_its_key_and_for_its_disks(tmp_path):
         assert (b.progress.left, b.progress.obstacle, await b.schemes("key")) == (0, "", [CODED])
 
 
+async def test_a_complete_draft_is_not_swapped_in_while_its_disks_are_down(tmp_path):
+    async with bucket(tmp_path) as (b, o):
+        await o.put("key", content := random_bytes(MIB))
+        await b.change(*RECODE)
+        await b.rewrite_until(lambda command: isinstance(command, StagePart))
+        assert b.progress.staged_bytes == MIB
+        await stop_daemon(o, 5)
+        await b.rewrite()
+        assert b.progress.obstacle == "with 1 disk down, new files would lack redundancy"
+        assert (await b.schemes("key"), await b.get("key")) == ([COPIES], content)
+
+
 async def test_new_files_are_written_no_faster_than_repair_may_write(tmp_path):
     async with bucket(tmp_path) as (b, o):
         await o.upload("key", *(random_bytes(MIB + number) for number in range(3)))
