@@ -128,6 +128,21 @@ async def test_a_second_zone_may_be_lost_once_the_first_is_absent(tmp_path):
         assert await c.o.get("k") == c.contents["k"]
 
 
+async def test_fragile_stripes_stay_known_during_the_next_count(tmp_path, monkeypatch):
+    async with coded(tmp_path) as c:
+        for key in "ab":
+            await c.put(key)
+        for disk_id in c.ids[:3]:
+            await c.commit(ChangeDisk(disk_id, zone="crowded"))
+        assert (await c.reconciler().count(c.steward.epoch)).fragile == 2
+        stored, report = [], reconciler.ReportRepair
+        monkeypatch.setattr(reconciler, "ReportRepair", lambda now, epoch: stored.append(now) or report(now, epoch))
+        monkeypatch.setattr(reconciler, "_QUERIED_MAX", 1)
+        await c.reconciler().count(c.steward.epoch)
+        assert len(stored) > 1
+        assert {progress.fragile for progress in stored} == {2}
+
+
 @pytest.mark.exhaustive
 async def test_a_drain_only_copies(tmp_path, monkeypatch):
     monkeypatch.setattr(repair, "decode_fragments", None)
