@@ -116,10 +116,10 @@ def find_chunks(rows: Reader, space: int, query: FindChunks, _rows_max: int) -> 
                 if chunk.count:
                     found[scheme, name] = _listed(scheme, name, chunk, registered)
                 continue
-            chunk_id = name if chunk is None else chunk.stripe
-            if (stripe := _stripe(rows, space, scheme, chunk_id)) is not None and stripe.count:
-                found[scheme, chunk_id] = _listed_stripe(rows, space, scheme, chunk_id, stripe, registered)
-                files += len(stripe.fragments)
+            for chunk_id in (name,) if chunk is None else (name, chunk.stripe):  # a fragment's file may be an object
+                if (stripe := _stripe(rows, space, scheme, chunk_id)) is not None and stripe.count:
+                    found[scheme, chunk_id] = _listed_stripe(rows, space, scheme, chunk_id, stripe, registered)
+                    files += len(stripe.fragments)
         if files >= CHUNKS_MAX:
             break
     return NamedChunksFound(tuple(found.values()), answered)

@@ -38,7 +38,7 @@ from metaraft.query import (
 from metaraft.query.list_objects import list_objects
 from metaraft.query.list_versions import list_versions
 from metaraft.query.objects import StoredObjectFound
-from metaraft.query.stripes import get_stripes
+from metaraft.query.stripes import get_stripes, list_codings
 from metaraft.rows.classes import all_classes
 from metaraft.rows.lookups import (
     BUCKET_NAME_CHARACTERS_MAX,
@@ -248,6 +248,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.objects.GetParts: objects.get_parts,
     queries.chunks.GetHolders: objects.get_holders,
     queries.stripes.GetStripes: get_stripes,
+    queries.stripes.ListCodings: list_codings,
     queries.chunks.FindOrphans: _find_orphans,
     queries.chunks.FindChunks: chunks.find_chunks,
     queries.chunks.ListChunks: chunks.list_chunks,

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Set
 
 from metaraft.protocol.model import Coded, Part, UploadedPart, invalid_coding
-from metaraft.protocol.queries.stripes import GetStripes, ListedStripe, StripesFound
+from metaraft.protocol.queries.stripes import CodingsFound, GetStripes, ListCodings, ListedStripe, StripesFound
 from metaraft.protocol.results import Failed, refused
 from metaraft.rows.lookups import chunk_schemes, decode_stripe, listed_stripe, registered_disks
 from metaraft.rows.schema import (
@@ -14,6 +14,7 @@ from metaraft.rows.schema import (
     parse_scheme,
     scheme_bytes,
     stripe_key,
+    successor,
 )
 
 STRIPES_MAX = 200
@@ -35,6 +36,18 @@ def get_stripes(rows: Reader, space: int, query: GetStripes, _rows_max: int) -> 
         schemes = [scheme_bytes(query.scheme)]
     places = (scheme + one for scheme in schemes for one in query.chunk_ids if len(one) == CHUNK_ID_BYTES)
     return StripesFound(_found(rows, space, places, registered_disks(rows)))
+
+
+def list_codings(rows: Reader, space: int, _query: ListCodings, rows_max: int) -> CodingsFound:
+    """The schemes that have referenced stripes, or more than `rows_max` stripes."""
+    found = []
+    for in_key in chunk_schemes(rows, space, Kind.STRIPE):
+        scheme, start = parse_scheme(in_key), stripe_key(space, in_key, b"")
+        assert isinstance(scheme, Coded), "only coded schemes have stripes"
+        stripes = enumerate(rows.scan(start, successor(start)))
+        if any(number == rows_max or decode_stripe(row).count for number, (_, row) in stripes):
+            found.append(scheme)
+    return CodingsFound(tuple(found))
 
 
 def first_stripes(

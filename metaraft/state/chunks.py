@@ -140,7 +140,7 @@ def _is_surplus(counters: Counters, space: int, scheme: Scheme, chunk: Chunk, re
     if not isinstance(scheme, Coded):
         return is_durable(counters, scheme, replica.kept)
     stripe = read_stripe(counters, space, scheme_bytes(scheme), chunk.stripe)
-    if stripe is None:
+    if stripe is None or replica.chunk_id not in stripe.fragments:
         return False
     holders = stripe_holders(counters, space, scheme, chunk.stripe)
     lacking = redundancy(scheme, holders).lacking
@@ -222,7 +222,8 @@ def _mark_one(
     chunk = read_chunk(counters, key)
     assert chunk is not None, "a ZERO row belongs to a chunk"
     assert chunk.count == 0, "a chunk with a ZERO row has no references"
-    if read_stripe(counters, space, scheme, chunk.stripe) is not None:
+    stripe = read_stripe(counters, space, scheme, chunk.stripe)
+    if stripe is not None and chunk_id in stripe.fragments:  # a wrongly computed fragment may outlast its stripe
         counters.rows.delete(stripe_key(space, scheme, chunk.stripe))
     others = [read_chunk(counters, chunk_key(space, other, chunk_id)) for other in schemes if other != scheme]
     in_use = {disk for other in others if other is not None and not other.garbage for disk in other.holders}

@@ -8,7 +8,7 @@ import msgspec
 import trio
 
 from api.cli.output import human_bytes, human_seconds, say
-from api.data.coding.bucket_schemes import buckets_by_scheme
+from api.data.coding.bucket_schemes import buckets_by_scheme, schemes_in_use
 from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site
 from api.data.nodes import Nodes
@@ -158,12 +158,14 @@ async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], 
             scheme, [disk.disk_id for disk in some if disk.state == "active" and disk.weight]
         )
 
-    for scheme, names in (await buckets_by_scheme(meta, deadline(config))).items():
+    for scheme, names in (await schemes_in_use(meta, deadline(config))).items():
         if (
             isinstance(scheme, Coded)
             and (reason := not_carried(scheme, after))
             and room(scheme, after) < room(scheme, disks)
         ):
+            if not names:
+                return f"objects that await their rewrite would lose their protection: {reason}"
             return f"bucket {names[0]} would lose its protection: {reason}"
     return None
 

@@ -1,8 +1,10 @@
 """Finds the schemes that the buckets of a cluster use."""
 
+from cluster.errors import Refused
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Scheme
 from metaraft.protocol.queries.buckets import ListBuckets
+from metaraft.protocol.queries.stripes import ListCodings
 
 
 async def buckets_by_scheme(meta: Metadata, deadline: float) -> dict[Scheme, list[str]]:
@@ -15,4 +17,16 @@ async def buckets_by_scheme(meta: Metadata, deadline: float) -> dict[Scheme, lis
             found.setdefault(bucket.scheme, []).append(bucket.name)
         if more := page.more:
             after = page.next_after or page.buckets[-1].name
+    return found
+
+
+async def schemes_in_use(meta: Metadata, deadline: float) -> dict[Scheme, list[str]]:
+    """Like `buckets_by_scheme`. A coding that only objects have, which await their rewrite, has no names."""
+    found = await buckets_by_scheme(meta, deadline)
+    try:
+        for coding in (await meta.read(ListCodings(), deadline=deadline)).codings:
+            found.setdefault(coding, [])
+    except Refused as error:
+        if error.code != "BadQuery":  # from a member of a release without stripes
+            raise
     return found

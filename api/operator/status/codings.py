@@ -27,7 +27,7 @@ def coding_facts(
             m=scheme.m,
             buckets=len(names),
             carried=not_carried(scheme, disks) is None,
-            usable_bytes=usable_coded_bytes(disks, statuses, scheme, reserve),
+            usable_bytes=usable_coded_bytes(disks, statuses, scheme, reserve) if names else None,
         )
         for scheme, names in coded.items()
     ]
@@ -39,4 +39,5 @@ def coding_reasons(coded: Mapping[Coded, Sequence[str]], space: SpaceInfo) -> It
         yield f"{plural(space.repair.fragile, 'coded chunk')} would not survive the loss of a further zone"
     for scheme, names in coded.items():
         if reason := not_carried(scheme, space.disks):
-            yield f"too few disks for {plural(len(names), 'coded bucket')} ({listed(names)}): {reason}"
+            buckets = f"{plural(len(names), 'coded bucket')} ({listed(names)})"
+            yield f"too few disks for {buckets if names else 'objects that await their rewrite'}: {reason}"

@@ -25,7 +25,7 @@ from api.operator.status.feeds import feed_facts, feed_notes
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.links import read_link_states, replication_notes
 from api.operator.status.notifications import notification_facts, notification_notes
-from api.operator.status.protection import BucketSchemes, Cluster, protection
+from api.operator.status.protection import BucketSchemes, Cluster, listed, protection
 from api.operator.status.reasons import learner_reasons, next_steps, node_reasons, replica_reasons, too_few_disks
 from api.operator.status.replication import read_replication
 from api.operator.status.rewrites import read_rewrites, rewrite_notes
@@ -179,6 +179,9 @@ class Status:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
         facts.rewrites = await read_rewrites(self._meta, deadline)
         facts.notes += rewrite_notes(facts.rewrites or ())
+        if facts.rewrites and facts.protection is not None:
+            names = listed([one.bucket for one in facts.rewrites])
+            facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
 
     async def _add_lifecycle(self, facts: StatusFacts) -> None:
         timings = self._config.timings

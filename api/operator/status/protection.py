@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 import trio
 
-from api.data.coding.bucket_schemes import buckets_by_scheme
+from api.data.coding.bucket_schemes import schemes_in_use
 from api.data.layout import Site, grouped
 from api.operator.schema import ProtectionFacts
 from cluster.errors import TrilithError
@@ -129,7 +129,8 @@ def _coding_verdict(cluster: Cluster) -> Iterator[str]:
     shared = ", but disks share drives" if len({*drives}) < len(drives) else ""
     for scheme, names in cluster.codings.items():
         disks = "any one disk" if scheme.m == 1 else f"any {scheme.m} disks"
-        yield f"buckets coded {scheme.k}+{scheme.m} survive the loss of {disks}{shared}: {listed(names)}"
+        verdict = f"coded {scheme.k}+{scheme.m} survive the loss of {disks}{shared}"
+        yield f"buckets {verdict}: {listed(names)}" if names else f"objects that are still {verdict}"
 
 
 def listed(names: Sequence[str]) -> str:
@@ -150,6 +151,6 @@ class BucketSchemes:
         """The names; those of the last reading if the metadata does not respond."""
         if trio.current_time() >= self._fresh_until:
             with suppress(TrilithError):
-                self._names = await buckets_by_scheme(self._meta, deadline)
+                self._names = await schemes_in_use(self._meta, deadline)
                 self._fresh_until = trio.current_time() + FRESH_S_PER_BUCKET * sum(map(len, self._names.values()))
         return self._names

@@ -13,7 +13,7 @@ from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
 from metaraft.protocol.queries.objects import ObjectQuery, ObjectResult
-from metaraft.protocol.queries.stripes import GetStripes, StripesFound
+from metaraft.protocol.queries.stripes import StripeQuery, StripeResult
 from metaraft.protocol.queries.uploads import UploadQuery, UploadResult
 from metaraft.protocol.queries.users import UserQuery, UserResult
 from metaraft.protocol.quotas import QuotaQuery, QuotasFound
@@ -28,7 +28,7 @@ type AnyQuery = (
     | FeedQuery
     | UploadQuery
     | ChunkQuery
-    | GetStripes
+    | StripeQuery
     | UserQuery
     | NamedKeyQuery
     | AccessQuery
@@ -44,7 +44,7 @@ type QueryResult = (
     | FeedResult
     | UploadResult
     | ChunkResult
-    | StripesFound
+    | StripeResult
     | UserResult
     | NamedKeyResult
     | AccessQueryResult

@@ -1,4 +1,4 @@
-"""The query on stripes: the chunks of coded schemes, each stored as k + m fragments."""
+"""The queries on stripes: the chunks of coded schemes, each stored as k + m fragments."""
 
 import msgspec
 
@@ -39,3 +39,15 @@ class GetStripes(Query[StripesFound], frozen=True, tag="get_stripes"):
 
     chunk_ids: tuple[bytes, ...]
     scheme: Coded | None = None
+
+
+class CodingsFound(msgspec.Struct, frozen=True, tag="codings_found"):
+    codings: tuple[Coded, ...]
+
+
+class ListCodings(Query[CodingsFound], frozen=True, tag="list_codings"):
+    """The schemes of the referenced stripes. A scheme with too many stripes to search counts as referenced."""
+
+
+type StripeQuery = GetStripes | ListCodings
+type StripeResult = StripesFound | CodingsFound

@@ -18,9 +18,9 @@ from metaraft.protocol.commands.chunks import (
 from metaraft.protocol.commands.disks import ChangeDisk
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject
 from metaraft.protocol.model import Coded, Replicated
-from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.queries.chunks import FindChunks, GetSpace
 from metaraft.protocol.queries.objects import GetObject
-from metaraft.protocol.queries.stripes import GetStripes
+from metaraft.protocol.queries.stripes import GetStripes, ListCodings
 from metaraft.protocol.results import ObjectDone
 from metaraft.rows.schema import Kind
 from tests.metaraft.metadata import Metadata, acks, chunk_id, disk_id, put_chunks, with_bucket
@@ -150,6 +150,39 @@ def test_a_stripe_that_is_written_again_while_it_is_collected_keeps_its_new_frag
     gone = {one.chunk_id for one in marked.chunks}
     words = ["12", "21", "34", "43", "56", "65"]
     assert shown(metadata) == (1, " ".join(one[chunk_id(("x", i)) in gone :] for i, one in enumerate(words)))
+
+
+def test_a_wrong_fragment_of_a_deleted_stripe_does_not_touch_the_stripe_that_is_written_again():
+    metadata, put = cluster(), put_stripes("k", ["x"])
+    [stored] = put.chunks
+    wrong = StoredFragment(b"\xff" * 32, 60, acks(5, 6))
+    metadata.do(replace(put, chunks=(replace(stored, fragments=(*stored.fragments[:5], wrong)),)))
+    release(metadata, "k")
+    metadata.do(MarkGarbage(0, 1))  # raises the revision
+    horizon = metadata.do(MarkGarbage(revision(metadata), 5)).horizon
+    metadata.do(put_stripes("k", ["x"], seen=horizon))
+    metadata.do(DropSurplus(CODED, (SurplusReplica(wrong.fragment_id, disk_id(5), (disk_id(6),)),)))
+    assert [one.chunk_id for one in metadata.do(MarkGarbage(horizon, 1000)).chunks] == [wrong.fragment_id]
+    assert shown(metadata) == (1, HOME)
+
+
+def test_a_stripe_is_found_whose_content_is_the_fragment_of_another():
+    metadata = cluster()
+    metadata.do(put_stripes("k", ["x", ("x", 0)]))
+    found = metadata.ask(FindChunks((chunk_id(("x", 0)),))).chunks
+    assert {one.chunk_id for one in found} == {chunk_id("x"), chunk_id(("x", 0))}
+
+
+def test_a_coding_is_listed_while_its_stripes_may_be_referenced():
+    metadata = cluster()
+    assert metadata.ask(ListCodings()).codings == ()
+    metadata.do(put_stripes("k", ["x"]))
+    metadata.do(put_stripes("other", ["y"]))
+    metadata.do(SetScheme("b", Replicated(3)))
+    for key in ("k", "other"):
+        assert metadata.ask(ListCodings()).codings == (CODED,)
+        release(metadata, key)
+    assert metadata.ask(ListCodings()).codings == ()
 
 
 def test_a_doubled_fragment_is_surplus_only_if_the_stripe_stays_durable():

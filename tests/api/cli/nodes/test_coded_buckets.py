@@ -8,7 +8,9 @@ from api.cli.nodes.last_replicas import restore_if_needed
 from api.cli.nodes.movement import leaving, loses_coding, why_needed
 from api.operator.schema import CodingFacts, RepairFacts
 from cluster.errors import Refused
+from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import RemoveDisk
+from metaraft.protocol.model import Replicated
 from tests.api.cli.nodes.test_node import config, three_hosts
 from tests.api.cli.nodes.test_remove import disks_of, removal
 from tests.api.cli.status_facts import facts_of
@@ -43,6 +45,9 @@ async def test_a_change_is_refused_after_which_the_disks_do_not_carry_a_coding(t
         )
         assert await loses_coding(o.meta, o.disks.config, disks, msgspec.structs.replace(second, zone=first.zone))
         assert not await loses_coding(o.meta, o.disks.config, disks, msgspec.structs.replace(first, zone=second.zone))
+        await c.put("k")
+        await c.commit(SetScheme("bucket", Replicated(3)))
+        assert "await their rewrite" in await why_needed(o.meta, o.disks.nodes, o.disks.config, second, 0)
 
 
 async def test_a_lost_disk_is_removed_unless_a_stripe_needs_its_fragment(tmp_path):

@@ -1,8 +1,9 @@
 """What `trilith status` says about coded buckets."""
 
 from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.commands.chunks import Convert
 from metaraft.protocol.commands.disks import ChangeDisk
-from metaraft.protocol.model import CODED_BYTES_MIN, Coded
+from metaraft.protocol.model import CODED_BYTES_MIN, Coded, Replicated
 from tests.api.operator.status.watched import disk_id, watched
 from tests.polling import until
 from tests.seeded import random_bytes
@@ -24,3 +25,15 @@ async def test_the_status_shows_room_protection_and_what_cannot_be_read():
         await seen.shows("degraded", 8, "1 chunk has too few replicas or fragments")
         await seen.cluster.stop("chunk-2")
         await seen.shows("unavailable", 8, "1 chunk cannot be read until a disk that has it is back")
+
+
+async def test_a_former_coding_is_shown_until_its_objects_are_rewritten():
+    async with watched() as seen:
+        await seen.commit(SetScheme("default", Coded(2, 1)))
+        await seen.cluster.put("/objects/k", random_bytes(CODED_BYTES_MIN))
+        await seen.commit(SetScheme("default", Replicated(3)))
+        await seen.commit(Convert(1000))
+        texts = "objects that are still coded 2+1 survive", "former protection until they are rewritten: default"
+        assert "for new objects coded" not in await seen.shows("ok", 0, *texts)
+        await seen.commit(ChangeDisk(disk_id(1), weight=0))
+        await seen.shows("degraded", 0, "too few disks for objects that await their rewrite: 2+1 needs")
