@@ -86,7 +86,7 @@ class ChunkUpload(abc.ABC):
         self._chunk: NamedChunk | None = chunk
         self._scheme = scheme
         self._zones = Zones.of(info.disks)
-        self._usable = {node.disk_id: node for node in shared.nodes.for_put(chunk.chunk_id, info)}
+        self._usable = {node.disk_id: node for node in shared.nodes.for_put(chunk.chunk_id, info, scheme.pool)}
         self._failing = {disk_id for disk_id, node in self._usable.items() if shared.nodes.is_failing(node)}
         self._seen = info.revision
         self._space = space

@@ -24,6 +24,7 @@ from cluster.config import address
 from cluster.local.hints import set_zone
 from cluster.ports import host_of
 from cluster.volumes import Capacity
+from metaraft.protocol.classes.pools import pool_disks, taking_disks
 from metaraft.protocol.model import Coded, Disk, Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import ListedChunk
 from metaraft.protocol.redundancy import redundancy
@@ -41,6 +42,7 @@ class Site:
     zone: str
     host: str
     drive: str = ""
+    pool: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,10 +68,13 @@ class Layout:
     def __init__(self, sites: Iterable[Site]) -> None:
         self.sites = sorted(sites, key=lambda site: name_order(site.name))
         self._names = {site.disk_id: site.name for site in self.sites}
+        pools = {site.disk_id: site.pool for site in self.sites if site.pool}
         # A drive below several hosts counts once for each of them, because no choice of zones could separate both.
         self._domains: dict[Shared, Zones] = {
-            "host": Zones({site.disk_id: site.host for site in self.sites}),
-            "drive": Zones({site.disk_id: f"{site.host} {site.drive or site.disk_id.hex()}" for site in self.sites}),
+            "host": Zones({site.disk_id: site.host for site in self.sites}, pools),
+            "drive": Zones(
+                {site.disk_id: f"{site.host} {site.drive or site.disk_id.hex()}" for site in self.sites}, pools
+            ),
         }
         self._domains = {shared: one for shared, one in self._domains.items() if 1 < one.count < len(self.sites)}
 
@@ -82,7 +87,8 @@ class Layout:
             node, status = nodes.node(disk.disk_id), statuses.get(disk.disk_id)
             place = node.address if node else address(disk.address) if disk.address.startswith("tcp:") else None
             drive = status.volume.drive if status is not None and status.disk_id == disk.disk_id else ""
-            sites.append(Site(disk.node, disk.disk_id, disk.zone, "" if place is None else host_of(place), drive))
+            host = "" if place is None else host_of(place)
+            sites.append(Site(disk.node, disk.disk_id, disk.zone, host, drive, disk.pool))
         return cls(sites)
 
     @property
@@ -125,7 +131,8 @@ def _is_crowded(scheme: Scheme, holders: Sequence[Collection[bytes]], domains: Z
     if not isinstance(scheme, Coded):
         return domains.is_crowded(scheme, holders[0])
     is_whole = redundancy(scheme, holders).state == "whole"
-    return is_whole and not domains.is_stripe_durable(scheme, holders) and domains.carries(scheme, domains.by_disk)
+    is_fragile = is_whole and not domains.is_stripe_durable(scheme, holders)
+    return is_fragile and domains.carries(scheme, domains.pool(scheme.pool))
 
 
 def capacity(statuses: Iterable[NodeStatus]) -> Capacity:
@@ -138,18 +145,20 @@ def capacity(statuses: Iterable[NodeStatus]) -> Capacity:
     return Capacity(total, free, len(groups))
 
 
-def capacity_of(nodes: Nodes) -> Capacity:
-    """The space of the disks in use whose daemons respond."""
-    responding = {node.disk_id for node in nodes.responding()}
+def capacity_of(nodes: Nodes, among: Collection[bytes] | None = None) -> Capacity:
+    """The space of the disks in use whose daemons respond; of all, or `among` some."""
+    responding = {node.disk_id for node in nodes.responding() if among is None or node.disk_id in among}
     return capacity(node.status for node in nodes.status() if node.status and node.disk_id in responding)
 
 
-def usable_bytes(disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, reserve: int) -> int | None:
+def usable_bytes(
+    disks: Collection[Disk], statuses: Iterable[NodeStatus], copies: int, reserve: int, pool: int = 0
+) -> int | None:
     """How many more bytes of objects fit if each has `copies` replicas in different zones, or on different disks if the
     zones are too few. Each file system keeps `reserve` bytes free. None if too few disks take chunks."""
     room = partial(_room, reserve=reserve)
-    is_by_zone = Zones.of(disks).count >= copies
-    active = [disk for disk in disks if disk.state == "active" and disk.weight]
+    is_by_zone = Zones.of(pool_disks(disks, pool)).count >= copies
+    active = taking_disks(disks, pool)
     domains = {disk.disk_id: disk.zone if is_by_zone else disk.node for disk in active}
     taking = [status for status in statuses if status.disk_id in domains]
     rooms = sorted(map(room, grouped(taking, lambda status: domains[status.disk_id]).values()), reverse=True)
@@ -164,7 +173,7 @@ def usable_coded_bytes(
 ) -> int | None:
     """The same for coded objects: a disk takes one fragment of each stripe, and a zone at most m. None if the disks
     that take chunks cannot carry the scheme."""
-    zones, active = Zones.of(disks), {disk.disk_id for disk in disks if disk.state == "active" and disk.weight}
+    zones, active = Zones.of(disks), {disk.disk_id for disk in taking_disks(disks, scheme.pool)}
     taking = [status for status in statuses if status.disk_id in active]
     if not zones.carries(scheme, [status.disk_id for status in taking]):
         return None

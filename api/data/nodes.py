@@ -37,6 +37,7 @@ from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.placement import place
+from metaraft.protocol.classes.pools import taking_disks
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.model import Disk, Scheme, SpaceInfo
@@ -225,12 +226,12 @@ class Nodes:
     def too_few(self, space: SpaceInfo, scheme: Scheme) -> Unavailable | None:
         """Why no chunk of a scheme can be stored now (NoSpace, TooFewDisks), or None. A daemon without a status counts
         as ok."""
-        states = {disk.disk_id: self._state(disk.disk_id) for disk in self._active(space)}
+        states = {disk.disk_id: self._state(disk.disk_id) for disk in self._active(space, scheme.pool)}
         return too_few(Zones.of(space.disks), scheme, states)
 
-    def for_put(self, chunk_id: bytes, space: SpaceInfo) -> list[ChunkClient]:
-        """The nodes that may get a chunk, best first: registered, active, up; slow and failing ones last."""
-        order = [self._nodes[disk.disk_id] for disk in place(chunk_id, self._active(space))]
+    def for_put(self, chunk_id: bytes, space: SpaceInfo, pool: int = 0) -> list[ChunkClient]:
+        """The nodes that may get a chunk of a pool, best first: registered, active, up; slow and failing ones last."""
+        order = [self._nodes[disk.disk_id] for disk in place(chunk_id, self._active(space, pool))]
         now = trio.current_time()
         return sorted(order, key=lambda node: (self.is_failing(node), self._slow[node.disk_id].is_slow(now)))
 
@@ -280,9 +281,9 @@ class Nodes:
         finally:
             latency.in_flight -= 1
 
-    def _active(self, space: SpaceInfo) -> list[Disk]:
+    def _active(self, space: SpaceInfo, pool: int) -> list[Disk]:
         up = {node.disk_id for node in self.up()}
-        return [disk for disk in space.disks if disk.state == "active" and disk.weight and disk.disk_id in up]
+        return [disk for disk in taking_disks(space.disks, pool) if disk.disk_id in up]
 
     def _is_up(self, node: ChunkClient) -> bool:
         return node.connected and node.name not in self._unused

@@ -27,6 +27,7 @@ from api.encryption.cipher import ObjectKey, PartAttempt
 from api.http.digests import ContentDigests, ExpectedDigests
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
+from metaraft.protocol.classes.names import STANDARD
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import StoredChunk
 from metaraft.protocol.model import Body, Bucket, Checksum, ChecksumAlgorithm, Inline, Part, Parts, Scheme, is_storable
@@ -135,6 +136,18 @@ class Writer:
                         self._free_memory()
             finally:
                 self._shared = None
+
+    async def class_scheme(self, name: str) -> Scheme | None:
+        """The scheme of a storage class; None for the empty name of STANDARD. Raises Refused (InvalidStorageClass)."""
+        if not name:
+            return None
+        info = await self._nodes.space.read()
+        if name not in info.classes:
+            info = await self._nodes.space.read(since=trio.current_time())
+        if name not in info.classes:
+            known = " or ".join((STANDARD, *info.classes))
+            raise Refused("InvalidStorageClass", f"The storage class {name[:40]!r} is not defined; use {known}")
+        return info.classes[name].storage_class.scheme
 
     @asynccontextmanager
     async def store(

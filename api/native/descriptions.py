@@ -30,6 +30,7 @@ from api.native.schema import (
 from api.operations.replication.states import replication_status
 from api.operations.rewrites import Plan
 from api.operations.values import PartStored, Written, shown_version, upload_id
+from metaraft.protocol.classes.names import STANDARD, class_name
 from metaraft.protocol.encryption import MODE_NAMES, Encryption
 from metaraft.protocol.locks import BucketLock, Lock
 from metaraft.protocol.model import (
@@ -87,7 +88,12 @@ def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool
         lock_hidden=is_hidden or msgspec.UNSET,
         encryption=msgspec.UNSET if version.encryption is None else _encryption(version.encryption),
         replication=replication_status(found.bucket, version) or msgspec.UNSET,
+        storage_class=_unless_standard(class_name(version)),
     )
+
+
+def _unless_standard(name: str) -> str | msgspec.UnsetType:
+    return msgspec.UNSET if name == STANDARD else name
 
 
 def _encryption(encryption: Encryption) -> ObjectEncryption:
@@ -119,6 +125,7 @@ def entry(listed: ListedObject) -> ObjectEntry:
         content_type=listed.content_type,
         created=iso_time(listed.created_ms),
         revision=listed.revision,
+        storage_class=_unless_standard(listed.storage_class),
     )
 
 
@@ -134,6 +141,7 @@ def version_entry(listed: ListedVersion) -> VersionEntry:
         sha256=hex_of(listed.checksums, "SHA256"),
         created=iso_time(listed.created_ms),
         revision=listed.revision,
+        storage_class=_unless_standard(listed.storage_class),
     )
 
 

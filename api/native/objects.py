@@ -21,6 +21,7 @@ from api.http.conditions import (
 )
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
+from api.http.storage_classes import class_headers, requested_class
 from api.native import descriptions
 from api.native.bodies import json_response, refuse_body, version_headers, written_response
 from api.native.headers import (
@@ -64,7 +65,11 @@ class ObjectHandlers:
         written = await self._objects.put(
             request.bucket,
             request.key,
-            NewObject(description(headers, self._limits), encryption=parse_choice(request.http)),
+            NewObject(
+                description(headers, self._limits),
+                encryption=parse_choice(request.http),
+                storage_class=requested_class(headers),
+            ),
             request.http.body,
             size=body_size(request.http.length, self._limits),
             expected=expected,
@@ -84,6 +89,7 @@ class ObjectHandlers:
             NewObject(
                 Changes(description(headers, self._limits) if replaces_metadata(headers) else None),
                 encryption=parse_choice(request.http),
+                storage_class=requested_class(headers),
             ),
             source_condition=parse_conditions(headers, f"{COPY_SOURCE}-"),
             condition=parse_conditions(headers),
@@ -189,6 +195,7 @@ def _representation(found: ObjectFound) -> list[tuple[str, str]]:
         ("x-revision", str(version.revision)),
         ("x-content-type-options", "nosniff"),
         *_version_headers(found),
+        *class_headers(found.version),
         *_digest(version),
     ]
     headers += version.headers.items()

@@ -28,6 +28,7 @@ class ObjectEntry(msgspec.Struct, kw_only=True):
     content_type: str | None = None
     created: str
     revision: int | None = None
+    storage_class: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class ObjectPage(msgspec.Struct):
@@ -75,6 +76,7 @@ class ObjectMetadata(msgspec.Struct):
     lock_hidden: bool | msgspec.UnsetType = msgspec.UNSET
     encryption: ObjectEncryption | msgspec.UnsetType = msgspec.UNSET
     replication: str | msgspec.UnsetType = msgspec.UNSET
+    storage_class: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionEntry(msgspec.Struct, kw_only=True):
@@ -89,6 +91,7 @@ class VersionEntry(msgspec.Struct, kw_only=True):
     sha256: str | None = None
     created: str
     revision: int | None = None
+    storage_class: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class VersionPage(msgspec.Struct):

@@ -16,6 +16,7 @@ from api.encryption.headers import (
 from api.http.conditions import parse_conditions
 from api.http.messages import Response
 from api.http.ranges import Span, parse_range
+from api.http.storage_classes import requested_class
 from api.native.bodies import json_response, read_json, refuse_body, written_response
 from api.native.cursors import Cursors
 from api.native.descriptions import part_entry, upload_entry, upload_metadata
@@ -64,7 +65,11 @@ class UploadHandlers:
         """Create an upload of `key`, with the metadata in the headers: 201."""
         _refuse_copy(request)
         refuse_body(request.http, "a request that creates an upload")
-        new = NewObject(description(request.headers, self._limits), encryption=parse_choice(request.http))
+        new = NewObject(
+            description(request.headers, self._limits),
+            encryption=parse_choice(request.http),
+            storage_class=requested_class(request.headers),
+        )
         upload = await self._uploads.create(request.bucket, request.key, new, None, request.call)
         return json_response(
             201, upload_entry(request.bucket, upload), *encryption_headers(self._uploads.shown(upload, new.encryption))

@@ -69,6 +69,7 @@ class Copies(Reads):
         PreconditionFailed), Unavailable (SourceChanged if the source changed during each attempt).
         """
         choice = chosen(new.encryption, await self._buckets.for_writing(target[0], call))
+        await self._writer.class_scheme(new.storage_class)
         new = replace(new, encryption=choice)
         metadata, tags, own = new.description.metadata, new.description.tags, new.description.headers
         requested = None if metadata is None else (metadata.content_type, metadata.headers, metadata.user_metadata)
@@ -95,6 +96,7 @@ class Copies(Reads):
                 replace_tags=tags,
                 acl=new.acl,
                 lock=new.lock,
+                storage_class=new.storage_class,
             )
             commit_key = call.commit_key("CopyObject" if is_durable else "CopyBytes", *target, content)
             try:
@@ -175,7 +177,7 @@ class Copies(Reads):
         row = await self._buckets.for_writing(copy.bucket, call)
         described = copy.replace or (source.content_type, source.headers, source.user_metadata)
         tags = source.tags if copy.replace_tags is None else copy.replace_tags
-        new = NewObject(Description(*described, tags), copy.acl, copy.lock)
+        new = NewObject(Description(*described, tags), copy.acl, copy.lock, storage_class=copy.storage_class)
         algorithms = (*source.checksums,) if algorithm is None else (algorithm, *source.checksums)
         expected = ExpectedDigests(algorithms=algorithms or ("CRC64NVME",))
         new_key = None if choice is None else await self._keys.new(choice, target, call)
@@ -188,6 +190,7 @@ class Copies(Reads):
                 expected=expected,
                 trace_id=call.trace_id,
                 key=None if new_key is None else new_key.key,
+                scheme=await self._writer.class_scheme(copy.storage_class),
             ) as stored,
         ):
             call = replace(self._commits.renewed(call), copy=True)

@@ -78,6 +78,7 @@ class Objects(Copies):
             expected=expected,
             trace_id=call.trace_id,
             key=None if new_key is None else new_key.key,
+            scheme=await self._writer.class_scheme(new.storage_class),
         ) as stored:
             done = await self._commit(row, key, new, stored, new_key, condition, self._commits.renewed(call))
         written = Written.of((bucket, key), done, encryption=self._keys.shown_for(choice))

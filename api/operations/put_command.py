@@ -30,6 +30,7 @@ def put_command(
         tags=description.tags,
         acl=new.acl,
         lock=new.lock,
+        storage_class=new.storage_class,
         origin=call.replica,
         encryption=None if new_key is None else new_key.of_object(((1, stored.size),), stored.checksums),
     )

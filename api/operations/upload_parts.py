@@ -31,6 +31,7 @@ from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.commands.uploads import CopyPart, PutPart
 from metaraft.protocol.model import Bucket, Upload
 from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.rewriting.goals import goal_of
 
 
 class _Target(NamedTuple):
@@ -115,6 +116,7 @@ class UploadParts:
             inline=False,
             key=target.key,
             number=number,
+            scheme=goal_of(row, upload).scheme,
         ) as stored:
 
             def command() -> PutPart:

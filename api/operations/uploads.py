@@ -86,6 +86,7 @@ class Uploads:
             owner=call.owner_in(bucket),
             acl=new.acl,
             lock=new.lock,
+            storage_class=new.storage_class,
             origin=call.replica,
             initiator=call.principal.caller.as_initiator if call.principal.kind == "user" else "",
             encryption=None if choice is None else await self._keys.new_upload(choice, (bucket, key), call),
@@ -94,6 +95,8 @@ class Uploads:
         try:
             done = await self._commits.commit(command, call, commit_key)
         except Refused as error:
+            if error.code == "LevelTooLow" and new.storage_class:
+                raise Refused("InvalidStorageClass", "No storage class is defined; use STANDARD") from None
             if error.code != "LevelTooLow" or not command.initiator:
                 raise
             done = await self._commits.commit(msgspec.structs.replace(command, initiator=""), call, commit_key)

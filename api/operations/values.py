@@ -52,12 +52,16 @@ class NewObject[D: (Description, Changes) = Description]:
     acl: Acl | None = None
     lock: Lock | None = None
     encryption: Choice | None = None
+    storage_class: str = ""
+    """Empty for STANDARD."""
 
     def key_suffix(self) -> tuple[object, ...]:
         """What the fields after `description` add to an idempotency key.
 
         A field that is not set adds nothing, so that a release without that field computes the same key.
         """
+        if self.storage_class:
+            return self.acl, self.lock, self.encryption and self.encryption.fingerprint(), self.storage_class
         if self.encryption is not None:
             return self.acl, self.lock, self.encryption.fingerprint()
         if self.lock is not None:

@@ -12,7 +12,7 @@ Rules:
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from typing import Self
 
 from metaraft.protocol.model import Coded, Disk, Scheme
@@ -25,19 +25,27 @@ ZONES_LEVEL = 3
 
 
 class Zones:
-    """The failure zones of a cluster. `by_disk` maps the id of each disk in use to its zone.
+    """The failure zones of a cluster. `by_disk` maps the id of each disk in use to its zone, and `pools` to its
+    pool if that is not 0.
 
     In all methods, `holders` may repeat a disk, and disks that are not in use are ignored.
     """
 
-    def __init__(self, by_disk: Mapping[bytes, str]) -> None:
+    def __init__(self, by_disk: Mapping[bytes, str], pools: Mapping[bytes, int] | None = None) -> None:
         self.by_disk = by_disk
+        self._pools = pools or {}
         self.count = len(set(by_disk.values()))
 
     @classmethod
     def of(cls, disks: Iterable[Disk]) -> Self:
         """The zones of the registered disks."""
-        return cls({disk.disk_id: disk.zone for disk in disks if disk.state != "removed"})
+        used = [disk for disk in disks if disk.state != "removed"]
+        return cls({disk.disk_id: disk.zone for disk in used}, {disk.disk_id: disk.pool for disk in used if disk.pool})
+
+    def pool(self, pool: int) -> Set[bytes]:
+        """The disks on which the chunks of a pool belong. A pool without disks has those of pool 0."""
+        own = {disk_id for disk_id, number in self._pools.items() if number == pool}
+        return own or self.by_disk.keys() - self._pools.keys()
 
     def is_durable(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
         """Whether a chunk on these disks may be acknowledged: they are a write quorum, and survive a loss.
@@ -84,11 +92,12 @@ class Zones:
         return sum(min(disks, scheme.m) for disks in per_domain.values())
 
     def is_crowded(self, scheme: Scheme, holders: Iterable[bytes]) -> bool:
-        """Whether replicas share a zone although the cluster has a further zone for one of them. A missing replica is
+        """Whether replicas share a zone although their pool has a further zone for one of them. A missing replica is
         expected in a further zone, because the last replicas of a new chunk arrive after its commit."""
         per_zone = self._per_zone(holders)
         missing = max(0, scheme.disks - per_zone.total())
-        return len(per_zone) + missing < min(scheme.disks, self.count)
+        count = len(self._per_zone(self.pool(scheme.pool))) if self._pools else self.count
+        return len(per_zone) + missing < min(scheme.disks, count)
 
     def _per_zone(self, holders: Iterable[bytes]) -> Counter[str]:
         return Counter(self.by_disk[disk_id] for disk_id in self.by_disk.keys() & holders)

@@ -10,13 +10,16 @@ yet. The page's `next_after` then ends in a NUL, which means that the common pre
 import msgspec
 
 from cluster.limits import LIST_LIMIT_MAX
-from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm
+from metaraft.protocol.classes.names import STANDARD
+from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, StorageClass
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, after_key, group_of, span_after
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
 
 DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
 """An encoded `DeleteMarker`."""
+
+_NIL = msgspec.Raw(b"\xc0")
 
 
 class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -33,6 +36,17 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     owner: str = ""
     null: bool = True
+    tags: msgspec.Raw = msgspec.Raw(b"\x80")
+    acl: msgspec.Raw = _NIL
+    lock: msgspec.Raw = _NIL
+    encryption: msgspec.Raw = _NIL
+    replicas: msgspec.Raw = _NIL
+    storage_class: StorageClass | None = None
+
+    @property
+    def class_name(self) -> str:
+        """The name of its storage class."""
+        return STANDARD if self.storage_class is None else self.storage_class.name
 
     @property
     def delete_marker(self) -> bool:
@@ -92,4 +106,5 @@ def _listed(key: str, head: Head) -> ListedObject:
         owner=head.owner,
         sha256=None if sha256 is None else sha256.value or None,
         checksums=head.checksums,
+        storage_class=head.class_name,
     )

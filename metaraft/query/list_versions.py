@@ -86,6 +86,7 @@ def _listed(key: str, value: bytes, *, latest: bool, with_details: bool) -> List
         etag=head.etag,
         owner=head.owner,
         checksums=head.checksums,
+        storage_class=head.class_name,
         tags={} if whole is None else whole.tags,
         lock=None if whole is None else whole.lock,
     )

@@ -9,10 +9,11 @@ Rules:
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Sequence
 
 from cluster.placement import place
 from cluster.text import plural
+from metaraft.protocol.classes.pools import taking_disks
 from metaraft.protocol.model import FRAGMENTS_MAX, Coded, Disk, invalid_coding
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
@@ -20,9 +21,9 @@ _AUTOMATIC = (Coded(8, 3), Coded(8, 4), Coded(6, 3), Coded(4, 2), Coded(3, 2), C
 """What `auto` tries, in order (chosen). Each but the last survives two disks, and repair reads at most 8 fragments."""
 
 
-def homes(chunk_id: bytes, scheme: Coded, disks: Iterable[Disk]) -> list[bytes]:
+def homes(chunk_id: bytes, scheme: Coded, disks: Collection[Disk]) -> list[bytes]:
     """The disks on which a stripe belongs, up or not. They are fewer than its fragments if there are too few."""
-    return [disk.disk_id for disk in place(chunk_id, _taking(disks))[: scheme.disks]]
+    return [disk.disk_id for disk in place(chunk_id, taking_disks(disks, scheme.pool))[: scheme.disks]]
 
 
 def additions(
@@ -57,8 +58,8 @@ def additions(
 
 
 def carried(disks: Collection[Disk]) -> list[Coded]:
-    """The schemes that these disks can carry, by m and then by k."""
-    zones, taking = Zones.of(disks), [disk.disk_id for disk in _taking(disks)]
+    """The schemes that a bucket can have on these disks, by m and then by k."""
+    zones, taking = Zones.of(disks), [disk.disk_id for disk in taking_disks(disks, 0)]
     schemes = (Coded(k, m) for m in range(FRAGMENTS_MAX) for k in range(FRAGMENTS_MAX))
     return [scheme for scheme in schemes if invalid_coding(scheme) is None and zones.carries(scheme, taking)]
 
@@ -74,7 +75,7 @@ def not_carried(scheme: Coded | None, disks: Collection[Disk]) -> str | None:
     possible = carried(disks)
     if scheme in possible or (scheme is None and possible):
         return None
-    taking = _taking(disks)
+    taking = taking_disks(disks, 0)
     layout = f"{plural(len(taking), 'disk')} in {plural(Zones.of(taking).count, 'zone')}"
     can = f"{layout} can carry {_listed(possible) or 'no coding'}"
     scheme = scheme or _AUTOMATIC[-1]
@@ -89,7 +90,3 @@ def _listed(schemes: Sequence[Coded]) -> str:
         ks = [scheme.k for scheme in schemes if scheme.m == m]
         ranges.append(" to ".join(f"{k}+{m}" for k in sorted({min(ks), max(ks)})))
     return ", ".join(ranges)
-
-
-def _taking(disks: Iterable[Disk]) -> list[Disk]:
-    return [disk for disk in disks if disk.state == "active" and disk.weight > 0]

@@ -19,12 +19,12 @@ from api.s3.formats.owners import owner_element
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import HEADERS, elements_of
 from api.s3.protocol.request import S3Request
-from api.s3.protocol.unsupported_headers import STORAGE_CLASS
+from metaraft.protocol.classes.names import CLASS_NAMES, class_name
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
 from metaraft.protocol.queries.objects import ListedObject, ListedVersion, VersionsFound
 from metaraft.protocol.queries.uploads import UploadsFound
 
-_CLASS = f"<StorageClass>{STORAGE_CLASS}</StorageClass>"
+_CLASSES = {name: f"<StorageClass>{name}</StorageClass>" for name in CLASS_NAMES}
 
 
 def objects_v1(
@@ -159,7 +159,7 @@ def _objects(parameters: ListParameters, objects: Sequence[ListedObject], owner:
         [
             f"<Contents><Key>{key}</Key><LastModified>{times[listed.created_ms // 1000]}</LastModified>"
             f"<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}<Size>{listed.size}</Size>"
-            f"{owners[listed.owner]}{_CLASS}</Contents>"
+            f"{owners[listed.owner]}{_CLASSES[listed.storage_class]}</Contents>"
             for key, listed in zip(keys, objects, strict=True)
         ]
     )
@@ -175,7 +175,7 @@ def _version(parameters: ListParameters, listed: ListedVersion, owner: str) -> s
         return f"<DeleteMarker>{common}{owner}</DeleteMarker>"
     return (
         f"<Version>{common}<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}"
-        f"<Size>{listed.size}</Size>{owner}{_CLASS}</Version>"
+        f"<Size>{listed.size}</Size>{owner}{_CLASSES[listed.storage_class]}</Version>"
     )
 
 
@@ -183,8 +183,8 @@ def _upload(parameters: ListParameters, upload: Upload, caller: Principal) -> st
     algorithm, kind = upload.checksum or (None, None)
     return (
         f"<Upload><Key>{parameters.text(upload.key)}</Key><UploadId>{upload_id(upload.upload_id)}</UploadId>"
-        f"{owner_element(upload.owner, caller, 'Initiator')}{owner_element(upload.owner, caller)}{_CLASS}"
-        f"<Initiated>{iso_second(upload.created_ms)}</Initiated>"
+        f"{owner_element(upload.owner, caller, 'Initiator')}{owner_element(upload.owner, caller)}"
+        f"{_CLASSES[class_name(upload)]}<Initiated>{iso_second(upload.created_ms)}</Initiated>"
         f"{xml.optional('ChecksumAlgorithm', algorithm)}{xml.optional('ChecksumType', kind)}</Upload>"
     )
 

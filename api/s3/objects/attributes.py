@@ -25,8 +25,8 @@ from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.lookup import find_version
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import xml_response
-from api.s3.protocol.unsupported_headers import STORAGE_CLASS
 from cluster.errors import Refused
+from metaraft.protocol.classes.names import class_name
 
 ATTRIBUTES = ("ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize")
 """The attributes, in the order in which the response has them."""
@@ -61,7 +61,7 @@ class AttributesHandler:
             parts = part_elements(heads, after, limit, with_etag=False, more=more)
             elements.append(xml.group("ObjectParts", xml.element("PartsCount", count), *parts))
         if "StorageClass" in selected:
-            elements.append(xml.element("StorageClass", STORAGE_CLASS))
+            elements.append(xml.element("StorageClass", class_name(version)))
         if "ObjectSize" in selected:
             elements.append(xml.element("ObjectSize", version.size))
         return xml_response(

@@ -24,6 +24,7 @@ from api.http.conditions import (
 )
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
+from api.http.storage_classes import class_headers
 from api.operations.lifecycles import Lifecycles
 from api.operations.object_reads import Need
 from api.operations.objects import Objects
@@ -120,7 +121,7 @@ def _content_headers(
     unlocked: Unlocked, request: S3Request, part: int | None, span: Span | None
 ) -> list[tuple[str, str]]:
     found = unlocked.found
-    stored = object_headers(found.version)
+    stored = object_headers(found.version) + class_headers(found.version)
     if request.query:
         stored = override_headers(stored, request.query, request.call.principal)
     headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]

@@ -34,9 +34,9 @@ from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.lookup import no_such_key
 from api.s3.protocol.request import S3Request
 from api.s3.protocol.responses import no_content, xml_response
-from api.s3.protocol.unsupported_headers import STORAGE_CLASS
 from cluster.errors import Refused
 from cluster.limits import UPLOAD_PARTS_MAX, Limits
+from metaraft.protocol.classes.names import class_name
 from metaraft.protocol.model import ChecksumAlgorithm, ChecksumType
 from metaraft.protocol.queries.uploads import PartsListed
 
@@ -199,7 +199,7 @@ def _parts_page(request: S3Request, listed: PartsListed, key: str, after: int, l
         xml.element("UploadId", upload_id(upload.upload_id)),
         owner_element(upload.owner, caller, "Initiator"),
         owner_element(listed.bucket.owner, caller),
-        xml.element("StorageClass", STORAGE_CLASS),
+        xml.element("StorageClass", class_name(upload)),
         *part_elements(listed.parts, after, limit, with_etag=True, more=listed.more),
         xml.optional("ChecksumAlgorithm", algorithm),
         xml.optional("ChecksumType", kind),

@@ -16,6 +16,7 @@ from api.access.policies.acl import canned_acl, owner_of_new_object
 from api.access.policies.decision import Bucket as Rules
 from api.access.principal import Context
 from api.encryption.choice import Choice
+from api.http.storage_classes import requested_class
 from api.operations.permissions.bucket_access import accept_acl
 from api.operations.values import Changes, Description, NewObject
 from api.s3.formats.acl import acl_in_headers
@@ -48,7 +49,8 @@ class NewObjects:
         if description.tags:
             await self.acls.access.authorizer.require("s3:PutObjectTagging", *target, call, context)
         acl = await self._acl(headers, target, call, context)
-        return NewObject(description, acl, await self._lock(headers, target, call, context), encryption)
+        lock = await self._lock(headers, target, call, context)
+        return NewObject(description, acl, lock, encryption, requested_class(headers))
 
     async def _lock(
         self, headers: Mapping[str, str], target: tuple[str, str], call: Call, context: Context

@@ -3,8 +3,10 @@
 from collections.abc import Mapping
 
 from api.http.messages import Request
+from api.http.storage_classes import STORAGE_CLASS
 from api.s3.protocol.operation import Operation
 from cluster.errors import Refused
+from metaraft.protocol.classes.names import CLASS_NAMES, STANDARD
 
 _FEATURES: Mapping[str, str] = {
     "x-amz-object-lock-event-hold": "an event hold",
@@ -27,8 +29,6 @@ _NO_EFFECT: Mapping[str, str] = {
 }
 """Values (in lower case) that request nothing, by header: clients send them to switch a feature off, or they describe
 the only behaviour there is."""
-
-STORAGE_CLASS = "STANDARD"
 
 
 def not_implemented(what: str) -> Refused:
@@ -53,8 +53,8 @@ def refuse_header(name: str, value: str, operation: Operation) -> None:
     """Raises Refused for one header of an operation, or for the form field of that name."""
     if name == "x-amz-mfa":
         raise Refused("InvalidRequest", "MFA delete is not supported; remove the header x-amz-mfa")
-    if name == "x-amz-storage-class" and value != STORAGE_CLASS:
-        raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STORAGE_CLASS}")
+    if name == STORAGE_CLASS and value != STANDARD and not (value in CLASS_NAMES and operation.acts_on(name)):
+        raise Refused("InvalidStorageClass", f"The storage class {value[:40]!r} is not supported; use {STANDARD}")
     if not name.startswith(_PREFIXES) or operation.acts_on(name) or value.lower() == _NO_EFFECT.get(name):
         return
     if name.startswith(_ENCRYPTION):

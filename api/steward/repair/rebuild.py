@@ -19,6 +19,7 @@ from cluster.placement import place
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.chunks import Ack, AddHolders, StoredChunk
 from metaraft.protocol.queries.chunks import GetSpace, ListedChunk
+from metaraft.protocol.zones import Zones
 
 _log = get_logger("repair")
 
@@ -105,7 +106,9 @@ async def rebuild(meta: Metadata, chunk: ListedChunk, disks: Sequence[ChunkClien
     space = (await meta.read(GetSpace(), deadline=trio.current_time() + timings.metadata_deadline_s)).space
     by_id = {disk.disk_id: disk for disk in disks}
     active = [disk for disk in space.disks if disk.state == "active" and disk.disk_id in by_id]
-    for target in place(chunk_id, active):
+    members = Zones.of(space.disks).pool(chunk.scheme.pool)
+    # A disk of another pool is better than none.
+    for target in sorted(place(chunk_id, active), key=lambda disk: disk.disk_id not in members):
         disk = by_id[target.disk_id]
         deadline = trio.current_time() + timings.request_deadline_s
         try:

@@ -4,7 +4,7 @@ Rules:
 * A disk counts unless it was removed or is **absent**: its daemon has been down for `timings.absent_after_s`. Absent
   disks stay holders, so their replicas count again when they return.
 * A chunk's replicas belong on the first eligible disks in the order of `cluster.placement`. A disk is eligible if it is
-  active, is not absent, and either has the replica or can take it.
+  in the chunk's pool, is active, is not absent, and either has the replica or can take it.
 * While a chunk has fewer replicas than its bucket requires, missing ones are made, and none is dropped.
 * Otherwise replicas move. First they are made on the disks where they belong. When all those disks have one, the
   replicas on other disks are surplus. No replica belongs on a draining disk, so all its replicas move.
@@ -43,17 +43,19 @@ class DiskSet:
         used = sorted((disk for disk in disks if disk.state != "removed"), key=lambda disk: disk.disk_id)
         absent = frozenset(disk.disk_id for disk in used if is_absent(disk, state_time_ms, absent_after_s))
         facts = [(disk.disk_id, disk.seat, disk.zone, disk.weight, disk.state, disk.disk_id in absent) for disk in used]
+        pools = [(disk.disk_id, disk.pool) for disk in used if disk.pool]
         return cls(
             places=tuple(disk for disk in used if disk.state == "active" and disk.disk_id not in absent),
             zones=Zones.of(used),
             absent=absent,
             draining=frozenset(disk.disk_id for disk in used if disk.state == "draining"),
-            identity=blake2b(msgspec.msgpack.encode(facts), digest_size=8).digest(),
+            identity=blake2b(msgspec.msgpack.encode([*facts, *pools]), digest_size=8).digest(),
         )
 
     def order(self, chunk: ListedChunk, usable: Set[bytes]) -> list[bytes]:
         """The disks among `usable` that take chunks of this scheme, in the order of placement."""
-        eligible = [disk for disk in self.places if disk.disk_id in usable]
+        members = self.zones.pool(chunk.scheme.pool)
+        eligible = [disk for disk in self.places if disk.disk_id in usable and disk.disk_id in members]
         return [disk.disk_id for disk in place(chunk.chunk_id, eligible)]
 
 

@@ -9,6 +9,7 @@ from api.steward.repair.throttle import Pace
 from cluster.config import Config
 from cluster.errors import Refused, Unavailable
 from cluster.text import plural
+from metaraft.protocol.classes.pools import taking_disks
 from metaraft.protocol.model import Coded, Scheme
 from metaraft.protocol.rewriting.goals import file_bytes
 from metaraft.protocol.zones import Zones
@@ -32,20 +33,23 @@ class Room:
         """Raises Unavailable (DisksDown) if new files would lack redundancy because disks are down, and Refused
         (NoRoom) if they would take too much of the free space."""
         disks = (await self._nodes.space.read()).disks
-        taking = {disk.disk_id for disk in disks if disk.state == "active" and disk.weight}
+        taking = {disk.disk_id for disk in taking_disks(disks, scheme.pool)}
         up = taking & {node.disk_id for node in self._nodes.responding()}
         suffice = Zones.of(disks).carries(scheme, up) if isinstance(scheme, Coded) else len(up) >= scheme.disks
         if up != taking and not suffice:
             down = plural(len(taking - up), "disk")
             raise Unavailable("DisksDown", f"with {down} down, new files would lack redundancy")
-        needed, capacity = file_bytes(scheme, content_bytes), capacity_of(self._nodes)
+        needed, capacity = file_bytes(scheme, content_bytes), capacity_of(self._nodes, taking)
         if capacity.bytes_total and needed > FREE_SHARE * capacity.bytes_free:
             raise Refused("NoRoom", f"its new files need {needed} bytes, which is over half of the free space")
 
     async def wait(self, scheme: Scheme, content_bytes: int) -> None:
         """Wait until so much content may be stored. Near the end of the free space, the rate falls with that space."""
         bytes_per_s = float(self._config.limits.repair_bytes_per_s)
-        if any(node.nearly_full for node in self._nodes.status()):
-            share = GARBAGE_SHARE * capacity_of(self._nodes).bytes_free
+        if full := {node.disk_id for node in self._nodes.status() if node.nearly_full}:
+            pool = Zones.of((await self._nodes.space.read()).disks).pool(scheme.pool)
+            full &= pool
+        if full:
+            share = GARBAGE_SHARE * capacity_of(self._nodes, pool).bytes_free
             bytes_per_s = min(bytes_per_s, max(share, content_bytes) / self._config.timings.horizon_full_s)
         await self._pace.wait(file_bytes(scheme, content_bytes), bytes_per_s)

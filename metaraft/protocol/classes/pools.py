@@ -14,13 +14,13 @@ from metaraft.protocol.model import Coded, Disk, Scheme
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 
-def pool_disks(disks: Iterable[Disk], pool: int) -> list[Disk]:
+def pool_disks(disks: Collection[Disk], pool: int) -> list[Disk]:
     """The disks in use on which the chunks of a pool belong."""
-    used = [disk for disk in disks if disk.state != "removed"]
-    return [disk for disk in used if disk.pool == pool] or [disk for disk in used if disk.pool == 0]
+    members = Zones.of(disks).pool(pool)
+    return [disk for disk in disks if disk.disk_id in members]
 
 
-def taking_disks(disks: Iterable[Disk], pool: int) -> list[Disk]:
+def taking_disks(disks: Collection[Disk], pool: int) -> list[Disk]:
     """The disks of a pool that get new chunks while they are up."""
     return [disk for disk in pool_disks(disks, pool) if disk.state == "active" and disk.weight > 0]
 

@@ -54,6 +54,9 @@ ReportRepair          2  light  never      all
 CountUnderReplicated  2  light  never      all
 RaiseLevel            1  light  never      all
 SetQuota              3  heavy  never      all
+AddClass              3  heavy  never      all
+SetClassDisks         3  heavy  never      all
+RemoveClass           3  light  never      all
 SetTarget             3  heavy  sometimes  all
 RemoveTarget          3  heavy  never      all
 SetReplication        3  heavy  sometimes  all

@@ -14,6 +14,7 @@ from metaraft.protocol.model import (
     Bucket,
     Chunk,
     ChunkRef,
+    DefinedClass,
     Disk,
     Inline,
     LifecycleScan,
@@ -45,6 +46,7 @@ STORED = (
     *(State, Space, Name, Bucket, Disk, Result, LeaseRow, Membership, UnderReplicated, RepairProgress, Usage),
     *(User, AccessKey, Group, Role, ManagedPolicy, InstanceProfile, AccountCounts, str, int),
     *(Version, Upload, PartHead, tuple[ChunkRef, ...], Assembly, Conversion, Trash, Chunk, Target, Quota),
+    DefinedClass,
     *(LifecycleScan, LifecycleTotals, Stripe),
 )
 """The types of the values of all rows."""
@@ -61,6 +63,7 @@ Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=4 VersionOrigin=3
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
 Encryption=7 WrappedKey=4 BucketEncryption=4
+StorageClass=3 DefinedClass=4
 """
 """How many fields each stored struct had when it was first released."""
 
@@ -135,9 +138,9 @@ class LaterVersion(Version, frozen=True):
     """A version as a later release may define it."""
 
     retain_until_ms: int = 0
-    storage_class: str = "STANDARD"
+    colour: str = "red"
 
-    added: ClassVar = Version.added | {"retain_until_ms": 3, "storage_class": 4}
+    added: ClassVar = Version.added | {"retain_until_ms": 3, "colour": 4}
 
 
 def test_a_field_that_is_added_after_the_acl_is_stored_only_when_it_is_used() -> None:

@@ -80,7 +80,8 @@ function Versions({ bucket, objectKey, onChange }) {
   async function restore(entry) {
     try { // a copy of the version becomes the newest one
       const headers = { "x-copy-source": `${encodeURIComponent(bucket)}/${encodeURIComponent(objectKey)}`, "x-copy-source-version": entry.version_id };
-      const { encryption } = await readable(bucket, objectKey, entry.version_id);
+      const { encryption, storage_class: storageClass } = await readable(bucket, objectKey, entry.version_id);
+      if (storageClass) headers["x-amz-storage-class"] = storageClass;
       if (encryption) headers[SSE] = encryption.key ? "aws:kms" : "AES256"; // a copy does not inherit it
       if (encryption?.key) headers[`${SSE}-aws-kms-key-id`] = encryption.key;
       await call("PUT", objectPath(bucket, objectKey), undefined, { headers });
@@ -131,6 +132,7 @@ const FACTS = [
   ["Size", ({ size: bytes }) => size(bytes) + (bytes >= 1024 ? ` (${plural(bytes, "byte")})` : "")],
   ["Type", ({ content_type }) => content_type],
   ["Changed", ({ created }) => fullTime(created)],
+  ["Storage class", (about) => about.storage_class],
   ["Encryption", ({ encryption }) => encryption && modeText(encryption)],
   ["Replication", ({ replication }) => replication?.toLowerCase()],
   ["SHA-256", ({ sha256 }) => sha256],
