@@ -14,6 +14,7 @@ from metaraft.protocol.model import (
     Bucket,
     Chunk,
     ChunkRef,
+    Coded,
     DefinedClass,
     Disk,
     Inline,
@@ -22,6 +23,8 @@ from metaraft.protocol.model import (
     PartHead,
     Parts,
     RepairProgress,
+    Replicated,
+    StorageClass,
     Stripe,
     UnderReplicated,
     Upload,
@@ -30,7 +33,8 @@ from metaraft.protocol.model import (
 )
 from metaraft.protocol.quotas import Quota
 from metaraft.protocol.replication.model import Link, Rules, Waiting
-from metaraft.protocol.results import BucketDone, ObjectDone, Result, UploadDone
+from metaraft.protocol.results import BucketDone, GarbageChunk, GarbageMarked, ObjectDone, Result, UploadDone
+from metaraft.protocol.rewriting.goals import Goal
 from metaraft.protocol.rewriting.model import Queued, RewriteProgress
 from metaraft.protocol.targets import Target
 from metaraft.raft.membership import Membership
@@ -71,12 +75,28 @@ StorageClass=3 DefinedClass=4
 def released_fields(value: Any) -> tuple[Any, ...]:
     """The values of the fields that bb3c8c7 knows."""
     later = sum(level > 2 for level in getattr(value, "added", {}).values())
-    return astuple(value)[: len(value.__struct_fields__) - later]
+    return tuple(map(without_pools, astuple(value)[: len(value.__struct_fields__) - later]))
+
+
+def without_pools(value: Any) -> Any:
+    """A value in which schemes have the fields that bb3c8c7 knows."""
+    match value:
+        case Replicated(n):
+            return ["copies", n]
+        case Coded(k, m):
+            return ["coded", k, m]
+        case Goal() | Queued() | StorageClass() | DefinedClass() | GarbageChunk():
+            return [*map(without_pools, astuple(value))]
+        case GarbageMarked():
+            return msgspec.structs.replace(value, chunks=[*map(without_pools, value.chunks)])
+    return value
 
 
 def encoded_by_bb3c8c7(value: Any) -> bytes:
     """The encoders that this release had for each struct."""
     match value:
+        case Queued() | DefinedClass() | GarbageMarked():
+            return encode(without_pools(value))
         case Bucket():
             return encode(released_fields(value)[: None if value.region else -1])
         case Disk():
