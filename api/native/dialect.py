@@ -12,6 +12,7 @@ from api.access.call import Call
 from api.access.encryption import ENCRYPTION_KEYS
 from api.access.principal import Context, Facts, common_facts, denied
 from api.http.messages import Request, Response, parse_query
+from api.http.storage_classes import STORAGE_CLASS
 from api.native.buckets import BucketHandlers
 from api.native.cursors import Cursors
 from api.native.encryption import EncryptionHandlers
@@ -159,7 +160,8 @@ def _facts(request: Request, target: Target, action: str, query: Mapping[str, st
     facts = {_BY_PARAMETER[name]: value for name, value in query.items() if name in _BY_PARAMETER}
     if action == "s3:PutObject":
         facts["s3:objectcreationoperation"] = _CREATES_OBJECT[target]
-        facts |= {key: value for key in ENCRYPTION_KEYS if (value := request.headers.get(key.removeprefix("s3:")))}
+        keys = (*ENCRYPTION_KEYS, f"s3:{STORAGE_CLASS}")
+        facts |= {key: value for key in keys if (value := request.headers.get(key.removeprefix("s3:")))}
     if COPY_SOURCE in request.headers:
         with suppress(Refused):  # the handler refuses it
             facts["s3:x-amz-copy-source"] = "/".join(copy_source(request.headers[COPY_SOURCE]))

@@ -1,5 +1,6 @@
 """The version that each command needs, and a check that no field was added without one."""
 
+import re
 import typing
 from random import Random
 from typing import Any, ClassVar
@@ -306,6 +307,8 @@ def is_of_level_3(command: Any) -> bool:
             return True
         case PutObject(body=Parts(parts)) if any(one.seal for one in parts):
             return True
+    if re.search(r"pool=[1-9]", repr(command)):
+        return True
     defaults = {field.name: field.default for field in msgspec.structs.fields(command)} | {"settings": {}}
     if any(getattr(command, name) != defaults[name] for name in FIELDS_OF_3.get(type(command).__name__, ())):
         return True
