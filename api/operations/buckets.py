@@ -46,7 +46,8 @@ from metaraft.protocol.queries.uploads import ListUploads
 
 CACHE_S = 0.5
 """Maximum age of a cached row, from the start of its read (chosen). Only writes use the cache, because their commit
-checks the bucket again. The commit comes too late for encryption, so `set_encryption` waits for this long."""
+checks the bucket again. But when it refuses a plain write, the content has reached the disks or the log. So
+`set_encryption` waits for this long."""
 _CACHE_MAX = 1024
 
 KEY_ID_CHARS_MAX = 2048

@@ -104,7 +104,7 @@ class LeaseGranted(msgspec.Struct, frozen=True, tag="steward_done"):
 class Failed(msgspec.Struct, frozen=True, tag="failed"):
     """A deterministic refusal by the state machine, with a code and a message as in `cluster.errors`.
 
-    The kind is `unavailable` for PutAgain, SourceChanged, UploadChanged, SettingChanged, AccessChanged and
+    The kind is `unavailable` for PutAgain, for the codes that end in Changed (such as SourceChanged), and for
     TooManyUploads, and `refused` otherwise. Besides the codes listed at each command, any command may get TooLate,
     BadCommand, NoSuchSpace or UnknownLevel. A `refused` result is stored under its idempotency key like any other
     result, unless the envelope itself was invalid. An `unavailable` result is not stored, so the command may be retried

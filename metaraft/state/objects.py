@@ -44,6 +44,7 @@ from metaraft.state.versions import (
     Found,
     Place,
     add_version,
+    against_default,
     destination,
     invalid_acl,
     invalid_owner,
@@ -73,6 +74,7 @@ def put_object(counters: Counters, space: int, command: PutObject) -> Result:
     newest = newest_version(counters, place)
     failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, command.size)
     failed = superseded(command.origin, newest and newest.version) or failed
+    failed = failed or against_default(place.bucket, command.encryption)
     if failed is not None:
         return failed
     changes: list[ChunkChange] | Failed = []
@@ -163,6 +165,7 @@ def copy_object(counters: Counters, space: int, command: CopyObject) -> Result:
         return failed
     newest = newest_version(counters, place)
     failed = unmet(command.condition, present(newest), command.key) or no_room(counters, place, newest, source.size)
+    failed = failed or against_default(place.bucket, command.encryption)
     failed = failed or check_shared(counters, place.bucket, parts_of(counters, space, source.body))
     if failed is not None:
         return failed

@@ -33,6 +33,7 @@ from metaraft.state.trash import add_trash, find_assembly
 from metaraft.state.versions import (
     Place,
     add_version,
+    against_default,
     destination,
     makes_null,
     newest_version,
@@ -59,7 +60,8 @@ def create_upload(counters: Counters, space: int, command: CreateUpload) -> Resu
     if len(command.nonce) != NONCE_BYTES:
         return refused("BadCommand", f"a nonce has {NONCE_BYTES} bytes, not {len(command.nonce)}")
     newest = None if command.origin is None else newest_version(counters, place)
-    if failed := superseded(command.origin, newest and newest.version):
+    failed = superseded(command.origin, newest and newest.version) or against_default(place.bucket, command.encryption)
+    if failed is not None:
         return failed
     upload = Upload(
         upload_id=_REVISION.pack(counters.revise(space)) + command.nonce,

@@ -22,6 +22,7 @@ import msgspec
 from metaraft.protocol.commands.objects import CopyObject, PutObject
 from metaraft.protocol.commands.uploads import CreateUpload
 from metaraft.protocol.conditions import Present
+from metaraft.protocol.encryption import Encryption
 from metaraft.protocol.iam.model import GRANTS_MAX, Acl
 from metaraft.protocol.model import Assembled, Bucket, DeleteMarker, Parts, Version, Versioning, Which
 from metaraft.protocol.results import Failed, ObjectDone, refused
@@ -114,6 +115,16 @@ def destination(
         return place
     failed = invalid_owner(command.owner) or invalid_acl(command.acl) or invalid_lock(place.bucket, command.lock)
     return failed or unusable_key(counters, command.encryption) or place
+
+
+def against_default(bucket: Bucket, encryption: Encryption | None) -> Failed | None:
+    """The refusal EncryptionChanged for a write that was prepared before its bucket forbade it, or None."""
+    if (default := bucket.encryption) is None:
+        return None
+    is_blocked = encryption is not None and encryption.mode == "customer" and default.blocks_customer_keys
+    if is_blocked or (encryption is None and default.mode is not None):
+        return Failed("unavailable", "EncryptionChanged", "the bucket's encryption has just been changed; try again")
+    return None
 
 
 def newest_version(counters: Counters, place: Place) -> Found | None:

@@ -109,6 +109,7 @@ S3_CODES: dict[str, str] = {
     "BadBody": "InvalidRequest",
     "BadPartNumber": "InvalidArgument",
     "BadSetting": "InvalidRequest",
+    "EncryptionChanged": "SlowDown",
     "InvalidCredentials": "AccessDenied",
     "InvalidHeader": "InvalidArgument",
     "InvalidKey": "InvalidURI",

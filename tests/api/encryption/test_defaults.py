@@ -1,5 +1,7 @@
 """A bucket's default encryption, and its block of clients' keys."""
 
+from math import inf
+
 import pytest
 import trio
 
@@ -40,6 +42,22 @@ async def test_another_process_has_the_default_once_it_is_acknowledged():
         assert (await other.for_writing("bucket", call)).encryption is None
         await store.set_default(by_default("AES256"))
         assert (await other.for_writing("bucket", call)).encryption.mode == "s3"
+
+
+async def test_a_write_that_was_prepared_before_the_default_is_refused():
+    async with running_store() as store:
+        buckets, source = store.cluster.apps.operations.buckets, {"x-amz-copy-source": "bucket/old"}
+        await store.put("old", b"x", PLAIN)
+        before = (await store.found("old")).bucket
+        await store.set_default(by_default("AES256") + BLOCKED.format("SSE-C"))
+        buckets.keep(before, inf)
+        for mode in (PLAIN, CUSTOMER):
+            assert (await store("PUT", "/bucket/k", b"x", mode.write)).status == 503
+            assert (await store("PUT", "/bucket/k", headers=source | mode.write)).status == 503
+            assert (await store("POST", "/bucket/k?uploads", headers=mode.write)).status == 503
+        assert (await store("GET", "/bucket/k")).status == 404
+        buckets.forget("bucket")
+        S3.check(await store("PUT", "/bucket/k", b"x"))
 
 
 async def test_a_rule_is_returned_as_it_was_put_and_blocks_clients_keys():

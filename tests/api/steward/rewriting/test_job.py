@@ -49,6 +49,7 @@ class Bucket:
         """Change the bucket, and queue its versions."""
         for command in commands:
             self.o.meta.state.do(command)
+        self.o.do.buckets.forget_all()
         conversion = BucketConversion(self.o.meta, self.o.disks.nodes, self.config.timings, lambda: None)
         await conversion.convert(self.collector.epoch)
 
