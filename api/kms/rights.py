@@ -45,7 +45,9 @@ def decide_key(caller: Caller, use: Use, key: NamedKey, arn: str, request: Conte
 
 def _facts(caller: Caller, use: Use, arn: str, request: Context) -> dict[str, str | tuple[str, ...]]:
     _, _, _, region, account, _ = arn.split(":")
-    context = {**use.context, "aws:s3:arn": use.object_arn} if use.object_arn else use.context
+    # Condition keys ignore case, so no spelling of that name may come from the client.
+    context = {name: value for name, value in use.context.items() if name.lower() != "aws:s3:arn"}
+    context |= {"aws:s3:arn": use.object_arn} if use.object_arn else {}
     return {
         **{name: value for name, value in request.facts().items() if name.startswith("aws:")},
         **tag_keys("kms:encryptioncontext", context, ":"),

@@ -197,7 +197,7 @@ def compose_native(
     replication = ReplicationHandlers(operations.replications)
     locks = LockHandlers(operations, access.authorizer, limits)
     feeds = FeedHandlers(operations.feeds, access.authorizer, config.cluster_id, limits)
-    encryption = EncryptionHandlers(operations.buckets, limits)
+    encryption = EncryptionHandlers(operations.buckets, operations.rewrites, limits)
     websites = WebsiteHandlers(operations.buckets, config)
     page = ("limit", "prefix", "delimiter", "cursor")
     return NativeDialect(

@@ -7,6 +7,7 @@ from api.native.bodies import json_response, read_json
 from api.native.request import NativeRequest
 from api.native.schema import DefaultEncryption
 from api.operations.buckets import Buckets
+from api.operations.rewrites import Rewrites
 from cluster.errors import Refused
 from cluster.limits import Limits
 from metaraft.protocol.encryption import BucketEncryption
@@ -17,6 +18,7 @@ class EncryptionHandlers:
     """Requests on the encryption of a bucket's new objects."""
 
     buckets: Buckets
+    rewrites: Rewrites
     limits: Limits
 
     async def get(self, request: NativeRequest) -> Response:
@@ -41,7 +43,7 @@ class EncryptionHandlers:
                 encryption = BucketEncryption(
                     "s3" if mode == "SSE-S3" else "kms", body.key or "", body.bucket_key, blocks
                 )
-        await self.buckets.set_encryption(request.bucket, encryption, request.call)
+        await self.rewrites.set_encryption(request.bucket, encryption, request.call)
         return json_response(200, default_encryption(encryption))
 
     async def delete(self, request: NativeRequest) -> Response:

@@ -3,13 +3,16 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from api.access.call import Call
 from api.encryption.choice import chosen
 from api.kms.object_keys import ObjectKeys
 from api.operations.buckets import Buckets
 from api.operations.commits import commit, read
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Coded, Scheme
+from metaraft.protocol.encryption import BucketEncryption
+from metaraft.protocol.model import Bucket, Coded, Scheme
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.rewriting.commands import EncryptExisting
 from metaraft.protocol.rewriting.queries import Survey, SurveyBucket
@@ -49,10 +52,20 @@ class Rewrites:
 
         Raises Refused (NoSuchBucket, InvalidBucketState, LevelTooLow), and the errors of `KeyService`.
         """
-        choice = chosen(None, (await self._buckets.find(name, call)).bucket)
-        if choice is not None:
-            await self._keys.new(choice, (name, "*"), call)
+        await self._require_key((await self._buckets.find(name, call)).bucket, call)
         await commit(self._meta, EncryptExisting(name), call, call.commit_key("EncryptExisting", name, "", None))
+
+    async def set_encryption(self, name: str, encryption: BucketEncryption | None, call: Call) -> None:
+        """As `Buckets.set_encryption`. If the steward encrypts the bucket's plain versions, it goes on with the new
+        key, so the caller must be able to use that. Raises also the errors of `KeyService`."""
+        bucket = (await self._buckets.find(name, call)).bucket
+        if bucket.encrypts_existing and bucket.encryption != encryption:
+            await self._require_key(replace(bucket, encryption=encryption), call)
+        await self._buckets.set_encryption(name, encryption, call)
+
+    async def _require_key(self, bucket: Bucket, call: Call) -> None:
+        if (choice := chosen(None, bucket)) is not None:
+            await self._keys.new(choice, (bucket.name, "*"), call)
 
     async def plan(self, name: str, scheme: Scheme | None, call: Call, *, encrypt: bool) -> Plan:
         """The plan for another scheme, for encrypting the plain versions, or both. Changes nothing.

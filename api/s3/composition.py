@@ -109,7 +109,7 @@ def s3_components(
             **ListingHandlers(buckets, operations.listing, regions).table(),
             **ConfigurationHandlers(buckets).table(),
             **NotificationHandlers(notifications).table(),
-            **EncryptionHandlers(buckets).table(),
+            **EncryptionHandlers(buckets, operations.rewrites).table(),
             **LifecycleHandlers(operations.lifecycles).table(),
             **ReplicationHandlers(operations.replications).table(),
             **object_handlers(operations, acls, config.limits, long_responses, section.domains),

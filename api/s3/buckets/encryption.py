@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from api.encryption.headers import ALGORITHMS, parse_algorithm
 from api.http.messages import Response
 from api.operations.buckets import Buckets
+from api.operations.rewrites import Rewrites
 from api.s3.protocol import xml
 from api.s3.protocol.documents import read_document
 from api.s3.protocol.errors import invalid_argument
@@ -23,6 +24,7 @@ class EncryptionHandlers:
     """Handlers for the default encryption of a bucket."""
 
     buckets: Buckets
+    rewrites: Rewrites
 
     def table(self) -> dict[str, Handler]:
         """The handlers by operation."""
@@ -36,7 +38,7 @@ class EncryptionHandlers:
         return xml_response(_write(encryption))
 
     async def put(self, request: S3Request) -> Response:
-        await self.buckets.set_encryption(request.bucket, _parse(await read_document(request, _ROOT)), request.call)
+        await self.rewrites.set_encryption(request.bucket, _parse(await read_document(request, _ROOT)), request.call)
         return empty_response()
 
     async def delete(self, request: S3Request) -> Response:

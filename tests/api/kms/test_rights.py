@@ -1,6 +1,7 @@
 """Who may use a named key."""
 
 from api.access.policies.condition_keys import SUPPLIED, family_of
+from tests.api.encryption.modes import Store, by_default
 from tests.api.kms.keyed_cluster import SSE, Keyed, get, put, under
 from tests.api.s3.signed_client import code
 from tests.api.whole_cluster import running_cluster
@@ -71,3 +72,39 @@ async def test_each_condition_key_has_its_value() -> None:
                     "ann", statement("Allow", "kms:*", **{"ForAnyValue:StringEquals": {key: wanted}})
                 )
                 assert await put(ann, "k", under("pay", team="blue")) == await get(ann, "k") == error, (key, wanted)
+
+
+async def test_a_client_cannot_put_another_objects_arn_into_the_context() -> None:
+    async with running_cluster() as cluster:
+        keyed, arn = Keyed(cluster), "arn:aws:s3:::default/open"
+        ann = await keyed.user("ann", **OF_ROOT)
+        await keyed.add("pay")
+        await keyed.set_policy(
+            "ann", statement("Allow", "kms:*", StringEquals={"kms:EncryptionContext:aws:s3:arn": arn})
+        )
+        assert await put(ann, "open", under("pay")) == ""
+        for name in ("aws:s3:arn", "AWS:S3:ARN"):
+            assert await put(ann, "closed", under("pay", **{name: arn})) == DENIED
+
+
+async def test_existing_objects_get_only_a_key_that_the_caller_may_use(monkeypatch) -> None:
+    monkeypatch.setattr("api.operations.buckets.CACHE_S", 0)
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        made = await keyed.done("POST", "/users", {"name": "bob"})
+        bob = Store(cluster, made["access_key"], made["secret_key"])
+
+        async def rest(path: str, body: bytes | None = None) -> int:
+            key = {"authorization": f"Bearer {made['access_key']}:{made['secret_key']}"}
+            return (await cluster.call("PUT", f"/buckets/bucket/encryption{path}", body, key=key)).status
+
+        await bob("PUT", "/bucket")
+        await keyed.add("pay")
+        assert (await bob.set_default(by_default("aws:kms", "pay"))).status == 200
+        assert await rest("/existing") == 403
+        assert (await bob.set_default(by_default("AES256"))).status == 200
+        assert await rest("/existing") == 202
+        assert code(await bob.set_default(by_default("aws:kms", "pay"))) == DENIED
+        assert await rest("", b'{"mode": "SSE-KMS", "key": "pay"}') == 403
+        await keyed.done("PUT", "/kms/pay", {"users": ["bob"]})
+        assert (await bob.set_default(by_default("aws:kms", "pay"))).status == 200
