@@ -50,6 +50,8 @@ class Call:
     trace_id: str
     idempotency: str | None = None
     admitted: dict[str, int] = field(default_factory=dict, compare=False)
+    rows: dict[str, Bucket] = field(default_factory=dict, compare=False)
+    """The admitted buckets themselves."""
     owners: dict[str, str] = field(default_factory=dict, compare=False)
     authority: "Authority[Call]" = field(default_factory=Authority, compare=False)
     notes: Notes = field(default_factory=Notes, compare=False)
@@ -91,7 +93,11 @@ class Call:
 
     def admit(self, bucket: Bucket, client: str = "") -> None:
         """Note that the call is authorised for this bucket, not for another one of the same name."""
-        self.admitted[bucket.name] = bucket.bucket_id
+        if self.admitted.get(bucket.name, bucket.bucket_id) != bucket.bucket_id:
+            self.owners.pop(bucket.name, None)
+            self.bucket_tags.pop(bucket.name, None)
+            self.guest_in.discard(bucket.name)
+        self.admitted[bucket.name], self.rows[bucket.name] = bucket.bucket_id, bucket
         if bucket.feed:
             self.recorded_client = self.recorded_client or client
         if self.principal.kind != "root" and bucket.owner != self.principal.name:

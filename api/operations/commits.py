@@ -44,9 +44,24 @@ async def commit[R](meta: Metadata, command: Command[R], call: Call, key: bytes 
     Raises the errors of the metadata client.
     """
     while (done := await maybe_commit(meta, command, call, key, call.authority.objects)) is None:
+        before = dict(call.rows)
         call.authority.forget_objects()
         await call.authority.renew(call)
+        for old in before.values():
+            _check_replacement(old, call)
     return done
+
+
+def _check_replacement(old: Bucket, call: Call) -> None:
+    """Raises unless a command that was made for the bucket `old` suits the one that has its name now. It may, if `old`
+    only came from a cache: the call has not seen it."""
+    new = call.rows[old.name]
+    if new.bucket_id == old.bucket_id:
+        return
+    if call.authority.confirmed:
+        call.check(old)
+    if (new.owner, new.encryption) != (old.owner, old.encryption):
+        raise Unavailable("BucketReplaced", f"the bucket {old.name!r} has just been created again; try again")
 
 
 async def maybe_commit[R](

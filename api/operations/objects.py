@@ -135,8 +135,8 @@ class Objects(Copies):
         fresh = (await self._buckets.now(row.name, call)).bucket
         if any(getattr(fresh, name) != getattr(row, name) for name in ("space", "scheme", "owner", "encryption")):
             raise Unavailable("BucketReplaced", f"bucket {row.name!r} was created again during the upload; try again")
-        if row.name in call.admitted:
-            call.admit(fresh)  # the owner is the same, so the authorization still holds
+        if row.name in call.admitted:  # the owner is the same, so the authorization and its results still hold
+            call.admitted[row.name], call.rows[row.name] = fresh.bucket_id, fresh
         return fresh
 
     async def delete(

@@ -30,7 +30,8 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
     """One command in the log, with its idempotency `key` (16 bytes) and its preconditions.
 
     `buckets` has the names and ids of the buckets that a decision outside the log was based on. The command is refused
-    (NoSuchBucket) if one of these names has another bucket, or no bucket, when the command is applied.
+    (NoSuchBucket) if one of these names has another bucket, or no bucket, when the command is applied. From level 3 on
+    AccessChanged goes first, because the id may come from a cache that was outdated before the request began.
 
     `access_revision` is the revision of the rules that authorized the command, or 0 if no such rules did.
     `access_subjects` names these rules (`metaraft.protocol.iam.changes`). `objects` has the versions that the

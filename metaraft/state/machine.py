@@ -351,12 +351,12 @@ class Machine:
             return refused("TooLate", message), False
         if envelope.space not in counters.spaces:
             return refused("NoSuchSpace", f"there is no space {envelope.space}"), False
-        for name, bucket_id in envelope.buckets:
+        since = envelope.access_revision
+        same_rules = not since or counters.access_changes.leave_valid(envelope.access_subjects, since)
+        for name, bucket_id in envelope.buckets if same_rules or counters.state.level < 3 else ():
             bucket = counters.bucket(name)
             if bucket is None or bucket.bucket_id != bucket_id:
                 return no_such_bucket(name), True
-        since = envelope.access_revision
-        same_rules = not since or counters.access_changes.leave_valid(envelope.access_subjects, since)
         if not same_rules or any(objects.access_to(counters, name) != access for name, access in envelope.objects):
             message = "who may do what has changed since the command was authorized"
             return Failed("unavailable", "AccessChanged", message), False

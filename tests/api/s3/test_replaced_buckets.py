@@ -20,8 +20,12 @@ from metaraft.protocol.queries.objects import GetObject, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 from metaraft.protocol.results import UploadDone
 from tests.api.local_metadata import FakeMetadata
+from tests.api.operations.test_users import BOB_SECRET, add_ann_and_bob
 from tests.api.s3.dialect_client import ALICE, BOB
 from tests.api.s3.local_dialect import completion, md5, running_dialect
+from tests.api.s3.signed_client import Client
+from tests.api.whole_cluster import ACCESS, SECRET, running_cluster
+from tests.polling import PATIENCE_S
 
 ALICE_DATA = b"data of Alice"
 BOB_DATA = b"data of Bob that nobody else can see or change"
@@ -163,3 +167,42 @@ async def test_a_request_never_affects_a_replacement_of_its_bucket(tmp_path: Pat
             elif answer.status < 300:  # it was completed before, or there was nothing to do
                 assert sent.method in ("PUT", "DELETE", "POST"), (message_number, answer)
     raise AssertionError("the request sends more messages than MESSAGES_MAX")
+
+
+async def _replace_unnoticed(cluster, owner=None):
+    """Replace the bucket `shared` once the API process has it in its cache. Commits do not tell it of the change."""
+    meta, deadline = cluster.apps.meta, trio.current_time() + PATIENCE_S
+    for _ in range(2):
+        assert (await Client(cluster, ACCESS, SECRET)("HEAD", "/shared")).status == 200
+    old = (await meta.read(GetBucket("shared"), deadline=deadline)).bucket
+    await meta.commit(DeleteBucket("shared"), deadline=deadline)
+    await meta.commit(CreateBucket("shared", owner or old.owner, old.scheme), deadline=deadline)
+
+
+async def test_a_request_finds_a_bucket_that_was_replaced_before_it_began() -> None:
+    async with running_cluster() as cluster:
+        root = Client(cluster, ACCESS, SECRET)
+        await root("PUT", "/shared")
+        for sent in (
+            BucketRequest("PUT", "/shared?versioning", VERSIONING),
+            BucketRequest("PUT", "/shared?tagging", TAGS, {"amz-sdk-invocation-id": "1"}),
+            BucketRequest("POST", "/shared?delete", DELETE, {"content-md5": md5(DELETE.encode())}),
+            BucketRequest("DELETE", "/shared/k"),
+            BucketRequest("DELETE", "/shared"),
+        ):
+            await _replace_unnoticed(cluster)
+            answer = await root(sent.method, sent.target, sent.body.encode(), sent.headers)
+            assert answer.status < 300, (sent, answer.body)
+
+
+async def test_the_owner_of_a_replaced_bucket_gets_no_object_of_the_new_one() -> None:
+    async with running_cluster() as cluster:
+        meta, deadline = cluster.apps.meta, trio.current_time() + PATIENCE_S
+        await Client(cluster, ACCESS, SECRET)("PUT", "/shared")
+        await add_ann_and_bob(cluster)
+        bob = Client(cluster, "BOBKEY", BOB_SECRET)
+        assert (await bob("PUT", "/his")).status == 200
+        owner = (await meta.read(GetBucket("his"), deadline=deadline)).bucket.owner
+        await _replace_unnoticed(cluster, owner)
+        assert (await bob("PUT", "/shared/k", b"new")).status == 200
+        assert (await meta.read(GetObject("shared", "k"), deadline=deadline)).version.owner == owner
