@@ -12,6 +12,7 @@ import hashlib
 import http.client
 import io
 import itertools
+import math
 import re
 import secrets
 import select
@@ -61,6 +62,8 @@ class Proxy(NamedTuple):
 class Response:
     """Status, headers and the open body of a response."""
 
+    body_bytes_max = math.inf
+
     def __init__(self, response: http.client.HTTPResponse) -> None:
         self.status = response.status
         self.headers = response.headers
@@ -92,8 +95,13 @@ class Response:
             raise Unavailable("BrokenBody", f"the download was interrupted {left} bytes before its end")
 
     def body(self) -> bytes:
-        """The whole body (of JSON responses)."""
-        return b"".join(self.pieces())
+        """The whole body of a document. Raises Unavailable (BadAnswer) if it exceeds `body_bytes_max`."""
+        pieces, size = [], 0
+        for piece in self.pieces():
+            pieces.append(piece)
+            if (size := size + len(piece)) > self.body_bytes_max:
+                raise Unavailable("BadAnswer", f"the response has more than {self.body_bytes_max} bytes")
+        return b"".join(pieces)
 
     def beginning(self, bytes_max: int) -> bytes:
         """The first bytes of the body, or as many as there were."""

@@ -7,7 +7,7 @@ from api.client.http import Response
 from api.client.s3 import S3Client
 from api.s3.protocol import xml
 from cluster.errors import Unavailable
-from cluster.limits import GIB, MIB
+from cluster.limits import GIB, MIB, UPLOAD_PARTS_MAX
 
 PART_BYTES_MIN = 5 * MIB
 """S3's least size for all parts but the last."""
@@ -33,7 +33,9 @@ def stored_parts(client: S3Client, path: str, upload: str) -> Iterator[tuple[int
             yield number, (part.value("ETag") or "").strip('"'), size
         if page.value("IsTruncated") != "true":
             return
-        after = page.value("NextPartNumberMarker") or ""
+        before, after = after, page.value("NextPartNumberMarker") or ""
+        if not (after.isdecimal() and len(after) < 10 and int(before) < int(after) <= UPLOAD_PARTS_MAX):
+            raise Unavailable("BadAnswer", f"the list of the parts of {path} does not end")
 
 
 def part_element(number: int, etag: str, checksum: str = "") -> str:

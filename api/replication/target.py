@@ -10,12 +10,12 @@ import threading
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from email.message import Message
-from http.client import HTTPException
+from typing import Any
 
 import trio
 
 from api.client.endpoint import Access
-from api.client.http import PIECE_BYTES, status_of
+from api.client.http import PIECE_BYTES, Response, status_of
 from api.client.s3 import S3Client, path_of
 from api.events.senders import Destination
 from api.events.senders.tls import tls_context
@@ -23,7 +23,7 @@ from api.http.messages import Buffer
 from api.s3.auth.signer import DEFAULT_REGION
 from api.s3.formats.replication import ACCEPTS_REPLICAS
 from cluster.errors import Refused, TrilithError, Unavailable
-from cluster.limits import KIB
+from cluster.limits import KIB, MIB
 from metaraft.protocol.targets import Target
 
 PARALLEL = 16
@@ -31,6 +31,12 @@ PARALLEL = 16
 
 SILENCE_S = 30.0
 """The longest silence on a connection (chosen)."""
+
+RESPONSE_BYTES_MAX = 4 * MIB
+"""The longest response is a list of 1,000 parts, with some 300 KB (chosen)."""
+
+ID_CHARACTERS_MAX = 1024
+"""The id of a version or an upload at the target, which is stored with the version. S3's limit for a version's id."""
 
 _IDLE_S = 4.0
 """An older idle connection is not used, because many servers close theirs after 5 s."""
@@ -45,6 +51,13 @@ _REASONS = {
 type Body = AbstractAsyncContextManager[AsyncIterator[Buffer]]
 
 
+def checked_id(text: str) -> str:
+    """An id that the target has given. Raises Unavailable (BadAnswer) if it cannot be one."""
+    if len(text) > ID_CHARACTERS_MAX:
+        raise Unavailable("BadAnswer", f"the target has given an id of more than {ID_CHARACTERS_MAX} characters")
+    return text
+
+
 class _Client(S3Client):
     def __init__(self, target: Target, destination: Destination) -> None:
         access = Access(destination.url, destination.user, destination.secret)
@@ -52,6 +65,12 @@ class _Client(S3Client):
         self._timeout_s, self._attempts = SILENCE_S, 1
         self._destination = destination
         self.abandoned = threading.Event()
+
+    def call(self, method: str, path: str, **options: Any) -> Response:
+        response = super().call(method, path, **options)
+        response.body_bytes_max = RESPONSE_BYTES_MAX
+        checked_id(response.headers.get("x-amz-version-id", "null"))
+        return response
 
     def tls_context(self) -> ssl.SSLContext:
         return tls_context(self._destination)
@@ -149,7 +168,9 @@ class Remote:
         def in_thread() -> T:
             try:
                 return call(client)
-            except (ValueError, OSError, HTTPException) as error:  # no response may end the steward
+            except TrilithError:
+                raise
+            except Exception as error:  # no response may end the steward
                 raise Unavailable("BadAnswer", f"the exchange with the target has failed: {error!r}") from error
             finally:
                 if client.abandoned.is_set():

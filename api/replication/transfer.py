@@ -32,7 +32,7 @@ from api.replication.description import (
     retention_of,
     stronger,
 )
-from api.replication.target import Remote
+from api.replication.target import Remote, checked_id
 from api.s3.formats.headers import METADATA
 from api.s3.formats.locks import HOLD, MODE, UNTIL, write_hold, write_retention
 from api.s3.formats.replication import REPLICA, maybe_origin, origin_text
@@ -250,7 +250,7 @@ class Transfer:
         stored = await self._stored_parts()
         if stored is None:
             upload = await self._remote.run(partial(begin_upload, path=self._path, headers=headers))
-            self.delivery = replace(self.delivery, state="pending", upload_id=upload)
+            self.delivery = replace(self.delivery, state="pending", upload_id=checked_id(upload))
             await self._note(self.delivery)
         upload, parts = self.delivery.upload_id, []
         for piece in pieces:
