@@ -34,6 +34,8 @@ _NEVER = (
 )
 """Types of S3 for what cannot happen here. A rule may name them."""
 
+_NO_READS = "; reads cause no events, so leave them out, as in `mc event add --event put,delete`"
+
 _TYPES = (*(f"s3:{name}" for name in EVENTS.values()), *_NEVER)
 
 type Service = Literal["Queue", "Topic", "CloudFunction"]
@@ -132,7 +134,7 @@ def _check_rule(rule: Rule) -> None:
         raise invalid(f"A configuration has 1 to {2 * len(_TYPES)} events", "Id", rule.id)
     for event in rule.events:
         if not is_supported(event):
-            reads = "; reads cause no events" if event.startswith("s3:ObjectAccessed") else ""
+            reads = _NO_READS if event.startswith("s3:ObjectAccessed") else ""
             raise invalid(f"The event is not supported for notifications: {event[:80]}{reads}", "Event", event)
     names = [name.lower() for name, _ in rule.filters]
     for name, value in rule.filters:

@@ -15,7 +15,7 @@ REFUSED = [
     ("InvalidArgument", "Unable to validate", rule("missing")),
     ("InvalidArgument", "event is not supported", rule(events="s3:ObjectCreated:Made")),
     ("InvalidArgument", "event is not supported", rule(events="s3:*")),
-    ("InvalidArgument", "reads cause no events", rule(events="s3:ObjectAccessed:*")),
+    ("InvalidArgument", "mc event add --event put,delete", rule(events="s3:ObjectAccessed:*")),
     ("InvalidArgument", "either prefix or suffix", rule(infix="a")),
     ("InvalidArgument", "more than one prefix", rule(prefix="a", Prefix="b")),
     ("InvalidArgument", "cannot exceed 1024", rule(prefix="ü" * 513)),
