@@ -47,13 +47,14 @@ class PartKey:
 
     def apply(self, offset: int, data: bytes) -> bytes:
         """Encrypt or decrypt the bytes that begin at `offset` in the part."""
-        return self._stream_at(offset).update(data)
+        return self.stream_at(offset).update(data)
 
     def apply_into(self, offset: int, data: memoryview, into: memoryview) -> None:
         """As `apply`, into memory of the same length, which may be `data` itself."""
-        self._stream_at(offset).update_into(data, into)
+        self.stream_at(offset).update_into(data, into)
 
-    def _stream_at(self, offset: int) -> CipherContext:
+    def stream_at(self, offset: int) -> CipherContext:
+        """The cipher for the bytes from `offset` on, in order."""
         block, skipped = divmod(offset, _AES_BLOCK_BYTES)
         stream = Cipher(AES(self.secret), CTR(block.to_bytes(_AES_BLOCK_BYTES))).encryptor()
         if skipped:

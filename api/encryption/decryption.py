@@ -5,6 +5,7 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from cryptography.hazmat.primitives.ciphers import CipherContext
 from msgspec.structs import replace
 
 from api.encryption.cipher import ObjectKey, PartKey, has_sealed, parts_of, with_values
@@ -27,6 +28,9 @@ class Decryption:
         assert (key is None) == (version.encryption is None), "an encrypted version is read with its key"
         self._key = key
         self._parts: list[_OpenPart] = []
+        # The cipher of the last piece is kept for the next, because making one is slow in a cold CPU cache.
+        self._stream: CipherContext | None = None
+        self._at = self._stop = 0  # the bytes of the object that it can still decrypt
 
     def open_part(self, start: int, number: int, size: int, chunks: Sequence[ChunkRef], seal: bytes) -> None:
         """Open the next part, which begins at the byte `start` of the object. Raises Corrupt."""
@@ -41,13 +45,14 @@ class Decryption:
             return piece
         if piece.readonly:
             piece = memoryview(bytearray(piece))
-        index, rest = bisect_right(self._parts, offset, key=lambda part: part.start) - 1, piece
+        rest = piece
         while rest:
-            part = self._parts[index]
-            assert part.start <= offset <= part.stop, "a part is opened before its bytes are read"
-            some, rest = rest[: part.stop - offset], rest[part.stop - offset :]
-            part.key.apply_into(offset - part.start, some, some)
-            index, offset = index + 1, offset + len(some)
+            if self._stream is None or offset != self._at or offset == self._stop:
+                part = self._parts[bisect_right(self._parts, offset, key=lambda part: part.start) - 1]
+                assert part.start <= offset < part.stop, "a part is opened before its bytes are read"
+                self._stream, self._stop = part.key.stream_at(offset - part.start), part.stop
+            some, rest = rest[: self._stop - offset], rest[self._stop - offset :]
+            self._at = offset = offset + self._stream.update_into(some, some)
         return piece
 
 
