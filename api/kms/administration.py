@@ -1,7 +1,9 @@
 """What the operator does with named keys. All methods may raise Unavailable, and those that commit OutcomeUnknown."""
 
+from contextlib import suppress
 from urllib.parse import urlsplit
 
+import trio
 from msgspec.structs import asdict, replace
 
 from api.access.call import Call
@@ -28,6 +30,9 @@ from metaraft.protocol.iam.queries import GetEntity
 from metaraft.protocol.named_keys import EVERYBODY, NamedKey, VaultKey, invalid_name
 from metaraft.protocol.queries.named_keys import GetNamedKey, ListedKey
 from metaraft.protocol.queries.users import GetUser
+
+_FORMER_PLACE_S = 2.0
+"""How long a key that moves waits for its former server, which may be gone (chosen: below a request's deadline)."""
 
 _NOT_ROTATED = (
     "Vault does not let these credentials rotate its key, so objects are rewrapped with the newest version that it has"
@@ -84,6 +89,8 @@ class KeyAdministration:
             if change.vault.key not in (None, key.vault.key):
                 raise Refused("InvalidArgument", "no other key of Vault would decrypt the objects")
             vault = await self._in_vault(name, key.vault, change.vault)
+            if replace(vault, sealed=b"") != replace(key.vault, sealed=b""):
+                await self._require_same_key(name, key.vault, vault)
         await self._commit(ChangeNamedKey(name, change.enabled, users, vault), name, call)
 
     async def rotate(self, name: str, call: Call) -> str | None:
@@ -137,6 +144,19 @@ class KeyAdministration:
         except (Unavailable, Corrupt) as error:  # refused, so that the client does not retry with a wrong token
             raise Refused("VaultUnusable", error.message) from None
         return vault
+
+    async def _require_same_key(self, name: str, old: VaultKey, new: VaultKey) -> None:
+        """Raises Refused (VaultUnusable) if the new place cannot decrypt what the old one encrypts, if that works."""
+        sealed = None
+        with trio.move_on_after(_FORMER_PLACE_S), suppress(Unavailable, Corrupt):
+            sealed = await (await self._keys.vault(name, old)).encrypt(old, bytes(64))
+        if sealed is None:
+            return
+        try:
+            await (await self._keys.vault(name, new)).decrypt(new, sealed)
+        except Corrupt:
+            message = f"Vault has another key {new.key!r} in that place, which would not decrypt the objects"
+            raise Refused("VaultUnusable", f"{message}; to move there anyway, revoke the old token first") from None
 
     async def _ids_of(self, names: tuple[str, ...], call: Call) -> tuple[str, ...]:
         if len(names) > KEY_USERS_MAX:

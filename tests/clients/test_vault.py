@@ -138,3 +138,25 @@ async def test_a_token_is_renewed_or_replaced_and_a_role_logs_in_again(vault: Va
         assert await get(keyed.root, "k") == ""
         vault.call("sys/leases/revoke-prefix/auth/approle/login")
         assert await get(keyed.root, "k") == ""
+
+
+async def test_a_key_moves_only_to_a_place_that_has_the_same_key(vault: Vault) -> None:
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        await keyed.add("pay", vault=vault.access(vault.token("use")))
+        assert await put(keyed.root, "k", under("pay")) == ""
+        vault.call("transit/keys/pay/config", {"exportable": True, "allow_plaintext_backup": True})
+        for mount in ("other", "copy"):
+            vault.call(f"sys/mounts/{mount}", {"type": "transit"})
+        vault.call("other/keys/pay")
+        vault.call("copy/restore", vault.call("transit/backup/pay", method="GET")["data"])
+        answer = await keyed.operator("PUT", "/kms/pay", {"vault": {"mount": "other", "secret": vault.root}})
+        refused(answer, 400, "VaultUnusable")
+        await keyed.done("PUT", "/kms/pay", {"vault": {"mount": "copy", "secret": vault.root}})
+        assert await get(keyed.root, "k") == ""
+        vault.call("sys/remount", {"from": "copy", "to": "moved"})
+        await until(lambda: get(keyed.root, "k"), lambda code: code == UNAVAILABLE)
+        await until(
+            lambda: keyed.operator("PUT", "/kms/pay", {"vault": {"mount": "moved"}}), lambda found: found.status == 200
+        )
+        assert await get(keyed.root, "k") == ""
