@@ -35,6 +35,7 @@ _NUMBER = struct.Struct(">I")
 _PART = struct.Struct(">IQ")
 _REFERENCE = struct.Struct(">QQQ")
 _SHA256 = SHA256()
+_FROM_START = CTR(bytes(_AES_BLOCK_BYTES))
 
 
 class PartKey:
@@ -56,7 +57,8 @@ class PartKey:
     def stream_at(self, offset: int) -> CipherContext:
         """The cipher for the bytes from `offset` on, in order."""
         block, skipped = divmod(offset, _AES_BLOCK_BYTES)
-        stream = Cipher(AES(self.secret), CTR(block.to_bytes(_AES_BLOCK_BYTES))).encryptor()
+        counter = CTR(block.to_bytes(_AES_BLOCK_BYTES)) if block else _FROM_START
+        stream = Cipher(AES(self.secret), counter).encryptor()
         if skipped:
             stream.update(bytes(skipped))
         return stream
@@ -67,7 +69,12 @@ class PartSecret(NamedTuple):
 
     key: PartKey
     md5: bytes
-    checksums: Mapping[str, bytes]
+    checksum_pairs: bytes
+
+    @property
+    def checksums(self) -> Mapping[str, bytes]:
+        """The values by algorithm. Few reads need them."""
+        return parse_pairs(self.checksum_pairs)
 
 
 class ObjectKey:
@@ -84,7 +91,7 @@ class ObjectKey:
 
     def seal_part(self, number: int, size: int, where: Where, part: PartSecret) -> bytes:
         """The seal of a part, which opens only for this number and size, and these bytes."""
-        plain = part.key.secret + part.md5 + pairs(part.checksums)
+        plain = part.key.secret + part.md5 + part.checksum_pairs
         return _NUMBER.pack(number) + seal(self.secret, "part key", plain, _associated(number, size, where))
 
     def open_part(self, number: int, size: int, where: Where, sealed: bytes) -> PartSecret:
@@ -94,7 +101,7 @@ class ObjectKey:
             raise bad_seal(f"part {number} has another number or size")
         plain = unseal(self.secret, "part key", sealed[_NUMBER.size :], _associated(number, size, where))
         digests = plain[KEY_BYTES:]
-        return PartSecret(PartKey(plain[:KEY_BYTES]), digests[:_MD5_BYTES], parse_pairs(digests[_MD5_BYTES:]))
+        return PartSecret(PartKey(plain[:KEY_BYTES]), digests[:_MD5_BYTES], digests[_MD5_BYTES:])
 
     # ---- the list of parts
 
@@ -154,7 +161,7 @@ class PartAttempt:
     def finish(self, size: int, where: Where, md5: bytes, checksums: Checksums) -> tuple[bytes, Checksums, bytes]:
         """The MD5, the checksums and the seal for the part's row, from the digests of its plain content."""
         key = self._object_key
-        sealed = key.seal_part(self._number, size, where, PartSecret(self.key, md5, values_of(checksums)))
+        sealed = key.seal_part(self._number, size, where, PartSecret(self.key, md5, pairs(values_of(checksums))))
         return key.shown_md5(self._number, md5), key.shown_checksums(checksums), sealed
 
 
@@ -166,12 +173,12 @@ def list_tag(list_key: bytes, parts: PartList) -> bytes:
 def parts_of(body: Body) -> PartList:
     """The list of parts that an encrypted body claims to have."""
     match body:
-        case Assembled(_, parts):
-            return parts
-        case Parts(parts):
-            return [(int.from_bytes(part.seal[: _NUMBER.size]), part.size) for part in parts]
-        case Inline(data, sealed):
-            return ((int.from_bytes(sealed[: _NUMBER.size]), len(data)),)
+        case Inline():
+            return ((int.from_bytes(body.seal[: _NUMBER.size]), len(body.data)),)
+        case Parts():
+            return [(int.from_bytes(part.seal[: _NUMBER.size]), part.size) for part in body.parts]
+        case Assembled():
+            return body.parts
         case _:
             return ()
 

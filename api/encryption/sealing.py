@@ -51,14 +51,14 @@ def derive(key: bytes, purpose: str) -> bytes:
 
 def binding(mode: EncryptionMode, key_id: str, context: Mapping[str, str]) -> bytes:
     """The associated data of a wrapped object key."""
-    entries = {name: value.encode() for name, value in context.items()}
-    return _field(MODE_NAMES[mode].encode()) + _field(key_id.encode()) + len(entries).to_bytes(4) + pairs(entries)
+    entries = pairs({name: value.encode() for name, value in context.items()}) if context else b""
+    return _MODE_FIELDS[mode] + _field(key_id.encode()) + len(context).to_bytes(4) + entries
 
 
 def pairs(entries: Mapping[str, bytes]) -> bytes:
     """A map as bytes, which are equal for equal maps."""
-    ordered = sorted((name.encode(), value) for name, value in entries.items())
-    return b"".join([_field(name) + _field(value) for name, value in ordered])
+    # UTF-8 keeps the order of code points, so the names are sorted by their bytes.
+    return b"".join([_field(name.encode()) + _field(entries[name]) for name in sorted(entries)])
 
 
 def parse_pairs(data: bytes) -> dict[str, bytes]:
@@ -78,6 +78,9 @@ def bad_seal(why: str) -> Corrupt:
 
 def _field(value: bytes) -> bytes:
     return len(value).to_bytes(4) + value
+
+
+_MODE_FIELDS = {mode: _field(name.encode()) for mode, name in MODE_NAMES.items()}
 
 
 def _kdf(key: bytes, salt: bytes, purpose: str, size: int) -> bytes:

@@ -20,7 +20,9 @@ _KEY_ID = re.compile(
 
 def key_name(key_id: str) -> str:
     """The name of the key that a client's key id stands for. Raises Refused (NoSuchNamedKey) if no key can have it."""
-    found = _KEY_ID.fullmatch(key_id or DEFAULT_KEY)
+    if not key_id:
+        return DEFAULT_KEY
+    found = _KEY_ID.fullmatch(key_id)
     if found is None:
         raise Refused("NoSuchNamedKey", f"{key_id[:200]!r} is neither the name of a key, nor alias/NAME, nor its ARN")
     return DEFAULT_KEY if found["name"] == "aws/s3" else found["name"]

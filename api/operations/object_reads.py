@@ -34,8 +34,8 @@ from metaraft.protocol.queries.objects import GetObject, GetParts, ObjectFound
 _AGAIN_S = 5.0
 """How long a download waits to find its version again, before it retries (chosen)."""
 
-type Need = Literal["content", "checksums", "headers"]
-"""What a response has of a version."""
+type Need = Literal["content", "bytes", "checksums", "headers"]
+"""What a response has of a version. `content` is both its bytes and its checksums."""
 
 
 class Reads:
@@ -82,11 +82,12 @@ class Reads:
         if encryption is None and customer_key is None:
             return Unlocked(found)
         shown = self._keys.shown(encryption, customer_key)
-        is_needed = need == "content" or (need == "checksums" and has_sealed(version.checksums))
+        opens_checksums = need in ("content", "checksums") and has_sealed(version.checksums)
+        is_needed = opens_checksums or need in ("content", "bytes")
         if not is_needed and customer_key is None and encryption is not None and encryption.mode != "customer":
             return Unlocked(found, None, shown)
         object_key = await self._keys.open_version(version, (found.bucket.name, key), customer_key, call)
-        if object_key is not None and has_sealed(version.checksums):
+        if object_key is not None and opens_checksums:
             found = replace(found, version=replace(version, checksums=object_key.open_checksums(version)))
         return Unlocked(found, object_key, shown)
 

@@ -67,9 +67,11 @@ class NamedKey(msgspec.Struct, frozen=True, array_like=True):
 
     def version_of(self, wrapped: WrappedKey) -> KeyVersion | None:
         """The version that has wrapped a key, if it is one of this key."""
-        if wrapped.key_id != self.key_id:
-            return None
-        return next((version for version in self.versions if version.number == wrapped.version), None)
+        if wrapped.key_id == self.key_id:
+            for version in self.versions:
+                if version.number == wrapped.version:
+                    return version
+        return None
 
 
 class KeyUse(msgspec.Struct, frozen=True, array_like=True, gc=False):

@@ -84,7 +84,9 @@ class DownloadHandlers:
         return await self._response(unlocked, request, headers, span, head=head)
 
     async def _unlock(self, found: ObjectFound, request: S3Request, *, head: bool) -> Unlocked:
-        need: Need = "content" if not head else "checksums" if _shows_checksums(request) else "headers"
+        need: Need = "headers" if head else "bytes"
+        if _shows_checksums(request):
+            need = "checksums" if head else "content"
         return await self.objects.unlock(found, request.key, parse_customer_key(request.request), request.call, need)
 
     async def _response(

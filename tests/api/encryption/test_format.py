@@ -32,7 +32,7 @@ def test_the_cipher_gives_the_documented_vector():
         assert vector() == {
             "ciphertext": ciphertext,
             "wrapped key": seal(b"\1" * 32, "object key", key.secret, binding("customer", "", {})),
-            "part seal": key.seal_part(1, len(TEXT), ciphertext, PartSecret(part_key, md5, {})),
+            "part seal": key.seal_part(1, len(TEXT), ciphertext, PartSecret(part_key, md5, b"")),
             "list tag": list_tag(key.list_key, [(1, len(TEXT))]),
             "ETag": key.shown_md5(1, md5),
         }
