@@ -81,11 +81,19 @@ class ObjectKey:
     """The key of one object or upload; a random one by default. With `hides_digests`, rows get a keyed hash instead of
     the MD5, and checksums without their values. Methods that open a seal raise Corrupt (BadSeal, WrongKey)."""
 
-    __slots__ = ("hides_digests", "secret")
+    __slots__ = ("_opened", "hides_digests", "secret")
 
     def __init__(self, secret: bytes | None = None, *, hides_digests: bool = False) -> None:
         self.secret = secret or os.urandom(KEY_BYTES)
         self.hides_digests = hides_digests
+        self._opened: dict[str, tuple[bytes, bytes, bytes]] = {}
+
+    def _unseal(self, purpose: str, sealed: bytes, associated: bytes) -> bytes:
+        """`unseal`. The last result for each purpose serves again if all inputs are equal."""
+        last = self._opened.get(purpose)
+        if last is None or last[0] != sealed or last[1] != associated:
+            last = self._opened[purpose] = sealed, associated, unseal(self.secret, purpose, sealed, associated)
+        return last[2]
 
     # ---- parts
 
@@ -99,7 +107,7 @@ class ObjectKey:
         stored = len(where) if isinstance(where, bytes) else sum(ref.length for ref in where)
         if not sealed.startswith(_NUMBER.pack(number)) or stored != size:
             raise bad_seal(f"part {number} has another number or size")
-        plain = unseal(self.secret, "part key", sealed[_NUMBER.size :], _associated(number, size, where))
+        plain = self._unseal("part key", sealed[_NUMBER.size :], _associated(number, size, where))
         digests = plain[KEY_BYTES:]
         return PartSecret(PartKey(plain[:KEY_BYTES]), digests[:_MD5_BYTES], digests[_MD5_BYTES:])
 
@@ -146,7 +154,7 @@ class ObjectKey:
         if not has_sealed(version.checksums):
             return version.checksums
         parts = _encode_list(parts_of(version.body))
-        values = parse_pairs(unseal(self.secret, "checksums", version.encryption.checksums, parts))
+        values = parse_pairs(self._unseal("checksums", version.encryption.checksums, parts))
         return with_values(version.checksums, values)
 
 

@@ -1,13 +1,18 @@
 """Creates and opens the keys of objects and uploads, with a named key or with the client's key.
 
 A client's key lives only as long as its request. No error has it.
+
+Opening the seals of an inline object takes a fifth of the time of its GET. So the keys of the last ones are kept, if a
+key of the cluster has wrapped them. Each read still needs the right to that key, and its rows must be unchanged.
 """
+
+from collections import OrderedDict
 
 from msgspec.structs import replace
 
 from api.access.call import Call
 from api.encryption.choice import Choice
-from api.encryption.cipher import Checksums, ObjectKey, PartList, list_tag
+from api.encryption.cipher import Checksums, ObjectKey, PartList, list_tag, parts_of
 from api.encryption.sealing import binding, seal, unseal
 from api.http.records import record
 from api.kms.names import key_name
@@ -15,11 +20,14 @@ from api.kms.service import KeyService
 from cluster.errors import Corrupt, Refused
 from metaraft.protocol.client import AccessMetadata
 from metaraft.protocol.encryption import Encryption
-from metaraft.protocol.model import Upload, Version
+from metaraft.protocol.model import Inline, Upload, Version
 from metaraft.protocol.named_keys import WrappedKey
 
 type Name = tuple[str, str]
 """The bucket and key of an object. They matter only to policies."""
+
+KEPT_KEYS_MAX = 1024
+"""Object keys that one process keeps (chosen). Each takes 2 KiB more than its inline object."""
 
 _CUSTOMER_BINDING = binding("customer", "", {})
 _NEEDS_KEY = (
@@ -53,6 +61,7 @@ class ObjectKeys:
     def __init__(self, meta: AccessMetadata, named: KeyService) -> None:
         self._meta = meta
         self._named = named
+        self._kept: OrderedDict[bytes, tuple[object, ObjectKey]] = OrderedDict()
 
     async def new(self, choice: Choice, name: Name, call: Call, key: ObjectKey | None = None) -> NewKey:
         """Wrap a random key for a new object, or the `key` of the source whose chunks it shares."""
@@ -82,9 +91,18 @@ class ObjectKeys:
 
         Raises Refused (InvalidRequest for a missing or needless client's key, WrongCustomerKey), Corrupt.
         """
-        key = await self._open(version.encryption, name, customer_key, call, _NEEDS_KEY)
-        if key is not None:
-            key.check_list(version)
+        encryption = version.encryption
+        if encryption is None or customer_key is not None or not isinstance(version.body, Inline):
+            return await self._open_checked(version, name, customer_key, call)
+        checked, kept = (encryption, version.size, parts_of(version.body)), self._kept.get(encryption.key.sealed)
+        if kept is not None and kept[0] == checked:
+            await self._named.allow_unwrap(encryption, call, _arn(name, bucket_key=encryption.bucket_key))
+            return kept[1]
+        key = await self._open_checked(version, name, None, call)
+        if key is not None and self._named.is_in_cluster(encryption.key):
+            self._kept[encryption.key.sealed] = checked, key
+            if len(self._kept) > KEPT_KEYS_MAX:
+                self._kept.popitem(last=False)
         return key
 
     async def open_upload(self, upload: Upload, bucket: str, asked: Choice | None, call: Call) -> ObjectKey | None:
@@ -125,6 +143,14 @@ class ObjectKeys:
     def fingerprint(self, digest: bytes, key: ObjectKey | None) -> bytes:
         """A digest of content for an idempotency key, which is stored. It is equal in each attempt."""
         return self._named.sealer.mark(digest.hex()) if key is not None and key.hides_digests else digest
+
+    async def _open_checked(
+        self, version: Version, name: Name, customer_key: bytes | None, call: Call
+    ) -> ObjectKey | None:
+        key = await self._open(version.encryption, name, customer_key, call, _NEEDS_KEY)
+        if key is not None:
+            key.check_list(version)
+        return key
 
     async def _open(
         self, encryption: Encryption | None, name: Name, customer_key: bytes | None, call: Call, if_missing: str

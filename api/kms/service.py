@@ -92,6 +92,15 @@ class KeyService:
         known = await self._require(Use("kms:Decrypt", wrapped.name, context, arn, wrapped), call)
         return await self._unseal(known, "object key", wrapped, binding(encryption.mode, wrapped.key_id, context))
 
+    async def allow_unwrap(self, encryption: Encryption, call: Call, arn: str = "") -> None:
+        """All checks and refusals of `unwrap`, for a caller that has kept its result."""
+        await self._require(Use("kms:Decrypt", encryption.key.name, encryption.context, arn, encryption.key), call)
+
+    def is_in_cluster(self, wrapped: WrappedKey) -> bool:
+        """Whether a key is known to be wrapped by the cluster itself, and neither by Vault nor by a client."""
+        known = self._known.get(wrapped.name)
+        return known is not None and known.key.key_id == wrapped.key_id and known.key.vault is None
+
     async def wrap_list_key(self, list_key: bytes, sealed_object_key: bytes, call: Call) -> WrappedKey:
         """Wrap the list key of an upload with a client's key, so that its completion does not need that key."""
         known = await self._require(Use("kms:GenerateDataKey", DEFAULT_KEY, {}), call)

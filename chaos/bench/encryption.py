@@ -1,6 +1,7 @@
 """The cost of encryption: PUT and GET in a plain bucket, and in buckets that encrypt.
 
-The buckets take turns on one cluster, so that their ratios stay valid when the machine's speed changes.
+The buckets take turns on one cluster, so that their ratios stay valid when the machine's speed changes. An API
+process keeps the keys of the small objects that it has read, so their first and repeated reads are measured apart.
 """
 
 from collections.abc import Callable
@@ -10,7 +11,19 @@ from statistics import median
 import msgspec
 
 from chaos.bench.servers import Servers
-from chaos.bench.throughput import SMALL_BYTES, Figure, Target, getter, putter, send, timed
+from chaos.bench.throughput import (
+    SMALL_BYTES,
+    Figure,
+    MakeClient,
+    Operation,
+    Target,
+    UsedUp,
+    fetch,
+    getter,
+    putter,
+    send,
+    timed,
+)
 from chaos.harness.local_cluster import LocalCluster
 from cluster.limits import CHUNK_BYTES
 
@@ -18,6 +31,11 @@ MODES = (None, "SSE-S3", "SSE-KMS")
 
 WORKLOADS = (("4 KiB", SMALL_BYTES, 16), ("8 MiB", CHUNK_BYTES, 4))
 """Name, size of the objects, and number of clients."""
+
+_UNTIL_USED_UP_S = 3600.0
+
+type _Turn = Callable[[int, int], MakeClient]
+"""The clients for a bucket and a round, both by number."""
 
 
 class Cost(msgspec.Struct):
@@ -37,20 +55,53 @@ async def run(folder: Path, *, rounds: int, seconds: float, done: Callable[[Cost
     async with cluster.running():
         targets = [await _bucket(cluster, mode) for mode in MODES]
         servers = Servers.of(cluster)
-        for name, size, clients in WORKLOADS:
+
+        async def compare(workload: str, size: int, clients: int, turn_s: float, make: _Turn) -> None:
+            figures: list[list[Figure]] = [[] for _ in MODES]
+            for number in range(rounds):
+                for turn in range(len(MODES)):
+                    index = (number + turn) % len(MODES)
+                    figures[index].append(await timed(workload, clients, size, turn_s, make(index, number), servers))
+                    targets[index].close()
+            for mode, own in zip(MODES, figures, strict=True):
+                done(_cost(workload, mode, own, figures[0]))
+
+        async def measure(name: str, size: int, clients: int) -> None:
             stored: list[list[str]] = [[] for _ in MODES]
-            for method in ("PUT", "GET"):
-                figures: list[list[Figure]] = [[] for _ in MODES]
-                for number in range(rounds):
-                    for turn in range(len(MODES)):
-                        index = (number + turn) % len(MODES)
-                        target, keys = targets[index], stored[index]
-                        make = putter(target, method, size, keys) if method == "PUT" else getter(target, keys, size)
-                        figures[index].append(await timed(name, clients, size, seconds, make, servers))
-                        target.close()
-                        del keys[4 * clients :]  # reads come from the page cache, where decryption costs most
-                for mode, own in zip(MODES, figures, strict=True):
-                    done(_cost(f"{method} {name}", mode, own, figures[0]))
+
+            def put(index: int, _round: int) -> MakeClient:
+                return putter(targets[index], "PUT", size, stored[index])
+
+            def get_once(index: int, number: int) -> MakeClient:
+                return _single_getter(targets[index], stored[index][number : min(map(len, stored)) : rounds], size)
+
+            def get_few(index: int, _round: int) -> MakeClient:
+                """These come from the page cache, where decryption costs most."""
+                return getter(targets[index], stored[index][: 4 * clients], size)
+
+            await compare(f"PUT {name}", size, clients, seconds, put)
+            if size == SMALL_BYTES:
+                await compare(f"first GET {name}", size, clients, _UNTIL_USED_UP_S, get_once)
+            await compare(f"repeated GET {name}", size, clients, seconds, get_few)
+
+        for workload in WORKLOADS:
+            await measure(*workload)
+
+
+def _single_getter(target: Target, keys: list[str], size: int) -> MakeClient:
+    """GET each of the keys once."""
+
+    def make(_client: int) -> Operation:
+        connection = target.connection()
+
+        async def get() -> None:
+            if not keys:
+                raise UsedUp
+            await fetch(connection, "GET", target.path(keys.pop()), size)
+
+        return get
+
+    return make
 
 
 async def _bucket(cluster: LocalCluster, mode: str | None) -> Target:

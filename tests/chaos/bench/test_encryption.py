@@ -16,6 +16,7 @@ def test_each_mode_is_compared_with_plain_requests(tmp_path):
         done = CliRunner().invoke(main, ["encryption", *options])
     assert done.exit_code == 0, done.output
     report = json.loads((tmp_path / "report").read_text())
-    assert [cost["mode"] for cost in report] == ["plain", "SSE-S3", "SSE-KMS"] * 4
-    assert [cost["ratio"] for cost in report[::3]] == [1] * 4
+    assert [cost["mode"] for cost in report] == ["plain", "SSE-S3", "SSE-KMS"] * 5
+    assert [cost["ratio"] for cost in report[::3]] == [1] * 5
+    assert [cost["workload"] for cost in report[3:9:3]] == ["first GET 4 KiB", "repeated GET 4 KiB"]
     assert all(cost["per_s"] > 0 for cost in report)
