@@ -45,7 +45,7 @@ def exit_code(error: TrilithError | OSError) -> CommandExit:
             return CommandExit.UNAVAILABLE
         case Corrupt():
             return CommandExit.CORRUPT
-        case _ if error.code == "QuotaExceeded":  # its status is 403, although the key has the right
+        case _ if error.code in ("QuotaExceeded", "InvalidObjectState"):  # 403, although the key has the right
             return CommandExit.REFUSED
         case _ if status in ("401", "403") or error.code == "NoKeys":
             return CommandExit.UNAUTHORISED

@@ -24,6 +24,9 @@ EVENTS: dict[ChangeKind, str] = {
     "tags_deleted": "ObjectTagging:Delete",
     "acl": "ObjectAcl:Put",
     "retention": "ObjectRetention:Put",
+    "transition": "LifecycleTransition",
+    "restore": "ObjectRestore:Post",
+    "restored": "ObjectRestore:Completed",
 }
 """The event for each kind of change. S3 has none for a legal hold."""
 
@@ -61,7 +64,7 @@ def event_record(change: Change, source: Source, configuration_id: str) -> dict[
         changed["versionId"] = version_id(change.version, change.null)
     changed["sequencer"] = f"{change.revision:016X}"  # of one width, so that sequencers compare as text
     return {
-        "eventVersion": "2.1" if name.startswith(("ObjectCreated", "ObjectRemoved")) else "2.3",
+        "eventVersion": "2.1" if name.startswith(("ObjectCreated", "ObjectRemoved", "ObjectRestore")) else "2.3",
         "eventSource": "aws:s3",
         "awsRegion": source.region,
         "eventTime": iso_time(change.time_ms),
@@ -79,4 +82,17 @@ def event_record(change: Change, source: Source, configuration_id: str) -> dict[
             },
             "object": changed,
         },
+        **_event_data(change),
     }
+
+
+def _event_data(change: Change) -> dict[str, Any]:
+    if change.kind == "transition":
+        return {"lifecycleEventData": {"transitionEventData": {"destinationStorageClass": change.storage_class}}}
+    if change.kind == "restored":
+        data = {
+            "lifecycleRestorationExpiryTime": iso_time(change.restored_until_ms),
+            "lifecycleRestoreStorageClass": change.storage_class,
+        }
+        return {"glacierEventData": {"restoreEventData": data}}
+    return {}

@@ -85,6 +85,8 @@ def metadata(key: str, found: ObjectFound, lock: Lock | None, *, is_hidden: bool
         parts=parts_count(version),
         retention=ObjectRetention(retention.mode, iso_time(retention.until_ms)) if retention else msgspec.UNSET,
         legal_hold=msgspec.UNSET if lock.hold is None else lock.hold,
+        archived=version.is_archived or msgspec.UNSET,
+        restored_until=iso_time(found.restored_until_ms) if found.restored_until_ms else msgspec.UNSET,
         lock_hidden=is_hidden or msgspec.UNSET,
         encryption=msgspec.UNSET if version.encryption is None else _encryption(version.encryption),
         replication=replication_status(found.bucket, version) or msgspec.UNSET,

@@ -57,7 +57,9 @@ _OF_VERSION = {"s3:GetObject": "s3:GetObjectVersion", "s3:DeleteObject": "s3:Del
 _OF_LOCKS = ("s3:PutObjectRetention", "s3:PutObjectLegalHold")
 """Actions that their handlers authorize, when they know the lock."""
 
-_KEY_IN_QUERY = frozenset({"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", *_OF_LOCKS})
+_KEY_IN_QUERY = frozenset(
+    {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_OF_LOCKS}
+)
 
 _BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
 """Condition keys by query parameter."""
@@ -110,6 +112,7 @@ class NativeDialect:
                     action, version = _OF_VERSION[action], named_version(query)
             elif action in _KEY_IN_QUERY:
                 key = _key_in(query)
+                version = named_version(query) if route.target == "restore" else None
         except Refused:
             if principal.kind == "anonymous":
                 raise denied(principal, "") from None
@@ -242,6 +245,7 @@ def compose_native(
                 "DELETE": ("s3:PutLifecycleConfiguration", lifecycle.delete, ()),
             },
             "plan": {"POST": ("s3:PutLifecycleConfiguration", lifecycle.plan, ("days", "cursor"))},
+            "restore": {"POST": ("s3:RestoreObject", lifecycle.restore, ("key", "version", "days"))},
             "replication": {
                 "GET": ("s3:GetReplicationConfiguration", replication.get, ()),
                 "PUT": ("s3:PutReplicationConfiguration", replication.put, ()),

@@ -24,6 +24,7 @@ STATUS: dict[str, int] = {
     "InternalError": 500,
     "InvalidBucketState": 409,
     "InvalidCredentials": 401,
+    "InvalidObjectState": 403,
     "InvalidRange": 416,
     "KeyExists": 409,
     "KeyTooLong": 400,

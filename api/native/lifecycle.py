@@ -1,4 +1,4 @@
-"""Handlers for the lifecycle rules of a bucket, and their documents. The rules have the JSON of the AWS CLI."""
+"""Handlers for the lifecycle rules of a bucket, which have the JSON of the AWS CLI, and for restores."""
 
 import msgspec
 from blake3 import blake3
@@ -9,6 +9,7 @@ from api.http.timestamps import iso_time
 from api.http.version_ids import version_id
 from api.native.bodies import json_response, read_whole
 from api.native.cursors import Cursors
+from api.native.headers import named_version
 from api.native.request import NativeRequest
 from api.operations.lifecycle.configuration import DOCUMENT_BYTES_MAX, Configuration
 from api.operations.lifecycle.json_form import parse_json
@@ -17,6 +18,7 @@ from api.operations.lifecycles import Lifecycles
 from api.operations.values import upload_id
 from cluster.errors import Refused
 from metaraft.protocol.commands.lifecycle import Action
+from metaraft.protocol.envelope import ObjectName
 
 _DAYS_DIGITS_MAX = 6
 
@@ -30,6 +32,7 @@ class LastScan(msgspec.Struct):
     examined: int
     expired: int
     skipped: int
+    moved: int = 0
 
 
 class BucketLifecycle(msgspec.Struct):
@@ -41,13 +44,14 @@ class BucketLifecycle(msgspec.Struct):
 
 
 class Planned(msgspec.Struct):
-    """What a rule would end. `id` is that of the version or the upload."""
+    """What a rule would end, or move to the storage class `to`. `id` is that of the version or the upload."""
 
     action: Action
     key: str
     id: str
     size: int
     rule: str
+    to: str | None = None
 
 
 class PlanPage(msgspec.Struct):
@@ -58,6 +62,12 @@ class PlanPage(msgspec.Struct):
     examined: int
     locked: int
     next_cursor: str | None
+
+
+class ObjectRestored(msgspec.Struct):
+    """A version in an archive is readable until that time."""
+
+    restored_until: str
 
 
 class LifecycleHandlers:
@@ -74,7 +84,7 @@ class LifecycleHandlers:
         if found is None:
             raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no lifecycle rules")
         configuration, revision, scan = found
-        last = LastScan(iso_time(scan.began_ms), scan.cursor is None, scan.rows, scan.expired, scan.skipped)
+        last = LastScan(iso_time(scan.began_ms), scan.cursor is None, scan.rows, scan.expired, scan.skipped, scan.moved)
         return json_response(200, BucketLifecycle(configuration, revision, last))
 
     async def put(self, request: NativeRequest) -> Response:
@@ -107,6 +117,13 @@ class LifecycleHandlers:
         after = None if page.cursor is None else self._cursors.seal(scope, page.cursor.hex())
         return json_response(200, PlanPage([_planned(due) for due in page.due], page.rows, page.locked, after))
 
+    async def restore(self, request: NativeRequest) -> Response:
+        """Make a version in an archive readable for `?days`."""
+        name = ObjectName(request.bucket, request.key, named_version(request.query))
+        days = _number("days", request.query.get("days", ""), _DAYS_DIGITS_MAX)
+        done = await self._lifecycles.restore(name, days, request.call)
+        return json_response(200, ObjectRestored(iso_time(done.until_ms)))
+
 
 async def _configuration(request: NativeRequest) -> Configuration:
     return parse_json(await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="lifecycle_body_bytes_max"))
@@ -121,4 +138,4 @@ def _number(name: str, text: str, digits_max: int) -> int:
 def _planned(due: Due) -> Planned:
     expiry = due.expiry
     name = upload_id(expiry.upload_id) if expiry.action == "upload" else version_id(expiry.revision, due.null)
-    return Planned(expiry.action, expiry.key, name, due.size, due.rule_id)
+    return Planned(expiry.action, expiry.key, name, due.size, due.rule_id, expiry.storage_class or None)

@@ -36,6 +36,7 @@ from api.native.headers import (
     replaces_metadata,
 )
 from api.native.request import NativeRequest
+from api.operations.object_reads import refuse_archived
 from api.operations.objects import Objects
 from api.operations.values import Changes, NewObject, Unlocked, shown_version
 from cluster.errors import Refused
@@ -150,7 +151,10 @@ class ObjectHandlers:
         arguments = found, request.key, parse_customer_key(request.http), request.call
         if "metadata" in request.query:
             return await self._objects.maybe_unlock(*arguments)
-        return await self._objects.unlock(*arguments, "checksums" if request.http.method == "HEAD" else "content")
+        if request.http.method == "HEAD":
+            return await self._objects.unlock(*arguments, "checksums")
+        refuse_archived(found, request.key)
+        return await self._objects.unlock(*arguments)
 
     async def _metadata(self, request: NativeRequest, found: ObjectFound) -> Response:
         name = ObjectName(request.bucket, request.key, named_version(request.query))

@@ -18,13 +18,14 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/encryption/existing           encrypts its other objects too
     /buckets/{bucket}/quota                         its quota
     /buckets/{bucket}/lifecycle                     its lifecycle rules
-    /buckets/{bucket}/lifecycle/plan                what given rules would delete
+    /buckets/{bucket}/lifecycle/plan                what given rules would delete or move
     /buckets/{bucket}/replication                   its replication rules, and the lag of each target
     /buckets/{bucket}/replication/failures          versions that could not be replicated
     /buckets/{bucket}/website                       its website
     /buckets/{bucket}/lock                          its object lock
     /buckets/{bucket}/retention?key=                the retention of an object
     /buckets/{bucket}/hold?key=                     the legal hold of an object
+    /buckets/{bucket}/restore?key=                  makes an object in an archive readable
     /buckets/{bucket}/feed                          whether its change feed is on
     /buckets/{bucket}/changes                       the changes in that feed
     /buckets/{bucket}/uploads                       list its multipart uploads, create one
@@ -57,6 +58,7 @@ type Target = Literal[
     "failures",
     "policy",
     "quota",
+    "restore",
     "retention",
     "upload",
     "uploads",
@@ -90,6 +92,7 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"lock": "lock",
     b"retention": "retention",
     b"hold": "hold",
+    b"restore": "restore",
     b"uploads": "uploads",
     b"website": "website",
 }

@@ -55,7 +55,8 @@ class ObjectEncryption(msgspec.Struct, omit_defaults=True):
 
 class ObjectMetadata(msgspec.Struct):
     """All metadata of an object. It has `retention` and `legal_hold` if they are set and the caller may read them.
-    `lock_hidden` says that the caller may not read both, so that their absence means nothing."""
+    `lock_hidden` says that the caller may not read both, so that their absence means nothing. An `archived`
+    object is only readable while it has `restored_until`."""
 
     bucket: str
     key: str
@@ -73,6 +74,8 @@ class ObjectMetadata(msgspec.Struct):
     parts: int | None
     retention: ObjectRetention | msgspec.UnsetType = msgspec.UNSET
     legal_hold: bool | msgspec.UnsetType = msgspec.UNSET
+    archived: bool | msgspec.UnsetType = msgspec.UNSET
+    restored_until: str | msgspec.UnsetType = msgspec.UNSET
     lock_hidden: bool | msgspec.UnsetType = msgspec.UNSET
     encryption: ObjectEncryption | msgspec.UnsetType = msgspec.UNSET
     replication: str | msgspec.UnsetType = msgspec.UNSET

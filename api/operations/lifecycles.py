@@ -1,4 +1,4 @@
-"""Operations on the lifecycle rules of buckets: read, set, try out, and name the date at which something expires."""
+"""Operations on the lifecycle rules of buckets: read, set, try out, name the date of an expiry; and restores."""
 
 from collections.abc import Awaitable
 from contextlib import suppress
@@ -16,11 +16,13 @@ from cluster.errors import Refused, TrilithError
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.commands.lifecycle import SetLifecycle
+from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX, RestoreObject, SetLifecycle
+from metaraft.protocol.envelope import ObjectName
 from metaraft.protocol.model import Bucket, LifecycleScan, Upload
 from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from metaraft.protocol.queries.objects import ObjectFound
+from metaraft.protocol.results import Restored
 
 PLAN_STEPS_MAX = 20
 """Steps of a scan in one page of a plan, which bounds the time of a request (chosen)."""
@@ -54,16 +56,17 @@ class Lifecycles:
         """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that
         revision, or 0 if there must be none.
 
-        Raises Refused (NoSuchBucket, InvalidRequest, LevelTooLow, RulesChanged).
+        Raises Refused (NoSuchBucket, InvalidRequest, InvalidStorageClass, LevelTooLow, RulesChanged).
         """
         present = (await self._buckets.find(bucket, call)).bucket.lifecycle
         if new is None and not present and not replaces:  # also succeeds at a level that has no rules
             return
-        command = SetLifecycle(bucket, None if new is None else stored.encode(new), replaces)
+        classes = sorted({name for rule in (() if new is None else new.rules) for name in rule.classes})
+        command = SetLifecycle(bucket, None if new is None else stored.encode(new), replaces, tuple(classes))
         await commit(self._meta, command, call, call.commit_key("SetLifecycle", bucket, "", (command.rules, replaces)))
 
     async def plan(self, bucket: str, configuration: Configuration, cursor: bytes, days: int, call: Call) -> Step:
-        """A page of what the rules would end if they were set in `days` days. Raises Refused (NoSuchBucket,
+        """A page of what the rules would end or move if they were set in `days` days. Raises Refused (NoSuchBucket,
         LevelTooLow)."""
         reader, rules = self._reader(call), Rules(configuration, self._cache.day_ms)
         await self._buckets.find(bucket, call)
@@ -77,6 +80,23 @@ class Lifecycles:
             step = await next_step(reader, bucket, rules, page.cursor, clock.passed_ms + days * self._cache.day_ms)
             page = Step(page.due + step.due, page.rows + step.rows, step.cursor, page.locked + step.locked)
         return page
+
+    async def restore(self, name: ObjectName, days: int, call: Call) -> Restored:
+        """Make a version in an archive readable for `days` days.
+
+        Raises Refused (NoSuchBucket, NoSuchKey, NoSuchVersion, InvalidArgument, InvalidObjectState, LevelTooLow;
+        MethodNotAllowed for a delete marker).
+        """
+        if not 0 < days <= RESTORE_DAYS_MAX:
+            raise Refused("InvalidArgument", f"an object is restored for 1 to {RESTORE_DAYS_MAX} days, not {days}")
+        command = RestoreObject(name.bucket, name.key, days, self._cache.day_ms, name.which)
+        commit_key = call.commit_key("RestoreObject", name.bucket, name.key, (days, name.which))
+        try:
+            return await commit(self._meta, command, call, commit_key)
+        except Refused as error:
+            if error.code != "VersionIsDeleteMarker":
+                raise
+            raise Refused("MethodNotAllowed", error.message, detail={"delete_marker": "true"}) from error
 
     # ---- the dates in responses
 

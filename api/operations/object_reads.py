@@ -26,6 +26,7 @@ from api.operations.commits import read
 from api.operations.values import Source, Unlocked
 from cluster.errors import Refused, Unavailable
 from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.classes.names import class_name
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.objects import Condition
 from metaraft.protocol.model import Assembled, ChecksumAlgorithm, DeleteMarker, Inline, PartHead, Which
@@ -169,7 +170,8 @@ class Reads:
     async def source(self, source: Source, condition: Condition, call: Call, *, with_holders: bool) -> ObjectFound:
         """The source of a copy, if the condition holds. `with_holders`: its bytes will be read.
 
-        Raises Refused: what `find` does, PreconditionFailed, InvalidRequest for a delete marker that was named.
+        Raises Refused: what `find` does, PreconditionFailed, InvalidObjectState, InvalidRequest for a delete marker
+        that was named.
         """
         try:
             found = await self.find(source.bucket, source.key, call, with_holders=with_holders, version=source.version)
@@ -180,6 +182,7 @@ class Reads:
         verdict = decide_read(condition, found.version.etag, found.version.created_ms)
         if verdict != "go":
             raise precondition_failed(source.key, decided_by(condition, verdict), of_source=True)
+        refuse_archived(found, source.key)
         return found
 
     async def digest(
@@ -203,6 +206,14 @@ class Reads:
                 else:
                     await trio.to_thread.run_sync(digester.update, piece, limiter=self._threads)
         return digester.digests()
+
+
+def refuse_archived(found: ObjectFound, key: str) -> None:
+    """Raises Refused (InvalidObjectState) if clients must restore the version of `key` before they read it."""
+    if found.version.is_archived and not found.restored_until_ms:
+        name = class_name(found.version)
+        message = f"{key[:200]!r} is in the archive {name}; restore it first, with `trilith thaw` or RestoreObject"
+        raise Refused("InvalidObjectState", message, detail={"StorageClass": name})
 
 
 def opened(content: bytes | Stream) -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:

@@ -195,6 +195,7 @@ class LifecycleFacts(msgspec.Struct):
     examined: int
     expired: int
     skipped: int
+    moved: int = 0
 
 
 class EncryptionFacts(msgspec.Struct):

@@ -31,6 +31,7 @@ from api.s3.objects.locks import LockHandlers
 from api.s3.objects.parts import PartHandlers
 from api.s3.objects.post import FormPosts
 from api.s3.objects.put import ObjectHandlers
+from api.s3.objects.restore import RestoreHandler
 from api.s3.objects.tagging import TaggingHandlers
 from api.s3.objects.uploads import UploadHandlers
 from api.s3.permissions.acls import Acls
@@ -153,6 +154,7 @@ def object_handlers(
         "PutObjectTagging": tagging.put,
         "DeleteObjectTagging": tagging.delete,
         "UpdateObjectEncryption": ObjectKeyHandler(operations.objects).put,
+        "RestoreObject": RestoreHandler(lifecycles).post,
         "GetObjectAcl": object_acls.get,
         "PutObjectAcl": object_acls.put,
         "CreateMultipartUpload": uploads.create,

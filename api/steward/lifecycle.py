@@ -1,4 +1,4 @@
-"""Expires objects, versions and uploads by the lifecycle rules of their buckets.
+"""Expires objects, versions and uploads by the lifecycle rules of their buckets, and moves versions to other classes.
 
 Rules end things at midnight, so each bucket is scanned once a day, and also when its rules are set. Each step of a scan
 stores its cursor with its last `Expire` command, so another steward continues there and no restart repeats a scan.

@@ -31,10 +31,14 @@ type ChangeKind = Literal[
     "acl",
     "retention",
     "legal_hold",
+    "transition",
+    "restore",
+    "restored",
 ]
 """`put`, `post`, `copy` and `complete` add a version. `delete` removes a version or a delete marker permanently, and
 `marker` adds a delete marker; `expire` and `expire_marker` do the same for a lifecycle rule. The other kinds change a
-version, which keeps its revision."""
+version, which keeps its revision. `restore` is the request to restore it from an archive, and `restored` makes it
+readable."""
 
 ADDING: frozenset[ChangeKind] = frozenset({"put", "post", "copy", "complete"})
 
@@ -59,6 +63,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     `version` is the revision of the version that was added, removed or changed; `null`, `is_marker`, `size` and `etag`
     describe that version. `versioned` is False while the bucket's versioning is off. `number` and `offset` count the
     changes and the bytes that the feed has recorded before this change, so that a lag is a difference.
+    `storage_class` is empty for STANDARD. It and `restored_until_ms` are also those of the version.
     """
 
     revision: int
@@ -74,6 +79,8 @@ class Change(msgspec.Struct, frozen=True, array_like=True, gc=False):
     origin: Origin = Origin()
     number: int = 0
     offset: int = 0
+    storage_class: str = ""
+    restored_until_ms: int = 0
 
 
 class Feed(msgspec.Struct, array_like=True):

@@ -219,8 +219,14 @@ class Version(msgspec.Struct, frozen=True, array_like=True):
     encryption: Encryption | None = None
     replicas: Replicas | None = None
     storage_class: StorageClass | None = None
+    restored_until_ms: int = 0
+    """The end of its latest restore from an archive, which may have passed."""
 
-    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "replicas": 3, "storage_class": 3}
+    added: ClassVar = {"acl": 2, "lock": 3, "encryption": 3, "replicas": 3, "storage_class": 3, "restored_until_ms": 3}
+
+    @property
+    def is_archived(self) -> bool:
+        return self.storage_class is not None and self.storage_class.archive
 
     @property
     def origin(self) -> VersionOrigin:
@@ -408,7 +414,8 @@ class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
     """The latest scan of a bucket for what its lifecycle rules end.
 
     The scan began at `began_ms`, and continues at `cursor`, which is None once it is complete. It is the `first` if the
-    rules were set after the scan before it. It has examined `rows`, and its expiries count as `expired` or `skipped`.
+    rules were set after the scan before it. It has examined `rows`, and its expiries count as `expired`, `skipped`
+    or `moved`.
     """
 
     began_ms: int
@@ -417,6 +424,7 @@ class LifecycleScan(msgspec.Struct, frozen=True, array_like=True):
     rows: int = 0
     expired: int = 0
     skipped: int = 0
+    moved: int = 0
 
     def is_due(self, passed_ms: int, day_ms: int) -> bool:
         """Whether this scan is incomplete, or began on another day."""
@@ -430,6 +438,7 @@ class LifecycleTotals(msgspec.Struct, frozen=True, array_like=True):
     rows: int = 0
     expired: int = 0
     skipped: int = 0
+    moved: int = 0
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True):

@@ -66,10 +66,18 @@ class Converted(msgspec.Struct, frozen=True, tag="converted"):
 
 
 class Expired(msgspec.Struct, frozen=True, tag="expired"):
-    """How many expiries took place, and how many were skipped."""
+    """How many expiries ended something, how many were skipped, and how many moved a version."""
 
     expired: int
     skipped: int
+    moved: int = 0
+
+
+class Restored(msgspec.Struct, frozen=True, tag="restored"):
+    """A version in an archive is readable until `until_ms`. `was_readable`: an earlier restore had not ended."""
+
+    until_ms: int
+    was_readable: bool
 
 
 class Trimmed(msgspec.Struct, frozen=True, tag="trimmed"):
@@ -143,6 +151,7 @@ type Result = (
     | Dereferenced
     | Converted
     | Expired
+    | Restored
     | Trimmed
     | GarbageMarked
     | LeaseGranted

@@ -1,17 +1,13 @@
 """Reads of lifecycle: the rules of one bucket, and the scans that are due in all buckets. Pure reads."""
 
-import msgspec
-
 from cluster.limits import LIST_LIMIT_MAX
 from metaraft.protocol.model import Bucket, LifecycleScan
 from metaraft.protocol.queries.lifecycle import GetLifecycle, LifecycleFound, ListScans, ScansFound
 from metaraft.protocol.results import Failed, refused
-from metaraft.rows.lookups import decode_bucket, decode_scan, lifecycle_scan, lifecycle_totals
-from metaraft.rows.schema import REVISION_MAX, STATE_KEY, Kind, Reader, State, bucket_key, space_key, successor
+from metaraft.rows.lookups import decode_bucket, decode_scan, lifecycle_scan, lifecycle_totals, passed_ms
+from metaraft.rows.schema import REVISION_MAX, Kind, Reader, bucket_key, space_key, successor
 
 _SPACE_BYTES = len(space_key(0))
-
-_decode_state = msgspec.msgpack.Decoder(State).decode
 
 
 def get_lifecycle(rows: Reader, bucket: Bucket, _query: GetLifecycle, _rows_max: int) -> LifecycleFound:
@@ -24,8 +20,7 @@ def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> Sca
     """A page of the scans that are due. It reads one row for each bucket with rules."""
     if query.day_ms < 1 or not 0 <= query.cursor <= REVISION_MAX:
         return refused("BadQuery", "a day has at least 1 ms, and the cursor is the id of a bucket")
-    state = rows.get(STATE_KEY)
-    passed_ms = 0 if state is None else _decode_state(state).passed_ms
+    now_ms = passed_ms(rows)
     due: list[tuple[Bucket, LifecycleScan]] = []
     buckets, cursor = 0, None
     start = bucket_key(space, query.cursor, Kind.LIFECYCLE_SCAN)
@@ -36,8 +31,8 @@ def list_scans(rows: Reader, space: int, query: ListScans, rows_max: int) -> Sca
             break
         buckets += 1
         scan = decode_scan(value)
-        if scan.is_due(passed_ms, query.day_ms):
+        if scan.is_due(now_ms, query.day_ms):
             row = rows.get(bucket_key(space, bucket_id))
             assert row is not None, "the rules are deleted with their bucket"
             due.append((decode_bucket(row), scan))
-    return ScansFound(tuple(due), buckets, lifecycle_totals(rows, space), passed_ms, cursor)
+    return ScansFound(tuple(due), buckets, lifecycle_totals(rows, space), now_ms, cursor)

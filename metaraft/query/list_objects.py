@@ -14,6 +14,7 @@ from metaraft.protocol.classes.names import STANDARD
 from metaraft.protocol.model import Bucket, Checksum, ChecksumAlgorithm, StorageClass
 from metaraft.protocol.queries.objects import ListedObject, ListObjects, ObjectsFound
 from metaraft.query.key_ranges import PAGE_BYTES_MAX, after_key, group_of, span_after
+from metaraft.rows.lookups import passed_ms
 from metaraft.rows.schema import VERSION_HEAD_BYTES, VERSION_TAIL_BYTES, Kind, Reader, bucket_key, successor
 
 DELETE_MARKER = msgspec.Raw(b"\x91\xaddelete_marker")
@@ -42,6 +43,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
     encryption: msgspec.Raw = _NIL
     replicas: msgspec.Raw = _NIL
     storage_class: StorageClass | None = None
+    restored_until_ms: int = 0
 
     @property
     def class_name(self) -> str:
@@ -52,6 +54,10 @@ class Head(msgspec.Struct, frozen=True, array_like=True, gc=False):
     def delete_marker(self) -> bool:
         """Whether this version is a delete marker."""
         return self.body == DELETE_MARKER
+
+    def restore_end(self, rows: Reader) -> int:
+        """The end of its restore from an archive, or 0 if no restore lasts."""
+        return self.restored_until_ms if self.restored_until_ms and self.restored_until_ms > passed_ms(rows) else 0
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode
@@ -85,7 +91,7 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
             next_after = key.decode() + ("" if group is None else "\x00")
         elif group is None:
             next_after = key.decode()
-            objects.append(_listed(next_after, head))
+            objects.append(_listed(rows, next_after, head))
             bytes_left -= len(key) + len(head.content_type)
         else:
             next_after = group.decode()
@@ -94,7 +100,7 @@ def list_objects(rows: Reader, bucket: Bucket, query: ListObjects, rows_max: int
     return ObjectsFound(tuple(objects), tuple(prefixes), None, bucket)
 
 
-def _listed(key: str, head: Head) -> ListedObject:
+def _listed(rows: Reader, key: str, head: Head) -> ListedObject:
     sha256 = head.checksums.get("SHA256")
     return ListedObject(
         key=key,
@@ -107,4 +113,5 @@ def _listed(key: str, head: Head) -> ListedObject:
         sha256=None if sha256 is None else sha256.value or None,
         checksums=head.checksums,
         storage_class=head.class_name,
+        restored_until_ms=head.restore_end(rows),
     )

@@ -53,7 +53,7 @@ def list_versions(rows: Reader, bucket: Bucket, query: ListVersions, rows_max: i
             assert newest is not None, "the key has at least this version"
             latest = newest[0] == row_key
         last = key
-        versions.append(_listed(key.decode(), value, latest=latest, with_details=query.with_details))
+        versions.append(_listed(rows, key.decode(), value, latest=latest, with_details=query.with_details))
         if query.with_details:
             bytes_left -= len(value)
         after = (versions[-1].key, versions[-1].revision)
@@ -73,7 +73,7 @@ def _after_version(rows: Reader, bucket: Bucket, key: bytes, query: ListVersions
     return version_key(versions, min(max(query.after_revision, 0), REVISION_MAX)) + b"\x00"
 
 
-def _listed(key: str, value: bytes, *, latest: bool, with_details: bool) -> ListedVersion:
+def _listed(rows: Reader, key: str, value: bytes, *, latest: bool, with_details: bool) -> ListedVersion:
     head, whole = decode_head(value), _decode_version(value) if with_details else None
     return ListedVersion(
         key=key,
@@ -87,6 +87,7 @@ def _listed(key: str, value: bytes, *, latest: bool, with_details: bool) -> List
         owner=head.owner,
         checksums=head.checksums,
         storage_class=head.class_name,
+        restored_until_ms=head.restore_end(rows),
         tags={} if whole is None else whole.tags,
         lock=None if whole is None else whole.lock,
     )

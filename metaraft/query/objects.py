@@ -70,6 +70,7 @@ class StoredObjectFound(msgspec.Struct, frozen=True, tag="object_found", omit_de
     current: bool = True
     stripes: tuple[ListedStripe, ...] = ()
     key: str = ""
+    restored_until_ms: int = 0
 
 
 def get_object(rows: Reader, _space: int, query: GetObject, _rows_max: int) -> StoredObjectFound | Failed:
@@ -109,7 +110,8 @@ def get_object(rows: Reader, _space: int, query: GetObject, _rows_max: int) -> S
         stripes = first_stripes(rows, bucket.space, decoded.parts, offset)
     version = msgspec.Raw(found[1])
     name = query.key if body.startswith((_ASSEMBLED_HEAD, _PARTS_HEAD)) else ""
-    return StoredObjectFound(msgspec.Raw(stored_bucket), version, holders, parts, found is newest, stripes, name)
+    current, until_ms = found is newest, head.restore_end(rows)
+    return StoredObjectFound(msgspec.Raw(stored_bucket), version, holders, parts, current, stripes, name, until_ms)
 
 
 type _Row = tuple[bytes, bytes]

@@ -70,6 +70,12 @@ def feature_level(rows: Reader) -> int:
     return 1 if row is None else _decode_state(row).level
 
 
+def passed_ms(rows: Reader) -> int:
+    """The latest time that has certainly come."""
+    row = rows.get(STATE_KEY)
+    return 0 if row is None else _decode_state(row).passed_ms
+
+
 def access_changes(rows: Reader) -> AccessChanges:
     """The access revision, and what its latest steps changed."""
     row = rows.get(ACCESS_CHANGES_KEY)

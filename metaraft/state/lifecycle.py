@@ -1,11 +1,14 @@
-"""Commands of lifecycle: store a bucket's rules, and expire what is due. Pure: see `metaraft.state.machine`.
+"""Commands of lifecycle: store a bucket's rules, expire or move what is due, and restore from an archive. Pure: see
+`metaraft.state.machine`.
 
 Rules:
 * Late is allowed, early never. The steward evaluates the rules (`api.lifecycle`), which are opaque here, so that no
   feature level freezes their meaning. Each expiry names the facts that it depends on, and apply checks them again.
 * A bucket has a LIFECYCLE_RULES row and a LIFECYCLE_SCAN row if and only if its `lifecycle` is not 0.
 * A version leaves through `delete_object`, so whatever refuses a client's delete also stops its expiry.
-* A version that awaits replication does not expire. As in S3, the delete marker of an expiry is not replicated.
+* A transition has the checks of an expiry, but no lock stops it. It changes the class, and the data follows later.
+* A version that awaits replication neither expires nor moves. As in S3, nothing that a rule does is replicated.
+* A restore moves no data, because an archive is on disks too. So it is complete when it is committed.
 """
 
 from itertools import islice
@@ -13,27 +16,35 @@ from itertools import islice
 from msgspec.structs import replace
 
 from metaraft.protocol.base import Done
+from metaraft.protocol.classes.names import class_name
 from metaraft.protocol.commands.lifecycle import (
     EXPIRIES_MAX,
     NEWER_VERSIONS_MAX,
+    RESTORE_DAYS_MAX,
     RULES_BYTES_MAX,
     Expire,
     Expiry,
+    RestoreObject,
     ScanStep,
     SetLifecycle,
+    is_colder,
 )
 from metaraft.protocol.commands.objects import DeleteObject
 from metaraft.protocol.model import Bucket, LifecycleScan, LifecycleTotals, Which
-from metaraft.protocol.results import Expired, Failed, Result, refused
+from metaraft.protocol.results import Expired, Failed, Restored, Result, refused
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.lookups import lifecycle_scan, lifecycle_totals
 from metaraft.rows.schema import REVISION_MAX, Kind, bucket_key, space_key, version_key, versions_stop
+from metaraft.state.classes.members import named_class, set_class
 from metaraft.state.counters import Counters
+from metaraft.state.feed.changes import feed_full, record
 from metaraft.state.objects import delete_object
 from metaraft.state.parts import find_upload
 from metaraft.state.replication.backlog import awaits_replication
 from metaraft.state.uploads import end_upload
-from metaraft.state.versions import Found, Place, place_of, version_at
+from metaraft.state.versions import Found, Place, place_of, readable_version, version_at
+
+_DAY_MS_MAX = 2**40
 
 _RULES_CHANGED = refused("RulesChanged", "the lifecycle rules of the bucket have been changed meanwhile")
 
@@ -46,6 +57,9 @@ def set_lifecycle(counters: Counters, bucket: Bucket, command: SetLifecycle) -> 
         return refused("BadSetting", f"lifecycle rules have at most {RULES_BYTES_MAX} bytes, not {len(rules)}")
     if command.replaces not in (None, bucket.lifecycle):
         return _RULES_CHANGED
+    for name in command.classes:
+        if isinstance(failed := named_class(counters, name), Failed):
+            return failed
     rules_key = bucket_key(bucket.space, bucket.bucket_id, Kind.LIFECYCLE_RULES)
     if rows.get(rules_key) == rules and (rules is None or lifecycle_scan(rows, bucket).cursor is not None):
         return Done(counters.revision(bucket.space))
@@ -72,10 +86,35 @@ def expire(counters: Counters, bucket: Bucket, command: Expire) -> Result:
         return refused("BadCommand", f"one command has at most {EXPIRIES_MAX} expiries, not {len(command.expiries)}")
     if not _has_rules(bucket, command.lifecycle):
         return _RULES_CHANGED
-    expired = sum(_is_due(counters, one) and _apply(counters, bucket, one) for one in command.expiries)
-    done = Expired(expired, len(command.expiries) - expired)
+    applied = [one for one in command.expiries if _is_due(counters, one) and _apply(counters, bucket, one)]
+    moved = sum(bool(one.storage_class) for one in applied)
+    done = Expired(len(applied) - moved, len(command.expiries) - len(applied), moved)
     _note_progress(counters, bucket, done, command.step)
     return done
+
+
+def restore_object(counters: Counters, bucket: Bucket, command: RestoreObject) -> Result:
+    """Set the time until which a version in an archive is readable. It keeps its revision."""
+    if not (0 < command.days <= RESTORE_DAYS_MAX and 0 < command.day_ms <= _DAY_MS_MAX):
+        return refused("BadCommand", f"a restore lasts 1 to {RESTORE_DAYS_MAX} days of 1 to {_DAY_MS_MAX} ms")
+    found = readable_version(counters, bucket, command.key, command.which)
+    if isinstance(found, Failed):
+        return found
+    if not found.version.is_archived:
+        message = f"{command.key!r} needs no restore: its storage class {class_name(found.version)} is no archive"
+        return refused("InvalidObjectState", message)
+    if (failed := feed_full(counters, bucket)) is not None:
+        return failed
+    until_ms = (counters.state.date_ms // command.day_ms + command.days + 1) * command.day_ms
+    version = replace(found.version, restored_until_ms=until_ms)
+    counters.rows.put(found.row_key, encode_row(version))
+    was_readable = found.version.restored_until_ms > counters.state.passed_ms
+    counters.revise(bucket.space)
+    record(counters, bucket, command.key, version, "restore")
+    if not was_readable:
+        counters.revise(bucket.space)
+        record(counters, bucket, command.key, version, "restored")
+    return Restored(until_ms, was_readable)
 
 
 def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
@@ -102,8 +141,23 @@ def _apply(counters: Counters, bucket: Bucket, expiry: Expiry) -> bool:
         holds = _has_successor(counters, place, expiry) and _has_newer(counters, place, found, expiry.newer)
     else:
         holds = found.is_marker and _is_alone(counters, place)
+    if expiry.storage_class:
+        return holds and _move(counters, place, found, expiry.storage_class)
     command = DeleteObject(bucket.name, expiry.key, which=which, owner=bucket.owner)
     return holds and not isinstance(delete_object(counters, bucket, command, send=False), Failed)
+
+
+def _move(counters: Counters, place: Place, found: Found, name: str) -> bool:
+    """Whether the version has got the class of that name."""
+    bucket, storage_class = place.bucket, named_class(counters, name)
+    if isinstance(storage_class, Failed) or found.is_marker or feed_full(counters, bucket) is not None:
+        return False
+    if not is_colder(name, class_name(found.version)):
+        return False
+    counters.revise(bucket.space)
+    moved = set_class(counters, bucket, found.row_key, found.version, storage_class)
+    record(counters, bucket, place.key, moved, "transition")
+    return True
 
 
 # ---- the checks
@@ -157,12 +211,14 @@ def _note_progress(counters: Counters, bucket: Bucket, done: Expired, step: Scan
     if step is not None:
         skipped += step.locked
         scan = replace(scan, began_ms=step.began_ms, cursor=step.cursor, rows=scan.rows + step.rows)
-    _put_scan(counters, bucket, replace(scan, expired=scan.expired + done.expired, skipped=scan.skipped + skipped))
+    scan = replace(scan, expired=scan.expired + done.expired, moved=scan.moved + done.moved)
+    _put_scan(counters, bucket, replace(scan, skipped=scan.skipped + skipped))
     totals = LifecycleTotals(
         changed_ms=counters.state.passed_ms,
         rows=totals.rows + (0 if step is None else step.rows),
         expired=totals.expired + done.expired,
         skipped=totals.skipped + skipped,
+        moved=totals.moved + done.moved,
     )
     counters.rows.put(space_key(bucket.space, Kind.LIFECYCLE_TOTALS), encode_row(totals))
 

@@ -171,6 +171,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.uploads.CopyPart: _in_bucket(parts.copy_part),
     commands.uploads.CompleteUpload: _in_bucket(uploads.complete_upload),
     commands.uploads.AbortUpload: fenced(_in_bucket(uploads.abort_upload)),
+    commands.lifecycle.RestoreObject: _in_bucket(lifecycle.restore_object),
     commands.lifecycle.SetLifecycle: _in_bucket(lifecycle.set_lifecycle),
     commands.lifecycle.Expire: fenced(_in_bucket(lifecycle.expire)),
     replication.SetReplication: _in_bucket(links.set_replication),

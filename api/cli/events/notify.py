@@ -29,6 +29,8 @@ _EVENTS = {
     "created": "s3:ObjectCreated:*",
     "removed": "s3:ObjectRemoved:*",
     "expired": "s3:LifecycleExpiration:*",
+    "moved": "s3:LifecycleTransition",
+    "restored": "s3:ObjectRestore:*",
     "tagged": "s3:ObjectTagging:*",
 }
 

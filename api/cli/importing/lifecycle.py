@@ -7,17 +7,17 @@ from api.operations.lifecycle.configuration import Configuration, Rule
 from api.s3.formats.lifecycle import ROOT, parse_configuration, write_configuration
 from api.s3.protocol import xml
 from cluster.errors import Refused
+from metaraft.protocol.commands.lifecycle import is_colder
 
 _LEFT_OUT = {
-    "Transition": "its transition to another storage class",
-    "NoncurrentVersionTransition": "its transition of old versions to another storage class",
     "DelMarkerExpiration": "MinIO's removal of all versions behind a delete marker (DelMarkerExpiration)",
     "ExpiredObjectAllVersions": "MinIO's expiry of old versions with the current one (ExpiredObjectAllVersions)",
 }
-_ACTIONS = ("Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
+_TRANSITIONS = ("Transition", "NoncurrentVersionTransition")
+_ACTIONS = (*_TRANSITIONS, "Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload")
 
 
-def copyable(document: bytes) -> tuple[bytes, list[str]]:
+def copyable(document: bytes, *, transitions: bool = True) -> tuple[bytes, list[str]]:
     """The document to set, which is empty if no rule is left, and a line for each thing that it lacks."""
     try:
         nodes = xml.parse(document, ROOT).all("Rule")
@@ -27,7 +27,8 @@ def copyable(document: bytes) -> tuple[bytes, list[str]]:
     lines: list[str] = []
     for number, node in enumerate(nodes, 1):
         name = node.value("ID") or f"imported-{number}"
-        left_out = [why for part in (node, *node.all("Expiration")) for why in _strip(part)]
+        left_out = _strip_transitions(node, keep=transitions)
+        left_out += [why for part in (node, *node.all("Expiration")) for why in _strip(part)]
         node.children = [child for child in node.children if child.name != "ID" and not _is_empty_action(child)]
         if node.find("Filter") is None and node.find("Prefix") is None:
             node.children.append(xml.Node("Filter"))
@@ -46,6 +47,17 @@ def _strip(node: xml.Node) -> list[str]:
     found = [child for child in node.children if child.name in _LEFT_OUT]
     node.children = [child for child in node.children if child.name not in _LEFT_OUT]
     return [*{_LEFT_OUT[child.name]: None for child in found if child.children or child.text.strip() == "true"}]
+
+
+def _strip_transitions(rule: xml.Node, *, keep: bool) -> list[str]:
+    """Remove and name the transitions, or with `keep` only those to a tier whose name is none of S3's classes."""
+    lines = []
+    for node in (node for name in _TRANSITIONS for node in rule.all(name) if node.children):
+        to = node.value("StorageClass") or ""
+        if not (keep and is_colder(to, "STANDARD")):
+            node.children = []
+            lines.append(f"its transition to {to!r}, which is no storage class of this cluster")
+    return lines
 
 
 def _is_empty_action(node: xml.Node) -> bool:

@@ -17,6 +17,7 @@ from urllib.parse import quote
 
 from api.access.policies.document import parse as parse_policy
 from api.access.policies.public_access import is_public
+from api.cli.importing import lifecycle
 from api.cli.importing.record import CopiedSetting, Record
 from api.cli.importing.source_settings import (
     BLOCK,
@@ -217,8 +218,13 @@ class Settings:
         try:
             self._target.send("PUT", path_of(bucket), document, {name: ""}).body()
         except Refused as error:
-            self._refused[bucket, name] = document, _reason(error)
-            raise
+            if name != "lifecycle" or error.code != "InvalidStorageClass":
+                self._refused[bucket, name] = document, _reason(error)
+                raise
+            rest, _ = lifecycle.copyable(document, transitions=False)
+            failed = self._set(bucket, name, rest, foreign_key) if rest else ""
+            self._refused[bucket, name] = document, failed or f"their transitions: {_reason(error)}"
+            return self._refused[bucket, name][1]
         self._record.set_setting(bucket, name, CopiedSetting(wanted, wanted))  # a policy may forbid the next read
         self._record.set_setting(bucket, name, CopiedSetting(wanted, self._present(bucket, name)))
         return ""

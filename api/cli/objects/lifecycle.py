@@ -1,4 +1,4 @@
-"""`trilith lifecycle`: the rules by which the objects, old versions and uploads of a bucket expire."""
+"""`trilith lifecycle`: the rules by which the objects, old versions and uploads of a bucket expire or move."""
 
 import itertools
 from collections import Counter
@@ -24,15 +24,17 @@ from api.operations.lifecycle.configuration import (
     Expiration,
     Filter,
     NoncurrentExpiration,
+    NoncurrentTransition,
     Rule,
     Tag,
+    Transition,
 )
 from api.operations.lifecycle.json_form import parse_json
 from api.s3.formats.lifecycle import ROOT, parse_configuration
 from api.s3.protocol import xml
 from cluster.errors import Refused
 from cluster.text import decode_text
-from metaraft.protocol.commands.lifecycle import NEWER_VERSIONS_MAX, Action
+from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX, Action
 
 _NOUNS: dict[Action, str] = {
     "current": "object",
@@ -48,6 +50,8 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
     """The argument FILE, and the options that describe one rule instead."""
     days = click.IntRange(min=1)
     kept = click.IntRange(1, NEWER_VERSIONS_MAX)
+    age = click.IntRange(min=0)
+    classes = click.Choice([name for name, coldness in COLDNESS.items() if coldness])
     options = (
         click.argument("file", required=False, shell_complete=complete_file),
         click.option("--expire-days", type=days, metavar="DAYS", help="Delete objects of this age."),
@@ -56,6 +60,9 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
         click.option("--keep-versions", type=kept, metavar="N", help="Keep N old versions beside the current one."),
         click.option("--expire-markers", is_flag=True, help="Remove delete markers that hide no version."),
         click.option("--abort-uploads-days", type=days, metavar="DAYS", help="Abort multipart uploads of this age."),
+        click.option("--move-days", type=age, metavar="DAYS", help="Move objects of this age to the class of --to."),
+        click.option("--move-noncurrent-days", type=age, metavar="DAYS", help="Move versions replaced this long ago."),
+        click.option("--to", type=classes, metavar="CLASS", help="The storage class, such as STANDARD_IA."),
         click.option("--prefix", type=TEXT, help="Only keys that begin with this."),
         click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag."),
         click.option("--larger-than", type=Size(), help="Only objects above this size."),
@@ -69,7 +76,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
 
 @click.group(cls=Aliases)
 def lifecycle() -> None:
-    """Let objects, old versions and uploads expire by rules."""
+    """Let objects, old versions and uploads expire or move by rules."""
 
 
 @lifecycle.command("set")
@@ -117,8 +124,10 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
     scan = found.scan
     click.echo("\n".join(map(_describe, found.config.rules)))
     skipped = f", {scan.skipped:,} locked or changed meanwhile" if scan.skipped else ""
+    moved = f", {scan.moved:,} moved" if scan.moved else ""
     state = "last scan" if scan.complete else "scan in progress"
-    click.echo(f"{state}, begun {scan.began[:19]}Z: {scan.examined:,} examined, {scan.expired:,} expired{skipped}")
+    counts = f"{scan.examined:,} examined, {scan.expired:,} expired{moved}{skipped}"
+    click.echo(f"{state}, begun {scan.began[:19]}Z: {counts}")
 
 
 @lifecycle.command("remove")
@@ -151,18 +160,24 @@ def remove(bucket: str, rule_id: str | None, directory: str | None, endpoint: st
 def plan(
     bucket: str, in_days: int, summary: bool, directory: str | None, endpoint: str | None, as_json: bool, **given: Any
 ) -> None:
-    """List what a rule, or the rules in FILE, would delete today. Changes nothing.
+    """List what a rule, or the rules in FILE, would delete or move today. Changes nothing.
 
     Without either, the present rules of BUCKET are used.
     """
     new = _given(**given)
     counts, size, examined, locked, listed = Counter[Action](), 0, 0, 0, list[Planned]()
+    moved, moved_bytes = Counter[str](), Counter[str]()
     with client_of(directory, endpoint) as client:
         rules = Configuration((new,)) if isinstance(new, Rule) else new or _read(client, bucket).config
         for page in _pages(client, bucket, rules, in_days):
             examined, locked = examined + page.examined, locked + page.locked
-            counts.update(due.action for due in page.due)
-            size += sum(due.size for due in page.due)
+            for due in page.due:
+                if due.to is None:
+                    counts[due.action] += 1
+                    size += due.size
+                else:
+                    moved[due.to] += 1
+                    moved_bytes[due.to] += due.size
             for due in () if summary else page.due:
                 listed.append(due) if as_json else click.echo(_line(due))
     if as_json:
@@ -171,11 +186,14 @@ def plan(
             "counts": {name: counts[name] for name in _NOUNS},
             "bytes": size,
             "locked": locked,
+            "moves": {to: {"versions": count, "bytes": moved_bytes[to]} for to, count in moved.items()},
         }
         print_json({"bucket": bucket, **totals} | ({} if summary else {"due": listed}))
         return
     what = ", ".join(_count(counts[action], noun) for action, noun in _NOUNS.items() if counts[action])
     what = f"{what} ({human_bytes(size)})" if what else "nothing"
+    for to, count in moved.items():
+        click.echo(f"would move {_count(count, 'version')} ({human_bytes(moved_bytes[to])}) to {to}")
     click.echo(f"would delete {what}; {examined:,} examined{f', {locked:,} kept by object lock' if locked else ''}")
 
 
@@ -255,6 +273,9 @@ def _rule(
     keep_versions: int | None,
     expire_markers: bool,
     abort_uploads_days: int | None,
+    move_days: int | None,
+    move_noncurrent_days: int | None,
+    to: str | None,
     prefix: str | None,
     tags: tuple[str, ...],
     larger_than: int | None,
@@ -265,6 +286,8 @@ def _rule(
         raise click.UsageError(
             "give one of --expire-days, --expire-date and --expire-markers; the first also removes such markers"
         )
+    if (to is None) != (move_days is None and move_noncurrent_days is None):
+        raise click.UsageError("--to CLASS goes with --move-days or --move-noncurrent-days, and these need it")
     if prefix == "":  # probably a variable of the shell that is not set
         raise click.UsageError("--prefix is empty; leave it out if the rule is meant for all objects")
     if wrong := [tag for tag in tags if "=" not in tag]:
@@ -273,21 +296,31 @@ def _rule(
     date = None if expire_date is None else f"{expire_date.date().isoformat()}T00:00:00.000Z"
     expiration = Expiration(date, expire_days, expire_markers or None)
     noncurrent = NoncurrentExpiration(noncurrent_days, keep_versions)
-    if (expiration, noncurrent, abort_uploads_days) == (Expiration(), NoncurrentExpiration(), None):
+    if (expiration, noncurrent, abort_uploads_days, to) == (Expiration(), NoncurrentExpiration(), None, None):
         raise click.UsageError("the rule needs an action, such as --expire-days 30 or --keep-versions 3")
-    conditions = list(_conditions(scope))
     single = Filter(scope.prefix, next(iter(scope.tags), None), larger_than, smaller_than)
     return Rule(
-        id=rule_id or " ".join(conditions) or "all",
-        filter=Filter(and_=scope) if len(conditions) > 1 else single,
+        id=rule_id or _name(scope, to),
+        filter=Filter(and_=scope) if len(list(_conditions(scope))) > 1 else single,
         status="Enabled",
         expiration=None if expiration == Expiration() else expiration,
         noncurrent_version_expiration=None if noncurrent == NoncurrentExpiration() else noncurrent,
         abort_incomplete_multipart_upload=None if abort_uploads_days is None else AbortUploads(abort_uploads_days),
+        transitions=() if to is None or move_days is None else (Transition(days=move_days, storage_class=to),),
+        noncurrent_version_transitions=(
+            ()
+            if to is None or move_noncurrent_days is None
+            else (NoncurrentTransition(noncurrent_days=move_noncurrent_days, storage_class=to),)
+        ),
     )
 
 
 # ---- words
+
+
+def _name(scope: And, to: str | None = None) -> str:
+    """The default name of a rule. It has the class, so that a rule which moves does not replace one which deletes."""
+    return (" ".join(_conditions(scope)) or "all") + (f" to {to}" if to else "")
 
 
 def _conditions(scope: And) -> Iterator[str]:
@@ -302,6 +335,12 @@ def _conditions(scope: And) -> Iterator[str]:
 
 def _actions(rule: Rule) -> Iterator[str]:
     expiration, noncurrent = rule.expiration or Expiration(), rule.noncurrent_version_expiration
+    for move in rule.transitions:
+        when = f"from {move.date[:10]} on" if move.date else f"after {_count(move.days or 0, 'day')}"
+        yield f"move objects to {move.storage_class} {when}"
+    for old in rule.noncurrent_version_transitions:
+        but = f" but the newest {old.newer_noncurrent_versions}" if old.newer_noncurrent_versions else ""
+        yield f"move old versions to {old.storage_class} after {_count(old.noncurrent_days, 'day')}{but}"
     if expiration.days:
         yield f"delete objects after {_count(expiration.days, 'day')}"
     if expiration.date:
@@ -317,14 +356,16 @@ def _actions(rule: Rule) -> Iterator[str]:
 
 
 def _describe(rule: Rule) -> str:
-    scope = " ".join(_conditions(rule.scope)) or "all"
-    notes = itertools.compress((f"for {scope}", "disabled"), (scope != rule.id, rule.status == "Disabled"))
+    scope = _name(rule.scope)
+    is_named = rule.id not in (_name(rule.scope, to) for to in (None, *rule.classes))
+    notes = itertools.compress((f"for {scope}", "disabled"), (is_named, rule.status == "Disabled"))
     return shown(f"{rule.id}{''.join(f' ({note})' for note in notes)}: {'; '.join(_actions(rule)) or 'nothing'}")
 
 
 def _line(due: Planned) -> str:
     name = due.key if due.action == "current" else f"{due.key}  {due.id}"
-    return shown(f"{_NOUNS[due.action]:13} {human_bytes(due.size):>10}  {name}  ({due.rule})")
+    move = "" if due.to is None else f"  -> {due.to}"
+    return shown(f"{_NOUNS[due.action]:13} {human_bytes(due.size):>10}  {name}{move}  ({due.rule})")
 
 
 def _count(number: int, noun: str) -> str:

@@ -6,6 +6,8 @@ API. Source: S3, 'Lifecycle configuration elements', and the API reference of Pu
 """
 
 from collections import Counter
+from collections.abc import Sequence
+from itertools import pairwise
 from typing import Literal
 
 import msgspec
@@ -15,7 +17,7 @@ from msgspec.structs import astuple, replace
 from api.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, MIB
-from metaraft.protocol.commands.lifecycle import NEWER_VERSIONS_MAX
+from metaraft.protocol.commands.lifecycle import COLDNESS, NEWER_VERSIONS_MAX
 
 RULES_MAX = 1000
 ID_CHARACTERS_MAX = 255
@@ -23,9 +25,7 @@ ID_CHARACTERS_MAX = 255
 DOCUMENT_BYTES_MAX = 4 * MIB
 """Of the XML or JSON of a configuration: indented, and with every rule as large as can be stored (chosen)."""
 
-TRANSITIONS = ("Transition", "Transitions", "NoncurrentVersionTransition", "NoncurrentVersionTransitions")
-"""The actions of S3 that need storage classes, by their names in XML and in JSON."""
-
+_TARGETS = [name for name, coldness in COLDNESS.items() if coldness]
 _DAYS_MAX = 2**31 - 1
 _SIZE_MAX = 1000 * 2**40
 _DAY_MS = 86_400_000
@@ -71,6 +71,18 @@ class NoncurrentExpiration(_Element, frozen=True):
     newer_noncurrent_versions: int | None = None
 
 
+class Transition(_Element, frozen=True, kw_only=True):
+    date: str | None = None
+    days: int | None = None
+    storage_class: str
+
+
+class NoncurrentTransition(_Element, frozen=True, kw_only=True):
+    noncurrent_days: int
+    newer_noncurrent_versions: int | None = None
+    storage_class: str
+
+
 class AbortUploads(_Element, frozen=True):
     days_after_initiation: int
 
@@ -83,7 +95,9 @@ class Rule(_Element, frozen=True, kw_only=True):
     filter: Filter | None = None
     status: Literal["Enabled", "Disabled"]
     expiration: Expiration | None = None
+    transitions: tuple[Transition, ...] = ()
     noncurrent_version_expiration: NoncurrentExpiration | None = None
+    noncurrent_version_transitions: tuple[NoncurrentTransition, ...] = ()
     abort_incomplete_multipart_upload: AbortUploads | None = None
 
     @property
@@ -93,9 +107,15 @@ class Rule(_Element, frozen=True, kw_only=True):
         tags = () if one.tag is None else (one.tag,)
         return one.and_ or And(one.prefix, tags, one.object_size_greater_than, one.object_size_less_than)
 
+    @property
+    def classes(self) -> list[str]:
+        """The storage classes that the rule moves versions to."""
+        current = [one.storage_class for one in self.transitions]
+        return current + [one.storage_class for one in self.noncurrent_version_transitions]
+
 
 class Configuration(_Element, frozen=True):
-    """The rules of a bucket. The second field concerns transitions alone, and is only kept to be read back."""
+    """The rules of a bucket. The second field says whether small objects move to GLACIER and DEEP_ARCHIVE."""
 
     rules: tuple[Rule, ...]
     transition_default_minimum_object_size: Literal["all_storage_classes_128K", "varies_by_storage_class"] = (
@@ -106,13 +126,8 @@ class Configuration(_Element, frozen=True):
 def parse(document: dict[str, object]) -> Configuration:
     """The configuration in the values of a JSON or XML document; numbers and flags may be text. Each rule gets an id.
 
-    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest, NotImplemented).
+    Raises Refused (MalformedXML, InvalidArgument, InvalidRequest).
     """
-    rules = document.get("Rules")
-    for number, rule in enumerate(rules if isinstance(rules, list) else (), 1):
-        if isinstance(rule, dict) and any(name in rule for name in TRANSITIONS):
-            message = "has a transition, which is not implemented: there is only one storage class; remove it"
-            raise Refused("NotImplemented", f"{_named(number, rule.get('ID'))} {message}")
     try:
         given = msgspec.convert(document, Configuration, strict=False)
         msgspec.msgpack.encode(given)
@@ -127,10 +142,6 @@ def parse(document: dict[str, object]) -> Configuration:
     return replace(given, rules=checked)
 
 
-def _named(number: int, name: object) -> str:
-    return f"Rule {number} ({name[:80]!r})" if name and isinstance(name, str) else f"Rule {number}"
-
-
 class _Check:
     """The checks of one rule, with S3's codes."""
 
@@ -139,7 +150,7 @@ class _Check:
         self._rule = rule
 
     def run(self) -> Rule:
-        """The rule with an id, and with its date in S3's form."""
+        """The rule with an id, and with its dates in S3's form."""
         rule = self._rule
         if len(rule.id) > ID_CHARACTERS_MAX:
             raise self._in_rule("InvalidArgument", f"ID length should not exceed allowed limit of {ID_CHARACTERS_MAX}")
@@ -147,6 +158,9 @@ class _Check:
         self._check_actions()
         if rule.expiration is not None:
             rule = replace(rule, expiration=self._expiration(rule.expiration))
+        rule = replace(rule, transitions=tuple(map(self._transition, rule.transitions)))
+        self._check_transitions(rule)
+        self._check_noncurrent_transitions()
         generated = blake3(msgspec.msgpack.encode((self._number, rule))).hexdigest(8)
         return replace(rule, id=rule.id or generated)
 
@@ -172,7 +186,7 @@ class _Check:
     def _check_actions(self) -> None:
         rule = self._rule
         noncurrent, uploads = rule.noncurrent_version_expiration, rule.abort_incomplete_multipart_upload
-        if (rule.expiration, noncurrent, uploads) == (None, None, None):
+        if (rule.expiration, noncurrent, uploads) == (None, None, None) and not rule.classes:
             raise self._in_rule("InvalidRequest", "At least one action needs to be specified in a rule")
         if noncurrent == NoncurrentExpiration():
             raise self._in_rule("MalformedXML", "NoncurrentVersionExpiration needs NoncurrentDays")
@@ -194,14 +208,60 @@ class _Check:
         self._check_count("Days", "Expiration", days)
         if markers:
             self._check_prefix_only("ExpiredObjectDeleteMarker")
-        if date is None:
-            return expiration
+        return expiration if date is None else replace(expiration, date=self._date(date))
+
+    def _transition(self, transition: Transition) -> Transition:
+        if (transition.date is None) == (transition.days is None):
+            raise self._in_rule("MalformedXML", "Transition needs one of Days and Date")
+        return transition if transition.date is None else replace(transition, date=self._date(transition.date))
+
+    def _check_transitions(self, rule: Rule) -> None:
+        expiration = rule.expiration or Expiration()
+        dates = [(one.storage_class, parse_iso_ms(one.date) or 0) for one in rule.transitions if one.date]
+        days = [(one.storage_class, one.days) for one in rule.transitions if one.days is not None]
+        if (dates or expiration.date) and (days or expiration.days):
+            raise self._in_rule("InvalidRequest", "Found mixed 'Date' and 'Days' in Expiration and Transition actions")
+        self._check_days("Days", "Transition", days)
+        self._check_order("Days", "Transition", days, expiration.days)
+        self._check_order("Date", "Transition", dates, parse_iso_ms(expiration.date) if expiration.date else None)
+
+    def _check_noncurrent_transitions(self) -> None:
+        action, transitions = "NoncurrentVersionTransition", self._rule.noncurrent_version_transitions
+        expiration = self._rule.noncurrent_version_expiration or NoncurrentExpiration()
+        for one in transitions:
+            self._check_count("NewerNoncurrentVersions", action, one.newer_noncurrent_versions, NEWER_VERSIONS_MAX)
+        days = [(one.storage_class, one.noncurrent_days) for one in transitions]
+        self._check_days("NoncurrentDays", action, days)
+        self._check_order("NoncurrentDays", action, days, expiration.noncurrent_days)
+
+    def _check_days(self, name: str, action: str, moves: Sequence[tuple[str, int]]) -> None:
+        if wrong := [days for _, days in moves if not 0 <= days <= _DAYS_MAX]:
+            message = f"'{name}' for {action} action must be an integer from 0 to {_DAYS_MAX}, not {wrong[0]}"
+            raise self._in_rule("InvalidArgument", message)
+
+    def _check_order(self, name: str, action: str, moves: Sequence[tuple[str, int]], end: int | None) -> None:
+        """`moves` has the class and the time of each transition. Colder classes come later, and the `end` last."""
+        if wrong := [to for to, _ in moves if to not in _TARGETS]:
+            raise self._in_rule(
+                "MalformedXML", f"'StorageClass' is one of {', '.join(_TARGETS)}, not {wrong[0][:40]!r}"
+            )
+        for (warm, first), (cold, second) in pairwise(sorted(moves, key=lambda move: COLDNESS[move[0]])):
+            if warm == cold:
+                raise self._in_rule("InvalidRequest", f"'StorageClass' must be different for '{action}' actions")
+            if second <= first:
+                message = f"'{name}' in the '{action}' action for '{cold}' must be greater than that for '{warm}'"
+                raise self._in_rule("InvalidArgument", message)
+        if end is not None and any(end <= time for _, time in moves):
+            message = f"'{name}' of the expiration must be greater than '{name}' in the '{action}' action"
+            raise self._in_rule("InvalidArgument", message)
+
+    def _date(self, date: str) -> str:
         date_ms = parse_iso_ms(date)
         if date_ms is None:
             raise self._in_rule("MalformedXML", f"'Date' must be like 2030-01-31T00:00:00Z, not {date[:40]!r}")
         if date_ms % _DAY_MS or not 0 <= date_ms <= _DATE_MS_MAX:
             raise self._in_rule("InvalidArgument", f"'Date' must be at midnight GMT, from 1970 on, not {date[:40]!r}")
-        return replace(expiration, date=iso_time(date_ms))
+        return iso_time(date_ms)
 
     def _check_count(self, name: str, action: str, count: int | None, most: int = _DAYS_MAX) -> None:
         if count is not None and not 0 < count <= most:
@@ -215,4 +275,5 @@ class _Check:
             raise self._in_rule("InvalidRequest", f"{action} cannot be specified with {what}")
 
     def _in_rule(self, code: str, message: str) -> Refused:
-        return Refused(code, f"{_named(self._number, self._rule.id)}: {message}")
+        name = f" ({self._rule.id[:80]!r})" if self._rule.id else ""
+        return Refused(code, f"Rule {self._number}{name}: {message}")

@@ -74,9 +74,14 @@ def _without_empty(value: Any) -> Any:
 
 
 def _completed(rule: dict[str, Any]) -> dict[str, Any]:
-    """`mc` leaves out an empty filter, and the AWS CLI accepts a date in seconds since the epoch."""
-    expiration = rule.get("Expiration")
-    if isinstance(expiration, dict) and isinstance(date := expiration.get("Date"), int | float):
-        # Smaller numbers are more likely a year or digits such as 20300131, and would be a date in the past.
-        expiration["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
+    """`mc` leaves out an empty filter and has a single transition, and the AWS CLI accepts a date in seconds since the
+    epoch."""
+    for name in ("Transition", "NoncurrentVersionTransition"):
+        if name in rule and f"{name}s" not in rule:
+            rule[f"{name}s"] = [rule.pop(name)]
+    transitions = rule.get("Transitions")
+    for action in (rule.get("Expiration"), *(transitions if isinstance(transitions, list) else ())):
+        if isinstance(action, dict) and isinstance(date := action.get("Date"), int | float):
+            # Smaller numbers are more likely a year or digits such as 20300131, and would be a date in the past.
+            action["Date"] = iso_time(int(date * 1000)) if 1e9 <= date < 1e11 else f"the number {date}"
     return rule if "Prefix" in rule else {"Filter": {}} | rule

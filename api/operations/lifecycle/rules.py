@@ -1,8 +1,10 @@
-"""What the lifecycle rules of a bucket end, and when. Pure.
+"""What the lifecycle rules of a bucket end or move, and when. Pure.
 
 * An age in days is added to a time, and the sum is rounded up to the next midnight UTC.
 * The age of a noncurrent version counts from the creation of its successor.
 * If several rules apply, the earliest wins.
+* A version only moves to a colder storage class, and to the coldest of those that are due.
+* A version below 128 KiB only moves by a rule that has a condition on the size.
 * A delete marker has no tags and no size, so only a rule without such conditions applies to it.
 
 Source: S3, 'Lifecycle configuration elements' and 'How Amazon S3 handles conflicts in lifecycle configurations'.
@@ -13,16 +15,25 @@ from typing import NamedTuple
 
 from api.http.timestamps import parse_iso_ms
 from api.operations.lifecycle.configuration import Configuration, Expiration, NoncurrentExpiration, Rule
+from cluster.limits import KIB
+from metaraft.protocol.commands.lifecycle import COLDNESS, is_colder
+
+MOVED_BYTES_MIN = 128 * KIB
+"""S3's default for the smallest version that a transition moves."""
+
+_TAKE_SMALL = ("GLACIER", "DEEP_ARCHIVE")
+"""The classes that take versions of any size if the minimum `varies_by_storage_class`."""
 
 
 class Ending(NamedTuple):
     """The time at which the rule `rule_id` ends something, if that has the `tags` and `newer` noncurrent versions are
-    newer."""
+    newer. With a `storage_class`, the rule moves the version there instead."""
 
     due_ms: int
     rule_id: str
     tags: dict[str, str]
     newer: int = 0
+    storage_class: str = ""
 
 
 class _Enabled:
@@ -40,7 +51,9 @@ class _Enabled:
         self.markers = bool(expiration.expired_object_delete_marker)
         self.noncurrent = rule.noncurrent_version_expiration
         self.upload_days = None if uploads is None else uploads.days_after_initiation
-        self.ends_versions = bool(self.days or self.date_ms is not None or self.markers or self.noncurrent)
+        self.moves = [(one, parse_iso_ms(one.date or "") or 0) for one in rule.transitions]
+        self.noncurrent_moves = rule.noncurrent_version_transitions
+        self.for_versions = any((self.days, self.date_ms is not None, self.markers, self.noncurrent, rule.classes))
 
     def matches(self, size: int | None, tags: Mapping[str, str]) -> bool:
         if size is None:
@@ -53,19 +66,22 @@ class Rules:
     """The enabled rules of a configuration, if a day has `day_ms`. The cost of a lookup does not grow with the number
     of rules for other prefixes or other tags.
 
-    All keys that a rule can end begin with one of `version_prefixes` or `upload_prefixes`. These are in the order of
-    listings, and none begins with another.
+    All keys that a rule can end or move begin with one of `version_prefixes` or `upload_prefixes`. These are in the
+    order of listings, and none begins with another.
     """
 
     def __init__(self, configuration: Configuration, day_ms: int) -> None:
         enabled = [_Enabled(rule) for rule in configuration.rules if rule.status == "Enabled"]
         self._day_ms = day_ms
+        varies = configuration.transition_default_minimum_object_size == "varies_by_storage_class"
+        self._take_small = _TAKE_SMALL if varies else ()
+        self.has_moves = any(rule.moves or rule.noncurrent_moves for rule in enabled)
         self._by_prefix: dict[str, dict[tuple[str, str] | None, list[_Enabled]]] = {}
         for rule in enabled:
             by_tag = self._by_prefix.setdefault(rule.prefix, {})
             by_tag.setdefault(next(iter(rule.tags.items()), None), []).append(rule)
         self._lengths = sorted({len(prefix) for prefix in self._by_prefix})
-        self.version_prefixes = _outermost(rule.prefix for rule in enabled if rule.ends_versions)
+        self.version_prefixes = _outermost(rule.prefix for rule in enabled if rule.for_versions)
         self.upload_prefixes = _outermost(rule.prefix for rule in enabled if rule.upload_days)
 
     def current(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Ending | None:
@@ -87,6 +103,25 @@ class Rules:
             if rule.noncurrent is not None and newer >= (rule.noncurrent.newer_noncurrent_versions or 0)
         )
 
+    def current_moves(self, key: str, created_ms: int, size: int, tags: Mapping[str, str]) -> Iterator[Ending]:
+        """The transitions of a current version that is no delete marker."""
+        for rule in self._matching(key, size, tags):
+            for move, date_ms in rule.moves:
+                if self._is_large(rule, size, move.storage_class):
+                    due_ms = date_ms if move.days is None else self._after(created_ms, move.days)
+                    yield Ending(due_ms, rule.id, rule.tags, 0, move.storage_class)
+
+    def noncurrent_moves(
+        self, key: str, since_ms: int, newer: int, size: int, tags: Mapping[str, str]
+    ) -> Iterator[Ending]:
+        """The transitions of a version that is no delete marker, with the arguments of `noncurrent`."""
+        for rule in self._matching(key, size, tags):
+            for move in rule.noncurrent_moves:
+                kept = move.newer_noncurrent_versions or 0
+                if newer >= kept and self._is_large(rule, size, move.storage_class):
+                    due_ms = self._after(since_ms, move.noncurrent_days)
+                    yield Ending(due_ms, rule.id, rule.tags, kept, move.storage_class)
+
     def marker(self, key: str, created_ms: int) -> Ending | None:
         """The end of a delete marker that is the only version of its key."""
         return _earliest(
@@ -107,6 +142,10 @@ class Rules:
         due_ms = self._after(since_ms, action.noncurrent_days) if action.noncurrent_days else 0
         return Ending(due_ms, rule.id, rule.tags, action.newer_noncurrent_versions or 0)
 
+    def _is_large(self, rule: _Enabled, size: int, storage_class: str) -> bool:
+        has_condition = rule.above is not None or rule.below is not None
+        return size >= MOVED_BYTES_MIN or has_condition or storage_class in self._take_small
+
     def _matching(self, key: str, size: int | None, tags: Mapping[str, str]) -> Iterator[_Enabled]:
         for length in self._lengths:
             if length > len(key):
@@ -117,6 +156,12 @@ class Rules:
 
     def _after(self, since_ms: int, days: int) -> int:
         return (since_ms // self._day_ms + days + 1) * self._day_ms
+
+
+def coldest_due(moves: Iterable[Ending], storage_class: str, passed_ms: int) -> Ending | None:
+    """The transition that a version in `storage_class` makes at `passed_ms`."""
+    due = (one for one in moves if one.due_ms <= passed_ms and is_colder(one.storage_class, storage_class))
+    return max(due, key=lambda one: COLDNESS[one.storage_class], default=None)
 
 
 def _earliest(endings: Iterable[Ending]) -> Ending | None:

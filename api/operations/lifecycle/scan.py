@@ -1,8 +1,10 @@
-"""Scans a bucket for what its lifecycle rules end, a step at a time. The steward and `lifecycle plan` both use it.
+"""Scans a bucket for what its lifecycle rules end or move, a step at a time, for the steward and `lifecycle plan`.
 
 A scan lists the uploads and then the versions under the prefixes of the rules. All its state is in a cursor, so any
 process can continue it. The pages are read at different times, so a finding is only a proposal: each names the facts
 that it rests on, and apply checks them again (`metaraft.state.lifecycle`).
+
+As in S3, a version that is removed does not move, and a version moves before a delete marker hides it.
 """
 
 from collections.abc import Awaitable
@@ -10,10 +12,11 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from api.operations.lifecycle.rules import Ending, Rules
+from api.operations.lifecycle.rules import Ending, Rules, coldest_due
 from metaraft.protocol.base import Query
 from metaraft.protocol.commands.lifecycle import Action, Expiry
 from metaraft.protocol.locks import Lock
+from metaraft.protocol.model import Versioning
 from metaraft.protocol.queries.objects import ListedVersion, ListVersions
 from metaraft.protocol.queries.uploads import ListUploads
 
@@ -124,24 +127,37 @@ class _Scan:
             if version.latest:
                 self._end_key()
             at.key, at.revision = version.key, version.revision
-            self._examine(version)
+            self._examine(version, page.bucket.versioning)
         if page.next_after is None:
             self._end_key()
         self._rows += len(page.versions)
         return page.next_after is not None
 
-    def _examine(self, version: ListedVersion) -> None:
-        """A version that is due does not count as a successor or as a newer version, because it will be gone when apply
-        checks the next one."""
+    def _examine(self, version: ListedVersion, versioning: Versioning) -> None:
+        """A version that is removed does not count as a successor or as a newer version, because it will be gone when
+        apply checks the next one."""
         kept, size = self._at.kept, None if version.delete_marker else version.size
         if kept is not None:
             ending = self._rules.noncurrent(version.key, kept.created_ms, kept.count - 1, size, version.tags)
             if self._propose("noncurrent", ending, version, kept.revision):
                 return
+            if size is not None and self._rules.has_moves:
+                moves = self._rules.noncurrent_moves(version.key, kept.created_ms, kept.count - 1, size, version.tags)
+                move = coldest_due(moves, version.storage_class, self._passed_ms)
+                self._propose("noncurrent", move, version, kept.revision)
         elif size is not None:
-            self._propose("current", self._rules.current(version.key, version.created_ms, size, version.tags), version)
+            self._examine_current(version, versioning)
         count = 1 if kept is None else kept.count + 1
         self._at.kept = _Kept(count, version.revision, version.created_ms, version.delete_marker, version.null)
+
+    def _examine_current(self, version: ListedVersion, versioning: Versioning) -> None:
+        facts = version.key, version.created_ms, version.size, version.tags
+        ending = self._rules.current(*facts)
+        is_removed = version.null and versioning != "enabled" and ending and ending.due_ms <= self._passed_ms
+        if self._rules.has_moves and not is_removed:
+            move = coldest_due(self._rules.current_moves(*facts), version.storage_class, self._passed_ms)
+            self._propose("current", move, version)
+        self._propose("current", ending, version)
 
     def _end_key(self) -> None:
         at, kept = self._at, self._at.kept
@@ -156,10 +172,12 @@ class _Scan:
         """Whether the version is due."""
         if ending is None or ending.due_ms > self._passed_ms:
             return False
-        if action == "noncurrent" and _is_locked(version.lock, self._passed_ms):  # no lock stops a delete marker
+        removes = action == "noncurrent" and not ending.storage_class  # no lock stops a move or a delete marker
+        if removes and _is_locked(version.lock, self._passed_ms):
             self._locked += 1
             return False
-        expiry = Expiry(action, version.key, ending.due_ms, version.revision, ending.tags, successor, ending.newer)
+        facts = version.revision, ending.tags, successor, ending.newer
+        expiry = Expiry(action, version.key, ending.due_ms, *facts, storage_class=ending.storage_class)
         self._due.append(Due(expiry, ending.rule_id, version.size, version.null))
         return True
 

@@ -167,6 +167,7 @@ _LIFECYCLE: tuple[Row[LifecycleFacts], ...] = (
     ("trilith_lifecycle_stalled_seconds", "How long none of them has advanced.", lambda one: one.stalled_s),
     ("trilith_lifecycle_examined_total", "Versions and uploads that scans have examined.", lambda one: one.examined),
     ("trilith_lifecycle_expired_total", "Of these, the expired ones.", lambda one: one.expired),
+    ("trilith_lifecycle_moved_total", "Of these, those moved to another storage class.", lambda one: one.moved),
     ("trilith_lifecycle_skipped_total", "Due, but locked or changed meanwhile.", lambda one: one.skipped),
 )
 

@@ -39,6 +39,7 @@ def lifecycle_facts(found: ScansFound, day_ms: int) -> LifecycleFacts:
         examined=totals.rows,
         expired=totals.expired,
         skipped=totals.skipped,
+        moved=totals.moved,
     )
 
 
@@ -52,4 +53,5 @@ def lifecycle_note(facts: LifecycleFacts, day_s: float) -> str:
         state = f"{facts.backlog} being scanned"
     short = "" if day_s == 86400 else f"; a day has only {day_s:g} s (lifecycle_day_s)"
     buckets = f"{facts.buckets} bucket{'' if facts.buckets == 1 else 's'} with rules"
-    return f"lifecycle: {buckets}, {state}; {facts.expired:,} expired so far{short}"
+    moved = f" and {facts.moved:,} moved" if facts.moved else ""
+    return f"lifecycle: {buckets}, {state}; {facts.expired:,} expired{moved} so far{short}"

@@ -1,4 +1,4 @@
-"""Lifecycle in S3's formats: the XML of a configuration, and the headers with the date of an expiry. Pure.
+"""Lifecycle in S3's formats: the XML of a configuration, and headers with the dates of expiries and restores. Pure.
 
 The elements have the names of the fields in `api.operations.lifecycle.configuration`, except those that repeat.
 """
@@ -8,7 +8,7 @@ from urllib.parse import quote
 import msgspec
 
 from api.http.conditions import http_date
-from api.operations.lifecycle.configuration import TRANSITIONS, Configuration, parse
+from api.operations.lifecycle.configuration import Configuration, parse
 from api.operations.lifecycle.rules import Ending
 from api.s3.formats.structured import Shape
 from api.s3.protocol import xml
@@ -17,10 +17,11 @@ ROOT = "LifecycleConfiguration"
 
 MINIMUM_SIZE = "x-amz-transition-default-minimum-object-size"
 
+_TRANSITIONS = ("Transition", "NoncurrentVersionTransition")
+
 _SHAPE = Shape(
-    {(ROOT, "Rule"): "Rules", ("And", "Tag"): "Tags"},
+    {(ROOT, "Rule"): "Rules", ("And", "Tag"): "Tags"} | {("Rule", name): f"{name}s" for name in _TRANSITIONS},
     {"Rule", "Filter", "And", "Tag", "Expiration", "NoncurrentVersionExpiration", "AbortIncompleteMultipartUpload"},
-    TRANSITIONS,
 )
 
 _YEAR_10000_MS = 253_402_300_800_000
@@ -46,6 +47,11 @@ def expiration_headers(ending: Ending | None) -> list[tuple[str, str]]:
     if ending is None or ending.due_ms >= _YEAR_10000_MS:
         return []
     return [("x-amz-expiration", f'expiry-date="{http_date(ending.due_ms)}", rule-id="{_quoted(ending.rule_id)}"')]
+
+
+def restore_headers(until_ms: int) -> list[tuple[str, str]]:
+    """The header that says how long an object in an archive is readable."""
+    return [("x-amz-restore", f'ongoing-request="false", expiry-date="{http_date(until_ms)}"')]
 
 
 def abort_headers(ending: Ending | None) -> list[tuple[str, str]]:

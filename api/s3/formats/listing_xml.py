@@ -18,6 +18,7 @@ from api.s3.formats.listing_parameters import ListParameters
 from api.s3.formats.owners import owner_element
 from api.s3.protocol import xml
 from api.s3.protocol.checksums import HEADERS, elements_of
+from api.s3.protocol.errors import invalid_argument
 from api.s3.protocol.request import S3Request
 from metaraft.protocol.classes.names import CLASS_NAMES, class_name
 from metaraft.protocol.model import Checksum, ChecksumAlgorithm, ChecksumType, PartHead, Upload
@@ -38,7 +39,7 @@ def objects_v1(
         parameters.element("Marker", marker),
         parameters.element("NextMarker", next_marker),
         _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
-        _objects(parameters, page.objects, owner),
+        _objects(parameters, page.objects, owner, _restores(request)),
         _common_prefixes(parameters, page.prefixes),
     ]
     return xml.document("ListBucketResult", inner)
@@ -56,7 +57,7 @@ def objects_v2(request: S3Request, parameters: ListParameters, page: Page, next_
         xml.optional("NextContinuationToken", next_token),
         xml.element("KeyCount", len(page.objects) + len(page.prefixes)),
         _bounds(parameters, "MaxKeys", truncated=page.next_after is not None),
-        _objects(parameters, page.objects, owner),
+        _objects(parameters, page.objects, owner, _restores(request)),
         _common_prefixes(parameters, page.prefixes),
     ]
     return xml.document("ListBucketResult", inner)
@@ -67,6 +68,7 @@ def versions(
 ) -> bytes:
     """`ListVersionsResult`."""
     owner = _owner_cache(request.call.principal)
+    restore = _restores(request)
     next_markers = ""
     if found.next_after is not None:
         key, revision = found.next_after
@@ -80,7 +82,7 @@ def versions(
         xml.element("VersionIdMarker", version_marker),
         next_markers,
         _bounds(parameters, "MaxKeys", truncated=found.next_after is not None),
-        *[_version(parameters, listed, owner(listed.owner)) for listed in found.versions],
+        *[_version(parameters, listed, owner(listed.owner), restore) for listed in found.versions],
         _common_prefixes(parameters, found.prefixes),
     ]
     return xml.document("ListVersionsResult", inner)
@@ -148,7 +150,27 @@ def _common_prefixes(parameters: ListParameters, prefixes: Iterable[str]) -> str
     return "".join([f"<CommonPrefixes><Prefix>{text(prefix)}</Prefix></CommonPrefixes>" for prefix in prefixes])
 
 
-def _objects(parameters: ListParameters, objects: Sequence[ListedObject], owner: Callable[[str], str]) -> str:
+def _restores(request: S3Request) -> Callable[[int], str]:
+    """A function from the end of a restore to its element, which is empty unless the request asks for it."""
+    wanted = request.headers.get("x-amz-optional-object-attributes", "")
+    if wanted not in ("", "RestoreStatus"):
+        raise invalid_argument("x-amz-optional-object-attributes", wanted, "Invalid attribute name specified.")
+
+    def element(until_ms: int) -> str:
+        if not (wanted and until_ms):
+            return ""
+        end = xml.element("RestoreExpiryDate", iso_time(until_ms))
+        return xml.group("RestoreStatus", xml.flag("IsRestoreInProgress", False), end)
+
+    return cache(element)
+
+
+def _objects(
+    parameters: ListParameters,
+    objects: Sequence[ListedObject],
+    owner: Callable[[str], str],
+    restore: Callable[[int], str],
+) -> str:
     """What most objects have in common is done once for the page."""
     keys = [listed.key for listed in objects]
     if parameters.text(joined := "".join(keys)) != joined:
@@ -159,13 +181,13 @@ def _objects(parameters: ListParameters, objects: Sequence[ListedObject], owner:
         [
             f"<Contents><Key>{key}</Key><LastModified>{times[listed.created_ms // 1000]}</LastModified>"
             f"<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}<Size>{listed.size}</Size>"
-            f"{owners[listed.owner]}{_CLASSES[listed.storage_class]}</Contents>"
+            f"{owners[listed.owner]}{_CLASSES[listed.storage_class]}{restore(listed.restored_until_ms)}</Contents>"
             for key, listed in zip(keys, objects, strict=True)
         ]
     )
 
 
-def _version(parameters: ListParameters, listed: ListedVersion, owner: str) -> str:
+def _version(parameters: ListParameters, listed: ListedVersion, owner: str, restore: Callable[[int], str]) -> str:
     """Its time has milliseconds: rclone names versions by it, and confuses those with the same."""
     common = (
         f"<Key>{parameters.text(listed.key)}</Key><VersionId>{version_id(listed.revision, listed.null)}</VersionId>"
@@ -175,7 +197,8 @@ def _version(parameters: ListParameters, listed: ListedVersion, owner: str) -> s
         return f"<DeleteMarker>{common}{owner}</DeleteMarker>"
     return (
         f"<Version>{common}<ETag>&quot;{listed.etag}&quot;</ETag>{_checksum(listed.checksums)}"
-        f"<Size>{listed.size}</Size>{owner}{_CLASSES[listed.storage_class]}</Version>"
+        f"<Size>{listed.size}</Size>{owner}{_CLASSES[listed.storage_class]}"
+        f"{restore(listed.restored_until_ms)}</Version>"
     )
 
 

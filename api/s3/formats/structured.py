@@ -14,12 +14,11 @@ class Shape:
     """What the XML of a configuration does not show by itself.
 
     `lists` has the field for each element that may repeat, by the names of its parent and itself. `groups` are the
-    elements that contain elements. Of the elements in `repeats`, the last one counts.
+    elements that contain elements.
     """
 
     lists: Mapping[tuple[str, str], str]
     groups: Collection[str]
-    repeats: Collection[str] = ()
 
     def fields(self, node: xml.Node) -> dict[str, Any]:
         """The values in an element. Raises Refused (MalformedXML)."""
@@ -34,7 +33,7 @@ class Shape:
                 raise xml.malformed(f"there is no element {child.name}")
             if (node.name, child.name) in self.lists:
                 fields.setdefault(self.lists[node.name, child.name], []).append(value)
-            elif child.name in fields and child.name not in self.repeats:
+            elif child.name in fields:
                 raise xml.malformed(f"{node.name[:80]} must have at most one {child.name[:80]}")
             else:
                 fields[child.name] = value

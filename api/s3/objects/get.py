@@ -26,11 +26,11 @@ from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
 from api.http.storage_classes import class_headers
 from api.operations.lifecycles import Lifecycles
-from api.operations.object_reads import Need
+from api.operations.object_reads import Need, refuse_archived
 from api.operations.objects import Objects
 from api.operations.values import Unlocked, shown_version
 from api.s3.formats.headers import object_headers, override_headers, version_headers
-from api.s3.formats.lifecycle import expiration_headers
+from api.s3.formats.lifecycle import expiration_headers, restore_headers
 from api.s3.formats.locks import lock_headers
 from api.s3.formats.replication import replication_headers
 from api.s3.protocol.checksums import headers_of, primary_checksum
@@ -84,6 +84,8 @@ class DownloadHandlers:
         return await self._response(unlocked, request, headers, span, head=head)
 
     async def _unlock(self, found: ObjectFound, request: S3Request, *, head: bool) -> Unlocked:
+        if not head:
+            refuse_archived(found, request.key)
         need: Need = "headers" if head else "bytes"
         if _shows_checksums(request):
             need = "checksums" if head else "content"
@@ -98,6 +100,8 @@ class DownloadHandlers:
             headers += lock_headers(await visible_lock(self.authorizer, name, lock, request.call, request.context))
         if found.version.replicas is not None:
             headers += replication_headers(found.bucket, found.version)
+        if found.restored_until_ms:
+            headers += restore_headers(found.restored_until_ms)
         if found.bucket.lifecycle:
             headers += expiration_headers(await self.lifecycles.of_found(request.key, found, request.call))
         size = found.version.size

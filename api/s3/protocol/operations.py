@@ -120,6 +120,7 @@ def _operation(
 
 _bucket = partial(_operation, "bucket")
 _object = partial(_operation, "object")
+_listing = partial(_bucket, understood=("x-amz-optional-object-attributes",), errors=("InvalidArgument",))
 
 OPERATIONS: tuple[Operation, ...] = (
     Operation(
@@ -185,7 +186,7 @@ OPERATIONS: tuple[Operation, ...] = (
         "PUT",
         "lifecycle",
         understood=(*_DIGESTS, "x-amz-transition-default-minimum-object-size"),
-        errors=("InvalidArgument", "InvalidRequest", "NotImplemented", *_DOCUMENT_ERRORS),
+        errors=("InvalidArgument", "InvalidRequest", "InvalidStorageClass", *_DOCUMENT_ERRORS),
     ),
     _bucket("DeleteBucketLifecycle", "DELETE", "lifecycle"),
     _bucket("GetBucketReplication", "GET", "replication", errors=("ReplicationConfigurationNotFoundError",)),
@@ -233,21 +234,14 @@ OPERATIONS: tuple[Operation, ...] = (
     _bucket("PutPublicAccessBlock", "PUT", "publicAccessBlock", understood=_DIGESTS, errors=_DOCUMENT_ERRORS),
     _bucket("DeletePublicAccessBlock", "DELETE", "publicAccessBlock"),
     # ---- listings
-    _bucket("ListObjects", "GET", parameters=(*_LISTING, "marker"), errors=("InvalidArgument",)),
-    _bucket(
+    _listing("ListObjects", "GET", parameters=(*_LISTING, "marker")),
+    _listing(
         "ListObjectsV2",
         "GET",
         values=(("list-type", "2"),),
         parameters=(*_LISTING, "continuation-token", "start-after", "fetch-owner"),
-        errors=("InvalidArgument",),
     ),
-    _bucket(
-        "ListObjectVersions",
-        "GET",
-        "versions",
-        parameters=(*_LISTING, "key-marker", "version-id-marker"),
-        errors=("InvalidArgument",),
-    ),
+    _listing("ListObjectVersions", "GET", "versions", parameters=(*_LISTING, "key-marker", "version-id-marker")),
     _bucket(
         "ListMultipartUploads",
         "GET",
@@ -336,6 +330,14 @@ OPERATIONS: tuple[Operation, ...] = (
             *_DOCUMENT_ERRORS,
             *_VERSION_ERRORS,
         ),
+    ),
+    _object(
+        "RestoreObject",
+        "POST",
+        "restore",
+        parameters=("versionId",),
+        understood=_DIGESTS,
+        errors=("InvalidObjectState", "NotImplemented", *_DOCUMENT_ERRORS, *_VERSION_ERRORS),
     ),
     _object("GetObjectAcl", "GET", "acl", parameters=("versionId",), errors=_VERSION_ERRORS),
     _object(

@@ -88,6 +88,5 @@ UNIMPLEMENTED: tuple[Operation, ...] = (
     _unsupported("GetObjectTorrent", "GET", "object", "torrent"),
     _unsupported("GetPart", "GET", "object", "part"),
     _unsupported("RenameObject", "PUT", "object", "renameObject"),
-    _unsupported("RestoreObject", "POST", "object", "restore"),
     _unsupported("SelectObjectContent", "POST", "object", "select"),
 )

@@ -1,4 +1,4 @@
-"""Commands of lifecycle: set the rules of a bucket, and expire what the steward has found due under them."""
+"""Commands of lifecycle: set the rules of a bucket, expire or move what is due, and restore from an archive."""
 
 from typing import Literal
 
@@ -6,7 +6,8 @@ import msgspec
 
 from cluster.limits import KIB
 from metaraft.protocol.base import Command, Done
-from metaraft.protocol.results import Expired
+from metaraft.protocol.model import Which
+from metaraft.protocol.results import Expired, Restored
 
 RULES_BYTES_MAX = 960 * KIB
 """The encoded rules of a bucket. They fit into one command, and leave 980 bytes for each of S3's 1,000 rules."""
@@ -17,19 +18,40 @@ EXPIRIES_MAX = 250
 NEWER_VERSIONS_MAX = 100
 """The most noncurrent versions that a rule may keep (S3: NewerNoncurrentVersions). Apply counts them for an expiry."""
 
+RESTORE_DAYS_MAX = 30_000
+"""The longest time for which a version is restored, as in S3."""
+
+COLDNESS = {
+    "STANDARD": 0,
+    "STANDARD_IA": 1,
+    "INTELLIGENT_TIERING": 2,
+    "ONEZONE_IA": 3,
+    "GLACIER_IR": 4,
+    "GLACIER": 5,
+    "DEEP_ARCHIVE": 6,
+}
+"""The order in which rules move versions through storage classes (S3 User Guide, 'Supported transitions')."""
+
 type Action = Literal["current", "noncurrent", "marker", "upload"]
+
+
+def is_colder(storage_class: str, than: str) -> bool:
+    """Whether a rule may move a version from the class `than` to `storage_class`. Other classes count as STANDARD."""
+    return COLDNESS.get(storage_class, 0) > COLDNESS.get(than, 0)
 
 
 class SetLifecycle(Command[Done], frozen=True, tag="set_lifecycle"):
     """Replace the lifecycle rules of a bucket (their encoding is defined by the API), or remove them (None).
 
     A scan of the bucket is due at once. Unless `replaces` is None, it must equal `Bucket.lifecycle`. Refused:
-    NoSuchBucket, BadSetting (over `RULES_BYTES_MAX`), RulesChanged.
+    NoSuchBucket, BadSetting (over `RULES_BYTES_MAX`), RulesChanged, InvalidStorageClass (one of the `classes` that the
+    rules name does not exist).
     """
 
     bucket: str
     rules: bytes | None
     replaces: int | None = None
+    classes: tuple[str, ...] = ()
 
     level_min, heavy = 3, False
 
@@ -47,7 +69,8 @@ class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     * `marker`: the delete marker `revision` is removed, if its key has no other version.
     * `upload`: the upload `upload_id` is aborted.
 
-    A version must still have the `tags`.
+    A version must still have the `tags`. With a `storage_class`, a `current` or `noncurrent` version moves to that
+    class instead, if the class exists and is colder than its own.
     """
 
     action: Action
@@ -58,6 +81,7 @@ class Expiry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     successor: int = 0
     newer: int = 0
     upload_id: bytes = b""
+    storage_class: str = ""
 
 
 class ScanStep(msgspec.Struct, frozen=True, array_like=True):
@@ -73,8 +97,9 @@ class ScanStep(msgspec.Struct, frozen=True, array_like=True):
 class Expire(Command[Expired], frozen=True, tag="expire"):
     """Apply up to `EXPIRIES_MAX` expiries in order, and store the `step` of the scan that found them.
 
-    An expiry is skipped if its time has not certainly come, if one of its facts has changed, or if its version is
-    locked. `lifecycle` names the rules, as in `Bucket`. Refused: NoSuchBucket, RulesChanged, BadCommand; StaleSteward.
+    An expiry is skipped if its time has not certainly come, if one of its facts has changed, or if it would remove
+    a locked version. `lifecycle` names the rules, as in `Bucket`. Refused: NoSuchBucket, RulesChanged, BadCommand;
+    StaleSteward.
     """
 
     bucket: str
@@ -90,4 +115,21 @@ class Expire(Command[Expired], frozen=True, tag="expire"):
         return tuple(expiry.key for expiry in self.expiries)
 
 
-type LifecycleCommand = SetLifecycle | Expire
+class RestoreObject(Command[Restored], frozen=True, tag="restore_object"):
+    """Make the current version, or the version `which`, readable in its archive until the midnight after `days` days of
+    `day_ms`. This replaces an earlier end. Refused: as SetTags, InvalidObjectState (not in an archive), BadCommand."""
+
+    bucket: str
+    key: str
+    days: int
+    day_ms: int
+    which: Which | None = None
+
+    level_min, heavy, grows = 3, False, False  # a full disk must not keep a client from its data
+
+    @property
+    def changed_keys(self) -> tuple[str]:
+        return (self.key,)
+
+
+type LifecycleCommand = SetLifecycle | Expire | RestoreObject

@@ -13,7 +13,8 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
     """`holders` maps each chunk id to the disks that hold the chunk. A holder that was just added may be missing;
     `GetHolders` returns all holders. `parts` has the requested parts of an `Assembled` version. `current` is True if
     the key has no newer version. Coded chunks have no `holders`; `stripes` has the first ones that a read needs, and
-    `GetStripes` returns the others. `key` is set for a version in chunks, which a long read may have to find again."""
+    `GetStripes` returns the others. `key` is set for a version in chunks, which a long read may have to find again.
+    `restored_until_ms` is the end of its restore from an archive, or 0 if no restore lasts; so also in listings."""
 
     bucket: Bucket
     version: Version
@@ -22,6 +23,7 @@ class ObjectFound(msgspec.Struct, frozen=True, tag="object_found"):
     current: bool = True
     stripes: tuple[ListedStripe, ...] = ()
     key: str = ""
+    restored_until_ms: int = 0
 
 
 class PartsFound(msgspec.Struct, frozen=True, tag="parts_found"):
@@ -48,6 +50,7 @@ class ListedVersion(msgspec.Struct, frozen=True, array_like=True):
     tags: dict[str, str] = {}
     lock: Lock | None = None
     storage_class: str = STANDARD
+    restored_until_ms: int = 0
 
 
 class VersionsFound(msgspec.Struct, frozen=True, tag="versions_found"):
@@ -73,6 +76,7 @@ class ListedObject(msgspec.Struct, frozen=True, array_like=True, gc=False):
     sha256: bytes | None
     checksums: dict[ChecksumAlgorithm, Checksum] = {}
     storage_class: str = STANDARD
+    restored_until_ms: int = 0
 
 
 class ObjectsFound(msgspec.Struct, frozen=True, tag="objects_found"):

@@ -36,6 +36,8 @@ def record(counters: Counters, bucket: Bucket, key: str, version: Version, kind:
         origin=counters.envelope.origin or _NO_ORIGIN,
         number=feed.changes,
         offset=feed.bytes,
+        storage_class="" if version.storage_class is None else version.storage_class.name,
+        restored_until_ms=version.restored_until_ms,
     )
     row_key, row = change_key(bucket.space, bucket.bucket_id, revision), encode_row(change)
     counters.rows.insert(row_key, row)

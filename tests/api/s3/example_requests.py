@@ -4,6 +4,8 @@ from dataclasses import dataclass, field, replace
 
 from api.s3.protocol.operations import OPERATIONS, Operation
 from cluster.limits import Limits
+from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.model import Replicated
 from tests.api.s3.browser_forms import CONTENT_TYPE, body, signed
 from tests.api.s3.local_dialect import Caller, completion, md5
 
@@ -54,7 +56,8 @@ class Example:
 
 
 async def prepare(s3: Caller) -> dict[str, str]:
-    """Create a locked object `key`, an encrypted and deleted one `gone`, uploads of both, and another bucket.
+    """Create a locked object `key`, an encrypted and deleted one `gone`, uploads of both, an archived object
+    `cold`, and another bucket.
 
     Returns the values of the placeholders."""
     await s3.versioning()
@@ -69,6 +72,8 @@ async def prepare(s3: Caller) -> dict[str, str]:
     for number in (1, 2):
         words["ETAG"] = (await s3.put(f"key?partNumber={number}&uploadId={words['UPLOAD']}", "x")).headers["etag"]
     await s3.put(f"gone?partNumber=1&uploadId={words['OTHER']}", "x")
+    s3.do.meta.state.do(AddClass("GLACIER_IR", Replicated(3), archive=True))
+    await s3.put("cold", "content", {"x-amz-storage-class": "GLACIER_IR"})
     assert (await s3.call("PUT", "/spare")).status == 200
     return words
 
@@ -107,6 +112,8 @@ RETENTION = "<Retention><Mode>{}</Mode><RetainUntilDate>{}</RetainUntilDate></Re
 HOLD = "<LegalHold><Status>{}</Status></LegalHold>"
 
 OBJECT_KEY = "<ObjectEncryption><SSE-KMS><KMSKeyArn>default</KMSKeyArn></SSE-KMS></ObjectEncryption>"
+
+RESTORE = "<RestoreRequest><Days>1</Days></RestoreRequest>"
 
 _DELETE_NEW = DELETE.replace("key", "new")
 _COPY = {"x-amz-copy-source": "bucket/key"}
@@ -148,6 +155,7 @@ _MORE: dict[str, Example] = {
     ),
     "PutObjectTagging": Example("PUT", "/bucket/key?tagging", TAGS.format("a")),
     "UpdateObjectEncryption": Example("PUT", "/bucket/gone?encryption&versionId=FORMER", OBJECT_KEY),
+    "RestoreObject": Example("POST", "/bucket/cold?restore", RESTORE),
     "PutObjectAcl": Example("PUT", "/bucket/key?acl", headers={"x-amz-acl": "private"}),
     "PutObjectLockConfiguration": Example("PUT", "/bucket?object-lock", LOCK.format("")),
     "PutObjectRetention": Example(

@@ -41,7 +41,7 @@ REFUSED = (
 )
 """Headers that request an unsupported feature, on any operation."""
 
-UNKNOWN = ("x-amz-checksum-unknown", "x-amz-optional-object-attributes", "x-amz-request-payer", "x-amz-unknown")
+UNKNOWN = ("x-amz-checksum-unknown", "x-amz-request-payer", "x-amz-unknown")
 
 FIELDS = (
     "acl",

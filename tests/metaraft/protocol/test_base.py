@@ -37,6 +37,7 @@ SetLifecycle          3  light  sometimes  all
 Expire                3  heavy  never      expiries
 SetBucketLock         3  light  never      all
 SetRetention          3  light  never      one
+RestoreObject         3  light  never      one
 SetLegalHold          3  light  never      one
 RegisterDisk          1  light  never      all
 ReplaceDisk           2  light  never      all

@@ -198,9 +198,10 @@ FIELDS_OF_3 = {
     "VersionOrigin": ["source", "revision", "order_ms"],
     "Target": [*Target.__struct_fields__],
     "ConfirmClock": ["wall_ms"],
-    "SetLifecycle": ["bucket", "rules", "replaces"],
+    "SetLifecycle": ["bucket", "rules", "replaces", "classes"],
+    "RestoreObject": ["bucket", "key", "days", "day_ms", "which"],
     "Expire": ["bucket", "lifecycle", "expiries", "step", "epoch"],
-    "Expiry": ["action", "key", "due_ms", "revision", "tags", "successor", "newer", "upload_id"],
+    "Expiry": ["action", "key", "due_ms", "revision", "tags", "successor", "newer", "upload_id", "storage_class"],
     "ScanStep": ["began_ms", "rows", "cursor", "locked"],
     "AbortUpload": ["lifecycle"],
 }

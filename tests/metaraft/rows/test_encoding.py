@@ -61,8 +61,8 @@ Conversion=3 Converted=2 DeleteMarker=0 Dereferenced=2 Disk=5 Done=1 Failed=3 Ga
 Group=6 Inline=1 KeyUse=3 LeaseGranted=1 LeaseRow=3 ManagedPolicy=13 Membership=2 Name=2 ObjectDone=9 Part=5 PartDone=3
 PartHead=8 PartRows=2 Parts=1 PolicyVersion=2 RepairProgress=13 Replicated=1 Role=11 SlotAssignment=4 Space=2 State=6
 Trash=5 UnderReplicated=4 Upload=10 UploadDone=1 Usage=2 User=5 Version=12 InstanceProfile=7
-Change=13 Feed=11 FeedNews=3 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=7 Trimmed=1
-DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=2 LifecycleScan=6 LifecycleTotals=4
+Change=15 Feed=11 FeedNews=3 Gap=4 Origin=5 Progress=7 Subscriber=3 Subscription=7 Trimmed=1
+DeletionDone=4 ObjectsDeleted=3 Clock=2 Expired=3 Restored=2 LifecycleScan=7 LifecycleTotals=5
 Link=14 Rules=3 Route=8 Waiting=8 Replicas=2 Delivery=4 VersionOrigin=3
 Stripe=3 Target=13 Quota=4 BucketLock=1 DefaultRetention=3 Lock=2 Retention=2
 Queued=4 Goal=2 Draft=5 RewriteProgress=8
@@ -171,7 +171,7 @@ def test_a_field_that_is_added_after_the_acl_is_stored_only_when_it_is_used() ->
         old = astuple(drawn(Version, draw, level=2))
         assert encode_row(LaterVersion(*old)) == encoded_by_bb3c8c7(Version(*old))
     retained = LaterVersion(1, 2, 0, "etag", "text/plain", Inline(b""), retain_until_ms=7)
-    assert decode(encode_row(retained))[-2:] == [None, 7]
+    assert decode(encode_row(retained))[-2:] == [0, 7]
 
 
 class Piece(msgspec.Struct, array_like=True):

@@ -20,6 +20,9 @@ const KINDS = {
   marker: ["warn", "marked deleted"],
   expire: ["bad", "expired"],
   expire_marker: ["warn", "expired"],
+  transition: ["good", "moved"],
+  restore: ["good", "restore requested"],
+  restored: ["good", "restored"],
 };
 
 const pause = (ms) => new Promise((resolve) => { setTimeout(resolve, ms); });

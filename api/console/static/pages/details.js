@@ -135,9 +135,23 @@ const FACTS = [
   ["Storage class", (about) => about.storage_class],
   ["Encryption", ({ encryption }) => encryption && modeText(encryption)],
   ["Replication", ({ replication }) => replication?.toLowerCase()],
+  ["Restored until", ({ restored_until: until }) => until && fullTime(until)],
   ["SHA-256", ({ sha256 }) => sha256],
   ["ETag", ({ etag, sha256 }) => (sha256 ? "" : etag)],
 ];
+
+function Archived({ about: { bucket, key, version_id: version }, onChange }) {
+  const [isAsking, setAsking] = useState(false);
+  const restore = (form) => call("POST", bucketPath(bucket, `/restore${query({ key, version: version ?? undefined, days: form.get("days") })}`)).then(onChange);
+  return html`
+    <p class="preview none">This object is in an archive. <button class="secondary" onClick=${() => setAsking(true)}>Restore it</button></p>
+    ${isAsking && html`
+      <${FormDialog} title="Restore from the archive" action="Restore" onSubmit=${restore} onClose=${() => setAsking(false)}>
+        <label>Days for which it is readable<input type="number" name="days" min="1" max="30000" defaultValue="7" required /></label>
+      <//>
+    `}
+  `;
+}
 
 function Facts({ about }) {
   const own = Object.entries({ ...about.headers, ...about.metadata });
@@ -156,6 +170,7 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
     }
   }, [bucket, objectKey]);
   const hasCustomerKey = about.data?.encryption?.mode === "SSE-C";
+  const isFrozen = about.data?.archived && !about.data.restored_until;
   const changed = () => {
     about.reload();
     onChange();
@@ -163,9 +178,10 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
   return html`
     <${Dialog} side title=${lastName(objectKey)} onClose=${onClose}>
       <${Waiting} loaded=${about}>${(found) => (found ? html`
-        ${hasCustomerKey ? html`<p class="preview none">${CUSTOMER_KEY}</p>` : html`<${Preview} key=${found.revision} bucket=${bucket} entry=${found} />`}
+        ${isFrozen && html`<${Archived} about=${found} onChange=${about.reload} />`}
+        ${!isFrozen && (hasCustomerKey ? html`<p class="preview none">${CUSTOMER_KEY}</p>` : html`<${Preview} key=${found.revision} bucket=${bucket} entry=${found} />`)}
         <div class="actions">
-          <button disabled=${hasCustomerKey} onClick=${() => download(bucket, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
+          <button disabled=${hasCustomerKey || isFrozen} onClick=${() => download(bucket, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
           <button class="secondary" disabled=${hasCustomerKey} onClick=${() => setDialog("share")}><${Icon} name="share" /> Share</button>
           <button class="secondary" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
         </div>

@@ -1,4 +1,4 @@
-// The lifecycle rules of a bucket: a list in words, and a form for a new rule that shows what it would delete.
+// The lifecycle rules of a bucket: a list in words, and a form for a new rule that shows what it would do.
 
 import { html, useState } from "../vendor/preact.js";
 import { bucketPath, call, query } from "../parts/api.js";
@@ -13,6 +13,8 @@ const NONE = { config: { Rules: [] }, revision: 0 };
 // Pages of a plan that the form reads. Each has up to 1,000 findings, or 10,000 examined versions.
 const PLAN_PAGES_MAX = 20;
 
+const CLASSES = ["STANDARD_IA", "INTELLIGENT_TIERING", "ONEZONE_IA", "GLACIER_IR", "GLACIER", "DEEP_ARCHIVE"];
+
 function conditions(rule) {
   const { Prefix, Tag, Tags = Tag ? [Tag] : [], ObjectSizeGreaterThan: above, ObjectSizeLessThan: below } = rule.Filter?.And ?? rule.Filter ?? rule;
   return [
@@ -23,12 +25,16 @@ function conditions(rule) {
   ].filter(Boolean).join(" ");
 }
 
-function actions({ Expiration: current = {}, NoncurrentVersionExpiration: former, AbortIncompleteMultipartUpload: uploads }) {
-  const after = (days) => (days ? ` after ${plural(days, "day")}` : "");
+function actions(rule) {
+  const { Expiration: current = {}, NoncurrentVersionExpiration: former, AbortIncompleteMultipartUpload: uploads } = rule;
+  const after = (days) => (days === undefined ? "" : ` after ${plural(days, "day")}`);
+  const but = (kept) => (kept ? `, but keep ${kept}` : "");
   return [
+    ...(rule.Transitions ?? []).map((move) => `move to ${move.StorageClass}${move.Date ? ` from ${move.Date.slice(0, 10)} on` : after(move.Days)}`),
+    ...(rule.NoncurrentVersionTransitions ?? []).map((move) => `move former versions to ${move.StorageClass}${after(move.NoncurrentDays)}${but(move.NewerNoncurrentVersions)}`),
     current.Days && `delete${after(current.Days)}`,
     current.Date && `delete from ${current.Date.slice(0, 10)} on`,
-    former && `remove former versions${after(former.NoncurrentDays)}${former.NewerNoncurrentVersions ? `, but keep ${former.NewerNoncurrentVersions}` : ""}`,
+    former && `remove former versions${after(former.NoncurrentDays)}${but(former.NewerNoncurrentVersions)}`,
     current.ExpiredObjectDeleteMarker && "remove delete markers that hide nothing",
     uploads && `abort unfinished uploads${after(uploads.DaysAfterInitiation)}`,
   ].filter(Boolean).join("; ");
@@ -36,27 +42,35 @@ function actions({ Expiration: current = {}, NoncurrentVersionExpiration: former
 
 function ruleOf(form) {
   const number = (name) => Number(form.get(name)) || undefined;
+  const move = (name, field) => (number(name) ? [{ [field]: number(name), StorageClass: form.get("class") }] : []);
   const rule = {
     ID: form.get("id") || undefined,
     Filter: { Prefix: form.get("prefix") },
     Status: "Enabled",
+    Transitions: move("move", "Days"),
+    NoncurrentVersionTransitions: move("move-former", "NoncurrentDays"),
     Expiration: { Days: number("days") },
     NoncurrentVersionExpiration: { NoncurrentDays: number("former"), NewerNoncurrentVersions: number("keep") },
     AbortIncompleteMultipartUpload: { DaysAfterInitiation: number("uploads") },
   };
-  if (!["days", "former", "keep", "uploads"].some(number)) throw new Error("Fill in at least one of the numbers.");
+  if (!["days", "former", "keep", "uploads", "move", "move-former"].some(number)) throw new Error("Fill in at least one of the numbers.");
   return rule;
 }
 
 async function plan(bucket, rule) {
-  let [due, bytes, cursor] = [0, 0, undefined];
+  const [deleted, moved] = [{ count: 0, bytes: 0 }, { count: 0, bytes: 0 }];
+  let cursor;
   for (let pages = 0; pages < PLAN_PAGES_MAX && cursor !== null; pages += 1) {
     const page = await call("POST", bucketPath(bucket, `/lifecycle/plan${query({ cursor })}`), { Rules: [rule] });
-    due += page.due.length;
-    bytes += page.due.reduce((sum, each) => sum + each.size, 0);
+    for (const each of page.due) {
+      const sum = each.to ? moved : deleted;
+      sum.count += 1;
+      sum.bytes += each.size;
+    }
     cursor = page.next_cursor;
   }
-  const found = `${plural(due, "object, version or upload", "objects, versions or uploads")} (${size(bytes)})`;
+  const moves = moved.count ? ` and move ${plural(moved.count, "version")} (${size(moved.bytes)})` : "";
+  const found = `${plural(deleted.count, "object, version or upload", "objects, versions or uploads")} (${size(deleted.bytes)})${moves}`;
   return cursor === null ? `Today it would delete ${found}.` : `In the first part of the bucket alone, it would delete ${found} today.`;
 }
 
@@ -79,6 +93,12 @@ function NewRule({ bucket, onAdd, onClose }) {
       ${Days("former", "Remove former versions after days")}
       ${Days("keep", "Former versions to keep", 100)}
       ${Days("uploads", "Abort unfinished uploads after days")}
+      <details>
+        <summary>Move to a colder storage class</summary>
+        <label>Storage class<select name="class" onChange=${() => setOutcome("")}>${CLASSES.map((name) => html`<option value=${name}>${name}</option>`)}</select></label>
+        ${Days("move", "Move objects after days")}
+        ${Days("move-former", "Move former versions after days")}
+      </details>
       <label>Name<input name="id" maxlength="255" placeholder="Optional" /></label>
       <div class="inline"><span role="status">${outcome || "The rule takes effect within a minute."}</span>
         <button type="button" class="secondary" onClick=${tryOut}>What would it delete?</button></div>
@@ -88,7 +108,7 @@ function NewRule({ bucket, onAdd, onClose }) {
 
 const Scan = ({ scan }) => html`
   <p class="soft">${scan.complete ? "The last scan" : "A scan is in progress. It"} began ${ago(scan.began)}: ${count(scan.examined)} examined,
-    ${" "}${count(scan.expired)} expired${scan.skipped > 0 && `, ${count(scan.skipped)} locked or changed meanwhile`}.</p>
+    ${" "}${count(scan.expired)} expired${scan.moved > 0 && `, ${count(scan.moved)} moved`}${scan.skipped > 0 && `, ${count(scan.skipped)} locked or changed meanwhile`}.</p>
 `;
 
 export function Lifecycle({ bucket }) {
@@ -111,7 +131,7 @@ export function Lifecycle({ bucket }) {
     <section class="card">
       <h2>Lifecycle</h2>
       <${Waiting} loaded=${found}>${({ config, scan }) => html`
-        ${config.Rules.length === 0 && html`<p class="soft">No rules. A rule deletes objects, former versions or unfinished uploads when they are old.</p>`}
+        ${config.Rules.length === 0 && html`<p class="soft">No rules. A rule deletes objects, former versions or unfinished uploads when they are old, or moves them to a colder storage class.</p>`}
         ${config.Rules.map((rule) => html`
           <div class="inline" key=${rule.ID}>
             <span><strong>${conditions(rule)}</strong>: ${actions(rule)} <small class="soft">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}</span>

@@ -15,6 +15,8 @@ const EVENTS = [
   ["s3:ObjectCreated:*", "Created", true],
   ["s3:ObjectRemoved:*", "Deleted", true],
   ["s3:LifecycleExpiration:*", "Expired", true],
+  ["s3:LifecycleTransition", "Moved to another class", false],
+  ["s3:ObjectRestore:*", "Restored from an archive", false],
   ["s3:ObjectTagging:*", "Tags changed", false],
 ];
 

@@ -2,12 +2,18 @@
 
 import json
 
+import trio
+
 from api.cli.importing.lifecycle import copyable
 from api.client.s3 import S3Client
 from api.s3.protocol import xml
+from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.model import Replicated
 from tests.api.cli.importing.buckets import put
 from tests.api.cli.importing.test_s3 import in_thread, run, two_clusters
 from tests.api.cli.importing.test_settings import _environment, read  # noqa: F401 - a fixture
+from tests.api.served_cluster import served
+from tests.api.whole_cluster import running_cluster
 
 ON = "<Status>Enabled</Status>"
 TRANSITION = "<Transition><Days>1</Days><StorageClass>COLD</StorageClass></Transition>"
@@ -48,6 +54,30 @@ def test_actions_that_this_cluster_lacks_are_left_out_and_named():
 
 def test_nothing_is_set_if_no_rule_is_left():
     assert copyable(document(f"<Filter/>{ON}{TRANSITION}"))[0] == b""
+
+
+async def test_transitions_are_copied_once_their_class_is_defined():
+    async with running_cluster() as one, running_cluster() as other, served(one) as source, served(other) as target:
+        glacier, days = TRANSITION.replace("COLD", "GLACIER"), "<Expiration><Days>9</Days></Expiration>"
+
+        def fill():
+            with S3Client(source) as old:
+                old.call("PUT", "/box").body()
+                old.send("PUT", "/box", document(f"<Filter/>{ON}{days}{glacier}"), {"lifecycle": ""}).body()
+
+        def imported():
+            not_copied = json.loads(run(source, target, "--json").stdout)["not_copied"]
+            with S3Client(target) as new:
+                return not_copied, read(new, "lifecycle")
+
+        await one.apps.meta.commit(AddClass("GLACIER", Replicated(2)), deadline=trio.current_time() + 60)
+        await in_thread(fill)
+        [line], rules = await trio.to_thread.run_sync(imported)
+        assert "their transitions" in line
+        assert (days in rules, glacier in rules) == (True, False)
+        await other.apps.meta.commit(AddClass("GLACIER", Replicated(2)), deadline=trio.current_time() + 60)
+        lines, rules = await trio.to_thread.run_sync(imported)
+        assert (lines, days + glacier in rules) == ([], True)
 
 
 async def test_objects_that_were_not_imported_keep_a_bucket_from_getting_its_first_rules():

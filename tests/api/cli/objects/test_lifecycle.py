@@ -59,7 +59,7 @@ def test_the_forms_of_a_file_mean_the_same(encoding):
         (dated("01/02/2030"), "'Date' must be like"),
         (
             json.dumps([RULE | {"Transitions": [{"Days": 1, "StorageClass": "GLACIER"}]}]),
-            "Rule 1 ('ü') has a transition",
+            "Rule 1 ('ü'): Found mixed 'Date' and 'Days'",
         ),
         ("[" * 100_000, "not valid JSON"),
         ("{}", "missing required field `Rules`"),

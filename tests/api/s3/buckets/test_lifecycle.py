@@ -5,6 +5,8 @@ import pytest
 
 from api.s3.formats.lifecycle import MINIMUM_SIZE
 from api.s3.protocol import xml
+from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.model import Replicated
 from metaraft.protocol.queries.lifecycle import GetLifecycle
 from tests.api.s3.local_dialect import running_dialect
 
@@ -22,11 +24,24 @@ def noncurrent(days="", newer=""):
     return xml.group("NoncurrentVersionExpiration", inner)
 
 
+def move(to="GLACIER", when="<Days>1</Days>", action="Transition"):
+    return xml.group(action, when + xml.element("StorageClass", to))
+
+
+def move_old(days, more=""):
+    return move(when=xml.element("NoncurrentDays", days) + more, action="NoncurrentVersionTransition")
+
+
 def document(*rules):
     return xml.document("LifecycleConfiguration", [xml.group("Rule", rule) for rule in rules])
 
 
+DATE = "<Date>2030-01-01T00:00:00.000Z</Date>"
+
 VALID = (
+    ALL + ON + DAYS + move() + move("STANDARD_IA", "<Days>0</Days>"),
+    ALL + ON + move(when=DATE),
+    ALL + ON + noncurrent("3") + move_old(0, "<NewerNoncurrentVersions>2</NewerNoncurrentVersions>"),
     ALL + ON + DAYS,
     "<Prefix></Prefix>" + ON + DAYS,
     "<Prefix> a&amp;ü/</Prefix><Status>Disabled</Status>" + MARKERS + ABORT,
@@ -56,6 +71,10 @@ INVALID = {
         document(ALL + ON + "<Expiration><Days>1</Days><Date>2030-01-01T00:00:00Z</Date></Expiration>"),
         document(ALL + ON + MARKERS.replace("<Expiration>", "<Expiration><Days>1</Days>")),
         document(ALL + ON + noncurrent()),
+        *(document(ALL + ON + move(to)) for to in ("STANDARD", "COLD", "")),
+        *(document(ALL + ON + move(when=when)) for when in ("", DATE + "<Days>1</Days>")),
+        document(ALL + ON + "<Transition/>"),
+        document(ALL + ON + xml.group("NoncurrentVersionTransition", "<NoncurrentDays>1</NoncurrentDays>")),
     ),
     "InvalidArgument": (
         document(f"<ID>{'x' * 256}</ID>" + ALL + ON + DAYS),
@@ -65,9 +84,16 @@ INVALID = {
         document(ALL + ON + noncurrent("-1")),
         document(ALL + ON + noncurrent("1", "101")),
         document(ALL + ON + ABORT.replace("2", "0")),
+        document(ALL + ON + move(when="<Days>-1</Days>")),
+        document(ALL + ON + move(when=DATE.replace("T00", "T01"))),
+        document(ALL + ON + DAYS + move(when="<Days>30</Days>")),
+        document(ALL + ON + move() + move("STANDARD_IA", "<Days>2</Days>")),
+        document(ALL + ON + noncurrent("3") + move_old(3)),
     ),
     "InvalidRequest": (
         document(ALL + ON),
+        document(ALL + ON + DAYS + move() * 2),
+        document(ALL + ON + DAYS + move(when=DATE)),
         document(f"<Filter>{TAG}</Filter>" + ON + ABORT),
         document(f"<Filter>{TAG}</Filter>" + ON + MARKERS),
         document(f"<Filter><And>{TAG}{TAG}</And></Filter>" + ON + DAYS),
@@ -75,16 +101,15 @@ INVALID = {
         document(f"<Filter><And>{SIZES.format(2, 2)}</And></Filter>" + ON + DAYS),
         document(*[f"<Prefix>{'x' * 1024}</Prefix>" + ON + DAYS] * 1000),
     ),
-    "NotImplemented": (
-        document(ALL + ON + DAYS + "<Transition><Days>1</Days><StorageClass>GLACIER</StorageClass></Transition>" * 2),
-        document(ALL + ON + xml.group("NoncurrentVersionTransition", "<NoncurrentDays>1</NoncurrentDays>")),
-    ),
+    "InvalidStorageClass": (document(ALL + ON + move("DEEP_ARCHIVE")),),
 }
 
 
 @pytest.fixture
 async def s3(tmp_path):
     async with running_dialect(tmp_path) as dialect:
+        for name in ("STANDARD_IA", "GLACIER"):
+            dialect.do.meta.state.do(AddClass(name, Replicated(2)))
         yield dialect
 
 

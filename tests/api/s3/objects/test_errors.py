@@ -10,7 +10,19 @@ from api.s3.protocol.errors import STATUS
 from api.s3.protocol.long_responses import LongResponses
 from api.s3.protocol.operations import BY_NAME, Operation
 from tests.api.local_metadata import access_over
-from tests.api.s3.example_requests import DELETE, HOLD, LIMITS, LOCK, OBJECT_KEY, PART, TAGS, WHOLE, Example, prepare
+from tests.api.s3.example_requests import (
+    DELETE,
+    HOLD,
+    LIMITS,
+    LOCK,
+    OBJECT_KEY,
+    PART,
+    RESTORE,
+    TAGS,
+    WHOLE,
+    Example,
+    prepare,
+)
 from tests.api.s3.local_dialect import DOMAINS, completion, md5, running_dialect
 from tests.api.s3.objects.test_locks import default
 
@@ -230,6 +242,12 @@ EXAMPLES: dict[str, dict[str, Example]] = {
     | {
         "InvalidRequest": Example("PUT", "/bucket/key?encryption", OBJECT_KEY),
         "KMS.NotFoundException": Example("PUT", "/bucket/gone?encryption&versionId=FORMER", NO_KEY),
+    },
+    "RestoreObject": version_errors("POST", "restore", RESTORE)
+    | document_errors("POST", "/bucket/key?restore", RESTORE)
+    | {
+        "InvalidObjectState": Example("POST", "/bucket/key?restore", RESTORE),
+        "NotImplemented": Example("POST", "/bucket/key?restore", RESTORE.replace("Days", "Type")),
     },
     "PutObjectLegalHold": lock_write_errors("legal-hold", HOLD.format("ON")),
     "ListParts": {

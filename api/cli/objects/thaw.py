@@ -1,0 +1,70 @@
+"""`trilith thaw`: restores objects from an archive class. The word `restore` is taken by backups."""
+
+import click
+import msgspec
+
+from api.cli.options import client_of, reaches_cluster
+from api.cli.output import command, print_json
+from api.cli.shell.names import complete_name
+from api.client import listings, names
+from api.client.http import Client, decode
+from api.client.paths import bucket_path, version_query
+from api.client.progress import shown
+from cluster.errors import Refused
+from cluster.text import plural
+from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
+
+
+@click.command()
+@click.argument("name", metavar="BUCKET/KEY", shell_complete=complete_name)
+@click.option(
+    "--days", type=click.IntRange(1, RESTORE_DAYS_MAX), default=7, show_default=True, help="How long it is readable."
+)
+@click.option("-r", "--recursive", is_flag=True, help="All archived objects below BUCKET/PREFIX.")
+@click.option("--version", metavar="ID", help="This version, not the current one.")
+@reaches_cluster
+@command
+def thaw(
+    name: str,
+    days: int,
+    recursive: bool,
+    version: str | None,
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Make an object in an archive readable for some days."""
+    if recursive and version is not None:
+        raise click.UsageError("--version selects one version of one key; leave out --recursive")
+    where = names.parse(name) if recursive else names.with_key(name, version)
+    with client_of(directory, endpoint) as client:
+        count, until = _restore_below(client, where, days) if recursive else (1, _restore(client, where, days))
+    if as_json:
+        print_json({"restored": count, "restored_until": until})
+    elif until is None:
+        click.echo(f"no object below {shown(name)} is in an archive")
+    else:
+        click.echo(f"restored {plural(count, 'object') if recursive else shown(name)} until {until[:19]}Z")
+
+
+def _restore(client: Client, name: names.Name, days: int) -> str:
+    """Returns the end of the restore."""
+    query = {"key": name.key, "days": str(days), **version_query(name)}
+    response = client.call("POST", f"{bucket_path(name.bucket)}/restore", query=query)
+    return decode(response, dict[str, str])["restored_until"]
+
+
+def _restore_below(client: Client, prefix: names.Name, days: int) -> tuple[int, str | None]:
+    """Returns the number of restored objects, and the earliest end."""
+    count, first = 0, None
+    for entry in listings.keys(client, prefix):
+        if entry.storage_class is msgspec.UNSET:  # STANDARD
+            continue
+        try:
+            until = _restore(client, names.Name(prefix.bucket, entry.key), days)
+        except Refused as error:
+            if error.code not in ("InvalidObjectState", "NoSuchKey"):
+                raise
+        else:
+            count, first = count + 1, first or until
+    return count, first
