@@ -81,8 +81,9 @@ class Objects(Copies):
             scheme=await self._writer.class_scheme(new.storage_class),
         ) as stored:
             done = await self._commit(row, key, new, stored, new_key, condition, self._commits.renewed(call))
-        written = Written.of((bucket, key), done, encryption=self._keys.shown_for(choice))
-        return written if choice is None else replace(written, checksums=stored.checksums)
+        if choice is not None:  # the result has no values for sealed checksums
+            done = msgspec.structs.replace(done, checksums=stored.checksums)
+        return Written.of((bucket, key), done, encryption=self._keys.shown_for(choice))
 
     async def _admit(self, bucket: str, key: str, condition: Condition, call: Call) -> Bucket:
         """Return the bucket's row, or refuse a write that is certain to fail before its body is read."""
@@ -112,11 +113,13 @@ class Objects(Copies):
         condition: Condition,
         call: Call,
     ) -> ObjectDone:
-        digest = self._keys.fingerprint(stored.digests.blake3, None if new_key is None else new_key.key)
+        content: tuple[object, ...] = ()
+        if call.idempotency is not None:
+            digest = self._keys.fingerprint(stored.digests.blake3, None if new_key is None else new_key.key)
+            content = (digest, new.description, condition, *new.key_suffix())
         while True:
-            content = (row.bucket_id, digest, new.description, condition, *new.key_suffix())
             build = partial(put_command, row, key, new, stored, new_key, condition, call)
-            commit_key = call.commit_key("PutObject", row.name, key, content)
+            commit_key = call.commit_key("PutObject", row.name, key, (row.bucket_id, *content))
             try:
                 done = await self._commits.commit_stored(stored, build, call, commit_key)
             except Refused as error:
