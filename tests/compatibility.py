@@ -32,7 +32,7 @@ report that there is none. The remaining {absent} are refused with 501 `NotImple
 behaviour that all operations share.
 
 Trilith refuses, and never ignores, a request for dual-layer encryption, event holds, MFA delete, or a storage class
-other than STANDARD.
+that the cluster does not have.
 
 Some implemented operations differ from Amazon S3:
 

@@ -36,6 +36,7 @@ _MODULES = {
     "share": ".users.share",
     "cluster-key": ".users.cluster_key",
     "node": ".hosts.invite",  # this module adds `invite` to the group in `api.cli.nodes.node`
+    "class": ".nodes.classes",
     "join": ".hosts.join",
     "host": ".hosts.host",
     "member": ".metadata.member",
@@ -54,6 +55,7 @@ _MODULES = {
 _SUMMARIES = {
     "chaos": "Fault injection, simulation and benchmarks.",
     "check": "Compare objects, replicas and disks of the running cluster.",
+    "class": "Define storage classes: sets of disks with a scheme.",
     "clock": "Show or confirm the time by which retention ends.",
     "cluster-key": "Replace the key that encrypts secret keys and named keys.",
     "host": "Run this host of a cluster that its hosts form by themselves.",

@@ -53,8 +53,10 @@ def _stat_finder(client: Client) -> Callable[[Name], ObjectEntry | None]:
 
 def has_bytes_of(client: Client, bucket: str, entry: ObjectEntry, file: Path) -> bool:
     """Whether an object has the bytes of a file. Reads the whole file if it has the object's size. False if the object
-    has no checksum to compare, was replaced since it was listed, or lacks the encryption that the client asks for."""
+    has no checksum to compare, was replaced since it was listed, or lacks the client's encryption or class."""
     if file.stat().st_size != entry.size:
+        return False
+    if any(name != (entry.storage_class or "STANDARD") for name in client.storage_class.values()):
         return False
     crc: str | None = None
     if entry.sha256 is None or client.encryption:  # listings lack the CRC, sealed checksums and the encryption

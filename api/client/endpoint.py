@@ -56,6 +56,8 @@ class Access:
     session_token: str = ""
     encryption: tuple[tuple[str, str], ...] = ()
     """Headers of each request, from `api.client.encryption`."""
+    storage_class: str = ""
+    """The class of the objects that the client writes."""
 
     def __repr__(self) -> str:
         return f"Access(endpoint={self.endpoint!r}, access_key={self.access_key!r})"

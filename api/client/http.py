@@ -127,6 +127,7 @@ class Client:
         self._url = urlsplit(access.endpoint)
         self._access = access
         self.encryption = dict(access.encryption)
+        self.storage_class = {"x-amz-storage-class": access.storage_class} if access.storage_class else {}
         self._timeout_s = timeout_s
         self._attempts = attempts
         self._pause = pause
@@ -184,7 +185,7 @@ class Client:
         `body` opens the source again for each attempt. If `size` is None, the body is sent with chunked encoding.
         `presigned` means that `path` already contains a signature.
         """
-        sent = {**self.encryption, **(headers or {})}
+        sent = {**self.encryption, **self.storage_class, **(headers or {})}
         _refuse_bad_headers(sent)
         writes = method not in ("GET", "HEAD")
         if writes:

@@ -91,7 +91,7 @@ def put_parts(
             bucket=target.bucket,
             key=target.key,
             file=os.fsencode(os.path.realpath(file)).decode(errors="replace"),
-            headers=described | without_key(client.encryption),
+            headers=described | without_key(client.encryption) | client.storage_class,
             size=facts.st_size,
             mtime_ns=facts.st_mtime_ns,
             upload_id="",

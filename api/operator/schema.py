@@ -143,6 +143,32 @@ class CodingFacts(msgspec.Struct):
     usable_bytes: int | None
 
 
+class ClassFacts(msgspec.Struct):
+    """A storage class. `scheme` is like `4+2` or `3 copies`; for STANDARD it is the default of new buckets.
+
+    `disks` take its data; they are STANDARD's if it `shares_disks`. `used_bytes` is what is used on those disks, or if
+    it shares them, what its content takes by its scheme. `usable_bytes` estimates how much more content fits. With all
+    files in place it survives the loss of `survives_disks` disks, or of a zone if it `survives_zone`. `shortage` says
+    why its disks cannot carry its scheme.
+    """
+
+    name: str
+    scheme: str
+    archive: bool
+    disks: list[str]
+    shares_disks: bool
+    objects: int
+    content_bytes: int
+    used_bytes: int
+    usable_bytes: int | None
+    survives_disks: int
+    survives_zone: bool
+    shortage: str | None
+    copies: int
+    """Of each object; if the class is coded, of small objects."""
+    coded: tuple[int, int] | None
+
+
 class RepairFacts(msgspec.Struct):
     """The steward's work on the replicas: see `RepairProgress`. `seconds_left` is None while it is not known."""
 
@@ -279,6 +305,7 @@ class StatusFacts(msgspec.Struct):
     usable_bytes: int | None = None
     notifications: list[NotificationFacts] = []
     codings: list[CodingFacts] = []
+    classes: list[ClassFacts] = []
     rewrites: list[RewriteFacts] | None = None
 
 

@@ -21,6 +21,7 @@ from api.client.http import status_of
 from api.client.s3 import path_of
 from api.client.s3_writes import begin_upload, complete_upload, part_element, stored_parts, tagging_document
 from api.encryption.cipher import ObjectKey
+from api.http.storage_classes import class_headers
 from api.http.version_ids import NULL, version_id
 from api.operations.object_reads import Reads, opened
 from api.replication.description import (
@@ -180,15 +181,19 @@ class Transfer:
         pieces = await self._read_pieces()
         algorithm = algorithm_of(self._version, pieces)
         condition = {"if-none-match": "*"} if current is None else {"if-match": current.get("etag", "*")}
-        lacks = set(self._remote.lacks)
+        lacks, with_class = set(self._remote.lacks), True
         while True:
             try:
                 written = await self._write(
                     pieces,
                     None if algorithm in lacks else algorithm,
                     {} if self._is_trilith or _CONDITIONS in lacks else condition,
+                    with_class=with_class,
                 )
             except Refused as error:
+                if error.code == "InvalidStorageClass" and with_class:
+                    with_class = False  # the target lacks the version's own class; that of a rule is sent again
+                    continue
                 optional = {"400": (algorithm, None), "501": (algorithm, _CONDITIONS)}.get(
                     status_of(error), (None, None)
                 )
@@ -210,11 +215,13 @@ class Transfer:
         return pieces_of(self._version, heads)
 
     async def _write(
-        self, pieces: list[Piece], algorithm: ChecksumAlgorithm | None, condition: dict[str, str]
+        self, pieces: list[Piece], algorithm: ChecksumAlgorithm | None, condition: dict[str, str], *, with_class: bool
     ) -> str | None:
         origin = {self._origin_header: origin_text(self._origin)}
         headers = object_description(self._version, self._route, time.time() * 1000, raw=self._is_trilith)
         headers = {name: value for name, value in headers.items() if not name.endswith(f":{ORIGIN}")} | origin
+        if with_class:
+            headers = dict(class_headers(self._version)) | headers
         if pieces and pieces[0].number:
             return await self._upload(pieces, algorithm, headers, condition)
         self.has_written = True

@@ -33,6 +33,7 @@ from metaraft.rows.schema import (
 )
 from metaraft.snapshot.access_references import wrong_access_rows
 from metaraft.snapshot.backlogs import wrong_backlogs
+from metaraft.snapshot.classes import wrong_classes
 from metaraft.snapshot.feeds import wrong_feed_rows
 from metaraft.snapshot.key_references import KeyFindings, compare_key_uses
 from metaraft.snapshot.rewrite_references import wrong_rewrites
@@ -74,8 +75,8 @@ class UsageCount(msgspec.Struct, frozen=True):
 class WrongCounters(msgspec.Struct):
     """The counters that are wrong. `wrong_chunks` is the number of chunks with a wrong count, and `chunks` lists the
     first of these chunks. `access` describes wrong rows of access control, `quotas` wrong quotas, `feeds`
-    wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, and
-    `lifecycle` buckets whose rows of lifecycle rules are missing or left over."""
+    wrong rows of change feeds, `replication` wrong backlogs, `rewrites` wrong rows of rewrites, `classes` wrong counts
+    of storage classes, and `lifecycle` buckets whose rows of lifecycle rules are missing or left over."""
 
     wrong_chunks: int = 0
     chunks: list[ChunkCount] = []
@@ -87,6 +88,7 @@ class WrongCounters(msgspec.Struct):
     named_keys: KeyFindings = msgspec.field(default_factory=KeyFindings)
     feeds: list[str] = []
     replication: list[str] = []
+    classes: list[str] = []
 
 
 def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
@@ -106,6 +108,7 @@ def compare(rows: Reader, space: int = DEFAULT_SPACE) -> WrongCounters:
     found.feeds += wrong_feed_rows(rows, space)
     found.replication += wrong_backlogs(rows, space)
     found.lifecycle += _wrong_lifecycle_rows(rows, space)
+    found.classes += wrong_classes(rows, space)
     found.rewrites += wrong_rewrites(rows, space)
     for groups in batched(wrong, max(1, _AT_ONCE_MAX * len(sums) // max(1, chunks)), strict=False):
         for one in _count_each(rows, space, frozenset(groups)):

@@ -201,6 +201,7 @@ def _summary(report: Report) -> str:
         (len(report.counters.replication), "fault in a backlog of replication", "faults in backlogs of replication"),
         (len(report.counters.lifecycle), "wrong row of lifecycle rules", "wrong rows of lifecycle rules"),
         (len(report.counters.rewrites), "wrong row of a rewrite", "wrong rows of rewrites"),
+        (len(report.counters.classes), "wrong count of a class", "wrong counts of classes"),
     )
     found = [f"{count} {what}" for what, count in counts.items() if count]
     found += [plural(count, one, many) for count, one, many in others if count]
@@ -275,6 +276,7 @@ def _counters(counters: WrongCounters) -> Iterator[str]:
     yield from counters.replication[:_SHOWN_MAX]
     yield from counters.lifecycle[:_SHOWN_MAX]
     yield from counters.rewrites[:_SHOWN_MAX]
+    yield from counters.classes
 
 
 def _keyless(one: Keyless) -> str:

@@ -115,7 +115,7 @@ class Report(msgspec.Struct):
         counters = self.counters
         wrong = counters.wrong_chunks or counters.usage or counters.access or counters.quotas or counters.lifecycle
         of_chunks = self.faulty or self.beyond or self.crowded or self.orphans or self.disagreeing
-        of_jobs = counters.feeds or counters.replication or counters.rewrites
+        of_jobs = counters.feeds or counters.replication or counters.rewrites or counters.classes
         return not (of_chunks or wrong or of_jobs or counters.named_keys.any)
 
 

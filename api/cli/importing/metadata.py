@@ -9,9 +9,11 @@ from api.cli.importing.source_settings import read_acl
 from api.client.http import Response, status_of
 from api.client.s3 import S3Client, forwarded_header, path_of
 from api.client.s3_writes import tagging_document, tagging_header
+from api.http.storage_classes import STORAGE_CLASS
 from api.s3.formats.headers import CONTENT_HEADERS, METADATA, REDIRECT
 from api.s3.formats.locks import lock_headers
 from cluster.errors import Corrupt, Refused
+from metaraft.protocol.classes.names import STANDARD
 
 ENCRYPTION = "x-amz-server-side-encryption"
 
@@ -28,6 +30,8 @@ def describe(
     names = ("content-type", *CONTENT_HEADERS, REDIRECT)
     headers = dict(forwarded_header(name, given[name]) for name in given if name in names or name.startswith(METADATA))
     headers |= _encryption(given)
+    if given.get(STORAGE_CLASS, STANDARD) != STANDARD:
+        headers[STORAGE_CLASS] = given[STORAGE_CLASS]
     lost, lock = list(_lost(given)), lock_headers(lock_in(given))
     if has_lock:
         headers.update(lock)
@@ -89,5 +93,3 @@ def _lost(headers: Mapping[str, str]) -> Iterator[str]:
     """Features of an object that this cluster does not have."""
     if "x-amz-missing-meta" in headers:
         yield "user metadata that the source cannot send in headers"
-    if headers.get("x-amz-storage-class", "STANDARD") != "STANDARD":
-        yield "storage classes other than STANDARD"

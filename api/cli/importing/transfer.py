@@ -35,6 +35,7 @@ from api.client.s3_writes import (
     part_element,
     stored_parts,
 )
+from api.http.storage_classes import STORAGE_CLASS
 from cluster.errors import Corrupt, Refused
 from cluster.limits import MIB
 
@@ -115,20 +116,23 @@ class Transfer:
         self._which = {"versionId": version.version_id} if versioned else {}
         self._condition = condition
         self._on_bytes = on_bytes
-        self._stays_plain = False
+        self._stays_plain = self._stays_standard = False
 
     def run(self) -> Copied:
         """Copy the version. Raises Corrupt (ChecksumMismatch) and the errors of both stores. `PreconditionFailed` or
         `NoSuchKey` means that the version differs from its listing."""
         try:
-            try:
-                return self._run()
-            except Refused as error:
-                if "encryption needs feature level" not in error.message:
-                    raise
-                self._stores.source.close()
-                self._stays_plain = True  # this cluster is at a feature level without encryption
-                return self._run()
+            while True:
+                try:
+                    return self._run()
+                except Refused as error:
+                    if "encryption needs feature level" in error.message and not self._stays_plain:
+                        self._stays_plain = True  # this cluster is at a feature level without encryption
+                    elif error.code == "InvalidStorageClass" and not self._stays_standard:
+                        self._stays_standard = True
+                    else:
+                        raise
+                    self._stores.source.close()
         except BaseException:
             self._stores.source.close()  # a response may be unread
             raise
@@ -213,6 +217,8 @@ class Transfer:
         if self._stays_plain:
             headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
             lost.append("server-side encryption of objects")
+        if self._stays_standard and headers.pop(STORAGE_CLASS, None):
+            lost.append("storage classes that this cluster does not have")
         return headers, lost
 
     def _hides_md5(self, headers: Mapping[str, str]) -> bool:

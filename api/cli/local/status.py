@@ -10,6 +10,7 @@ from typing import Any
 import click
 import msgspec
 
+from api.cli.nodes.class_table import class_table
 from api.cli.options import json_option
 from api.cli.output import command, describe_space, human_bytes, human_seconds, print_json
 from api.client.endpoint import directory_of, find
@@ -138,6 +139,8 @@ def _layout(facts: StatusFacts) -> Iterator[str]:
         if one.usable_bytes is not None:
             space = f"which take {(one.k + one.m) / one.k:.3g} times their size"
             yield f"usable: about {human_bytes(one.usable_bytes)} for new objects coded {one.k}+{one.m}, {space}"
+    if len(facts.classes) > 1:
+        yield from class_table(facts.classes)
     if facts.protection is not None:
         yield "layout:" if facts.state == "ok" else "layout, once all nodes are up and all chunks have their replicas:"
         yield from (f"  {line}" for line in facts.protection.summary)

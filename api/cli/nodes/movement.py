@@ -16,9 +16,11 @@ from api.steward.repair.replica_plan import DiskSet
 from api.steward.repair.throttle import throttled
 from cluster.config import Config, address
 from cluster.ports import host_of
+from metaraft.protocol.classes.names import CLASS_NAMES
+from metaraft.protocol.classes.pools import new_shortage, taking_disks
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Coded, Disk, Replicated, SpaceInfo, scheme_for
-from metaraft.protocol.queries.chunks import ListChunks, ListedChunk
+from metaraft.protocol.queries.chunks import GetSpace, ListChunks, ListedChunk
 from metaraft.protocol.zones import ZONES_MIN, Zones
 
 
@@ -77,9 +79,9 @@ async def _sum(
 async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, size: int) -> str | None:
     """Why the other disks cannot take over from this one, which has `size` bytes; None if they can."""
     info = await nodes.space.read(since=trio.current_time())
-    others = {each.disk_id: each.node for each in info.disks if each.state == "active" and each.weight}
+    others = {each.disk_id: each.node for each in taking_disks(info.disks, disk.pool)}
     others.pop(disk.disk_id, None)
-    copies, bucket = await copies_needed(meta, config)
+    copies, bucket = (0, "") if disk.pool else await copies_needed(meta, config)
     if len(others) < copies:
         return f"{len(others)} other disks take chunks, and bucket {bucket} has {copies} copies of each"
     if copies > 1 and (reason := loses_zone(info, disk)):
@@ -94,13 +96,16 @@ async def why_needed(meta: Metadata, nodes: Nodes, config: Config, disk: Disk, s
     free = [max(0, working[other] - config.limits.disk_reserve_bytes) for other in others if other in working]
     if sum(free) < size:
         return f"the other disks have {human_bytes(sum(free))} free, and {human_bytes(size)} must be moved"
-    scheme = Replicated(max(1, copies))
+    scheme, subject = Replicated(max(1, copies)), f"bucket {bucket}"
+    if disk.pool:
+        own = info.classes[CLASS_NAMES[disk.pool]].storage_class
+        scheme, subject = Replicated(scheme_for(own.scheme, 0).disks), f"the class {own.name}"
     if disk.disk_id in working and not Zones.of(info.disks).is_durable(scheme, others.keys() & working):
         idle = ", ".join(sorted(name for other, name in others.items() if other not in working))
         needs = f"{scheme.write_quorum} disks, and {len(free)} others work"
         if len(free) >= scheme.write_quorum:
             needs = "disks in more than one zone"
-        return f"a write to bucket {bucket} needs {needs}: {idle} take no chunks"
+        return f"a write to {subject} needs {needs}: {idle} take no chunks"
     return None
 
 
@@ -149,14 +154,12 @@ async def copies_needed(meta: Metadata, config: Config) -> tuple[int, str]:
 
 
 async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], changed: Disk) -> str | None:
-    """Why the disks would not carry the coding of a bucket after the change of one of them, or None. A change that
-    leaves as much room for fragments is harmless, so a layout that is too small can be corrected step by step."""
+    """Why the disks would not carry the coding of a bucket or the scheme of a class after the change of one of them,
+    or None. A change that leaves as much room is harmless, so a layout that is too small can be corrected in steps."""
     after = [changed if disk.disk_id == changed.disk_id else disk for disk in disks]
 
     def room(scheme: Coded, some: Collection[Disk]) -> int:
-        return Zones.of(some).fragments_max(
-            scheme, [disk.disk_id for disk in some if disk.state == "active" and disk.weight]
-        )
+        return Zones.of(some).fragments_max(scheme, [disk.disk_id for disk in taking_disks(some, 0)])
 
     for scheme, names in (await schemes_in_use(meta, deadline(config))).items():
         if (
@@ -167,7 +170,11 @@ async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], 
             if not names:
                 return f"objects that await their rewrite would lose their protection: {reason}"
             return f"bucket {names[0]} would lose its protection: {reason}"
-    return None
+    classes = (await meta.read(GetSpace(), deadline=deadline(config))).space.classes.values()
+    schemes = [one.storage_class.scheme for one in classes]
+    # Without classes `loses_zone` covers STANDARD, whose zones are then those of the cluster.
+    reason = new_shortage([*schemes, Replicated(config.copies)], disks, after) if schemes else None
+    return reason and f"a class would lose its protection: {reason}"
 
 
 def deadline(config: Config) -> float:

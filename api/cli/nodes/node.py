@@ -222,6 +222,13 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     others, verb = list(filter(stays, facts.chunkds)), "be up"
     if _takes_chunks(own):  # otherwise the node could not be restarted while all disks are full
         others, verb = list(filter(_takes_chunks, others)), "take new chunks"
+    for one in facts.classes[1:]:
+        left = {chunkd.name.encode() for chunkd in others if chunkd.name in one.disks}
+        if name in one.disks and not zones.is_durable(Replicated(one.copies), left):
+            return f"without {name}, too few disks of the class {one.name} would {verb} for a write"
+    if facts.classes and name not in facts.classes[0].disks:
+        return None
+    others = [chunkd for chunkd in others if not facts.classes or chunkd.name in facts.classes[0].disks]
     scheme = Replicated(config.copies)
     if zones.is_durable(scheme, [chunkd.name.encode() for chunkd in others]):
         return None
@@ -233,8 +240,12 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
 
 def _unreadable(facts: StatusFacts, zones: Zones, away: list[str]) -> str | None:
     """Why coded objects might not be readable without these daemons, or None."""
-    for coding in facts.codings:
-        if zones.fragments_max(Coded(coding.k, coding.m), map(str.encode, away)) > coding.m:
+    standard = facts.classes[0].disks if facts.classes else away
+    codings = [(Coded(one.k, one.m), standard) for one in facts.codings]
+    codings += [(Coded(*one.coded), one.disks) for one in facts.classes if one.coded]
+    is_moving = facts.repair is not None and facts.repair.step != "done"  # fragments may be in another pool
+    for coding, disks in codings:
+        if zones.fragments_max(coding, [name.encode() for name in away if is_moving or name in disks]) > coding.m:
             return f"without {', '.join(away)}, some objects coded {coding.k}+{coding.m} could not be read"
     if facts.repair is not None and facts.repair.fragile:
         return f"{plural(facts.repair.fragile, 'coded chunk')} may need this disk until the steward's repair has ended"

@@ -25,6 +25,10 @@ from cluster.limits import KEY_BYTES_MAX
 _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
 """Errors that concern one file. After others, such as a full disk, the next file would fail too."""
 
+_class_option = click.option(
+    "--class", "storage_class", metavar="NAME", default="", help="The storage class (default: STANDARD)."
+)
+
 
 @click.command()
 @click.argument("source", shell_complete=complete_file)
@@ -36,6 +40,7 @@ _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILS
     "--jobs", type=click.IntRange(1, 64), default=parts.JOBS, show_default=True, help="Parts stored in parallel."
 )
 @click.option("--no-resume", is_flag=True, help="Abort an interrupted upload, and start from scratch.")
+@_class_option
 @encryption_options(writes=True)
 @reaches_cluster
 @command
@@ -47,6 +52,7 @@ def put(
     part_size: int | None,
     jobs: int,
     no_resume: bool,
+    storage_class: str,
     encryption: dict[str, str],
     directory: str | None,
     endpoint: str | None,
@@ -66,7 +72,7 @@ def put(
     notes: list[str] = []
     equal: list[str] = []
     skipped = Skipped()
-    access = _access(directory, endpoint, encryption)
+    access = _access(directory, endpoint, encryption, storage_class)
     with (
         _report(lambda: _stored_lines(stored), notes, quiet=as_json),
         Client(access) as client,
@@ -101,8 +107,8 @@ def put(
     skipped.finish()
 
 
-def _access(directory: str | None, endpoint: str | None, encryption: dict[str, str]) -> Access:
-    return replace(find(directory, endpoint), encryption=tuple(encryption.items()))
+def _access(directory: str | None, endpoint: str | None, encryption: dict[str, str], storage_class: str = "") -> Access:
+    return replace(find(directory, endpoint), encryption=tuple(encryption.items()), storage_class=storage_class)
 
 
 def _stored_lines(made: list[dict[str, Any]]) -> Iterator[str]:
@@ -327,6 +333,7 @@ def cat(
 @click.argument("target", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="All keys below SOURCE, to names below TARGET.")
 @click.option("--version", metavar="ID", help="This version of SOURCE, not the current one.")
+@_class_option
 @encryption_options(writes=True, copies=True)
 @reaches_cluster
 @command
@@ -335,6 +342,7 @@ def cp(
     target: str,
     recursive: bool,
     version: str | None,
+    storage_class: str,
     encryption: dict[str, str],
     directory: str | None,
     endpoint: str | None,
@@ -352,7 +360,7 @@ def cp(
         for origin, goal in pairs[: len(copied)]:
             yield f"copied {shown(str(origin))} to {shown(str(goal))}"
 
-    with _report(lines, quiet=as_json), Client(_access(directory, endpoint, encryption)) as client:
+    with _report(lines, quiet=as_json), Client(_access(directory, endpoint, encryption, storage_class)) as client:
         if recursive:
             pairs += _copies_below(client, names.parse(source), names.parse(target))
             if not pairs:

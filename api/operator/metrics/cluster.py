@@ -9,6 +9,7 @@ from api.operations.replication.states import LinkState
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import (
     ChunkdFacts,
+    ClassFacts,
     CodingFacts,
     EncryptionFacts,
     FeedFacts,
@@ -70,6 +71,15 @@ _CODINGS: tuple[Row[CodingFacts], ...] = (
     ("trilith_coding_buckets", "Buckets with this erasure coding.", lambda one: one.buckets),
     ("trilith_coding_carried", "Whether the disks and zones are enough for it.", lambda one: one.carried),
     ("trilith_coding_usable_bytes", "Room for new objects with it.", lambda one: one.usable_bytes),
+)
+
+_CLASSES: tuple[Row[ClassFacts], ...] = (
+    ("trilith_class_objects", "Versions in this storage class.", lambda one: one.objects),
+    ("trilith_class_content_bytes", "The size of those versions.", lambda one: one.content_bytes),
+    ("trilith_class_used_bytes", "Space that is used on its disks.", lambda one: one.used_bytes),
+    ("trilith_class_usable_bytes", "Room for new objects in it.", lambda one: one.usable_bytes),
+    ("trilith_class_survives_disks", "How many of its disks may be lost.", lambda one: one.survives_disks),
+    ("trilith_class_carried", "Whether its disks and zones are enough for it.", lambda one: one.shortage is None),
 )
 
 _SERVICES: tuple[Row[ServiceFacts], ...] = (
@@ -241,6 +251,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges((), _CAPACITY, [] if facts.capacity is None else [((), facts.capacity)])
     yield from gauges((), _PROTECTION, [] if facts.protection is None else [((), facts.protection)])
     yield from gauges(("coding",), _CODINGS, [((f"{one.k}+{one.m}",), one) for one in facts.codings])
+    yield from gauges(("class",), _CLASSES, [((one.name,), one) for one in facts.classes])
     yield from gauges(("service", "role"), _SERVICES, [((one.name, one.role), one) for one in facts.services])
     members = [((member.name,), member) for member in facts.members]
     roles = [((member.name,), member.role) for member in facts.members]

@@ -19,6 +19,7 @@ from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
+from api.operator.status.classes import class_facts, class_reasons
 from api.operator.status.codings import coding_facts, coding_reasons, codings
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
 from api.operator.status.feeds import feed_facts, feed_notes
@@ -40,6 +41,7 @@ from cluster.text import plural
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
+from metaraft.protocol.queries.buckets import GetUsage
 
 _SERVING = ("ok", "starting", "full", "read_only")
 """The states of a disk whose replicas count."""
@@ -81,7 +83,7 @@ class Status:
                 space = await self._nodes.space.read(since=trio.current_time())
         nodes = self._node_states(space)
         facts = self._of_nodes(members, nodes, space)
-        blocked, degraded = too_few_disks(facts.chunkds, space, self._config.copies)
+        blocked, degraded = too_few_disks(_standard(facts.chunkds, space), space, self._config.copies)
         degraded += (*node_reasons(facts), *learner_reasons(members))
         facts.notes += next_steps(facts)
         if space is None:
@@ -207,19 +209,30 @@ class Status:
         buckets = await self._schemes.read(deadline)
         coded, single = codings(buckets), sorted(one for by, names in buckets.items() if by.disks == 1 for one in names)
         carried = {scheme: names for scheme, names in coded.items() if not_carried(scheme, space.disks) is None}
-        cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max), carried)
+        classes = {name: one.storage_class.scheme for name, one in space.classes.items()}
+        cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max), carried, classes)
         facts.protection = protection(cluster, single)
         facts.under_replicated, facts.crowded = found.under_replicated, found.crowded
         statuses = [status for status in serving.values() if status is not None]
         facts.copies = config.copies
         facts.usable_bytes = usable_bytes(space.disks, statuses, config.copies, config.limits.disk_reserve_bytes)
         facts.codings = coding_facts(coded, space.disks, statuses, config.limits.disk_reserve_bytes)
+        with contextlib.suppress(TrilithError):
+            total = (await self._meta.read(GetUsage(), deadline=deadline)).usage
+            facts.classes = class_facts(space, total, statuses, config)
         facts.wrong_zones = [wrong.name for wrong in wrong_zones]
         return [
             *replica_reasons(found, config.base, has_codings=bool(coded)),
             *coding_reasons(coded, space),
+            *class_reasons(space, statuses),
             *(wrong.describe(config.base) for wrong in wrong_zones),
         ]
+
+
+def _standard(chunkds: list[ChunkdFacts], space: SpaceInfo | None) -> list[ChunkdFacts]:
+    """The daemons whose disks belong to no other class."""
+    others = {disk.disk_id.hex() for disk in (() if space is None else space.disks) if disk.pool}
+    return [chunkd for chunkd in chunkds if chunkd.disk_id not in others]
 
 
 def _repair(progress: RepairProgress) -> RepairFacts:

@@ -20,7 +20,7 @@ from api.data.layout import Site, grouped
 from api.operator.schema import ProtectionFacts
 from cluster.errors import TrilithError
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Coded, Replicated, Scheme
+from metaraft.protocol.model import Coded, Replicated, Scheme, scheme_for
 from metaraft.protocol.zones import ZONES_LEVEL, Zones
 
 NAMES_MAX = 5
@@ -44,6 +44,12 @@ class Cluster:
     copies: int
     level: int
     codings: Mapping[Coded, Sequence[str]] = field(default_factory=dict)
+    classes: Mapping[str, Scheme] = field(default_factory=dict)
+
+    @property
+    def replicated(self) -> list[Scheme]:
+        """The schemes of replicas: the default one, and that of the small objects in each storage class."""
+        return [Replicated(self.copies), *(scheme_for(scheme, 0) for scheme in self.classes.values())]
 
     def domains(self, key: Callable[[Site], str]) -> dict[str, list[Site]]:
         """Members and disks by host, drive or zone."""
@@ -56,14 +62,18 @@ class Cluster:
             return f"the metadata has no quorum without {listed([site.name for site in members])}"
         disks = {site.disk_id: site.name for site in lost if site.disk_id}
         by_zone = self.level >= ZONES_LEVEL
-        zones = Zones({site.disk_id: site.zone if by_zone else site.name for site in self.disks})
+        pools = {site.disk_id: site.pool for site in self.disks if site.pool}
+        zones = Zones({site.disk_id: site.zone if by_zone else site.name for site in self.disks}, pools)
         scheme, names = Replicated(self.copies), listed([*disks.values()])
-        if zones.is_durable(scheme, disks):
+        if any(zones.is_durable(one, zones.pool(one.pool) & disks.keys()) for one in self.replicated):
             return f"a write may be acknowledged by {names} alone"
-        if disks and not zones.is_durable(scheme, zones.by_disk.keys() - disks.keys()):
+        if disks and not zones.is_durable(scheme, zones.pool(0) - disks.keys()):
             return f"writes stop without {names}"
-        for coded in self.codings:
-            if zones.fragments_max(coded, disks) > coded.m:
+        for name, other in self.classes.items():
+            if disks and not zones.is_durable(scheme_for(other, 0), zones.pool(other.pool) - disks.keys()):
+                return f"writes to the class {name} stop without {names}"
+        for coded in (*self.codings, *(other for other in self.classes.values() if isinstance(other, Coded))):
+            if zones.fragments_max(coded, zones.pool(coded.pool) & disks.keys()) > coded.m:
                 return f"objects coded {coded.k}+{coded.m} may have too many fragments on {names}"
         return ""
 

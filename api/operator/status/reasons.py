@@ -23,7 +23,7 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
         have = plural(len(working), "chunk daemon has", "chunk daemons have")
         return [f"{have} a working disk; a write needs {needed}"], []
     disks = () if space is None else disks_in_use(space)
-    closed = {disk.disk_id.hex() for disk in disks if disk.state == "draining" or not disk.weight}
+    closed = {disk.disk_id.hex() for disk in disks if not disk.pool and (disk.state == "draining" or not disk.weight)}
     taking = [chunkd for chunkd in working if chunkd.disk_id not in closed]
     are_closed = plural(len(closed), "is draining or has", "are draining or have")
     text = f"{plural(len(taking), 'disk takes', 'disks take')} new chunks, and {are_closed} weight 0"

@@ -40,8 +40,7 @@ def shortage(scheme: Scheme, disks: Collection[Disk]) -> str | None:
         needs = f"{plural(scheme.n, 'copy needs', 'copies need')} {needs}"
     if is_enough and spread >= zones_min:
         return None
-    has = f"{plural(len(taking), 'disk')} in {plural(spread, 'zone')}"
-    return f"{CLASS_NAMES[scheme.pool]} would have {has}, but {needs}"
+    return f"{needs}; {CLASS_NAMES[scheme.pool]} is left with {plural(len(taking), 'disk')} in {plural(spread, 'zone')}"
 
 
 def new_shortage(schemes: Iterable[Scheme], before: Collection[Disk], after: Collection[Disk]) -> str | None:

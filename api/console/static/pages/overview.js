@@ -7,6 +7,7 @@ import { Badge, Waiting } from "../parts/fields.js";
 import { ago, count, duration, plural, size } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { failed } from "../parts/notices.js";
+import { Classes } from "./classes.js";
 import { Events } from "./events.js";
 
 const SAMPLES_MAX = 360;
@@ -180,6 +181,7 @@ export function Overview({ status }) {
         <${Charts} />
         <${Disks} disks=${found.chunkds} />
         <${Layout} status=${found} />
+        <${Classes} classes=${found.classes} />
         <${Members} members=${found.members} />
         <${Services} services=${found.services} />
         <${Events} />

@@ -1,0 +1,28 @@
+"""The table of storage classes that `trilith class list` and `trilith status` print."""
+
+from collections.abc import Iterator, Sequence
+
+from api.cli.output import human_bytes
+from api.operator.schema import ClassFacts
+from cluster.text import plural
+
+
+def class_table(classes: Sequence[ClassFacts]) -> Iterator[str]:
+    """A heading, and a line for each class."""
+    rows = [("class", "scheme", "content", "used", "usable", "may be lost", "disks"), *map(_cells, classes)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
+
+
+def _cells(one: ClassFacts) -> tuple[str, ...]:
+    lost = plural(one.survives_disks, "disk") + (" or a zone" if one.survives_zone else "")
+    return (
+        one.name,
+        one.scheme + (", archive" if one.archive else ""),
+        human_bytes(one.content_bytes),
+        human_bytes(one.used_bytes),
+        "-" if one.usable_bytes is None else human_bytes(one.usable_bytes),
+        lost if one.survives_disks else "nothing",
+        "those of STANDARD" if one.shares_disks else ",".join(one.disks),
+    )

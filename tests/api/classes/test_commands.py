@@ -1,0 +1,74 @@
+"""`trilith class`, `--class`, and the commands on nodes that must leave a class enough disks."""
+
+import json
+
+import trio
+from msgspec import convert
+
+from api.cli.nodes import classes
+from api.cli.nodes.movement import why_needed
+from api.cli.nodes.node import _outage
+from api.operator.schema import StatusFacts
+from cluster.exit_codes import CommandExit
+from metaraft.protocol.classes.commands import SetClassDisks
+from metaraft.protocol.queries.chunks import GetSpace
+from tests.api.classes.site import ids, running_site
+from tests.api.cli.served import NO_KEYS, Trilith
+from tests.api.served_cluster import served
+from tests.polling import until
+
+
+async def test_a_class_is_added_used_changed_and_removed(monkeypatch, tmp_path):
+    async with (
+        running_site() as site,
+        served(site.cluster) as access,
+        served(site.cluster, operator=True) as operator,
+    ):
+        apps = site.cluster.apps
+        monkeypatch.setattr(classes, "config_of", lambda _: site.cluster.config)
+        monkeypatch.setattr(classes, "operate", lambda _, act: trio.from_thread.run(act, apps.meta, apps.nodes))
+        keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
+        trilith = Trilith(NO_KEYS | keys | {"AWS_ENDPOINT_URL": access.endpoint})
+        add = ("class", "add", "GLACIER_IR", "--disks", "chunk-4,chunk-5,chunk-6")
+        assert "4+2 needs 6 disks" in (await trilith(*add, "--coded", "4+2", code=CommandExit.REFUSED)).stderr
+        await trilith(*add, "--coded", "2+1", "--copies", "2", code=CommandExit.USAGE)
+        await trilith(*add, "--coded", "2+1")
+        await trilith("class", "set", "GLACIER_IR", "--disks", "chunk-5,chunk-6", "--disks", "chunk-7")
+
+        (tmp_path / "a").write_text("text")
+        await trilith("put", "-r", str(tmp_path), "default/")
+        for stored in (1, 0):  # an equal file is stored again only if its class differs
+            done = await trilith("put", "-r", str(tmp_path), "default/", "--class", "GLACIER_IR", "--json")
+            assert len(json.loads(done.stdout)["stored"]) == stored
+        await trilith("cp", "default/a", "default/b", "--class", "GLACIER_IR")
+        assert "storage_class    GLACIER_IR" in (await trilith("stat", "default/b")).stdout
+        listed = (await trilith("class", "list", "--endpoint", operator.endpoint)).stdout.splitlines()
+        assert listed[2].split()[:4] == ["GLACIER_IR", "2+1", "8", "B"]
+        assert listed[2].endswith("chunk-5,chunk-6,chunk-7")
+
+        await trilith("class", "remove", "GLACIER_IR", code=CommandExit.REFUSED)
+        await trilith("rm", "default/a")
+        await trilith("rm", "default/b")
+        await trilith("class", "remove", "GLACIER_IR")
+        assert not any(disk.pool for disk in (await site.read(GetSpace())).space.disks)
+
+
+async def test_no_disk_is_drained_or_stopped_that_a_class_needs():
+    async with running_site() as site:
+        cluster = site.cluster
+        await site.add_class()
+
+        async def why_not_drained(number):
+            disk = (await site.read(GetSpace())).space.disks[number - 1]
+            return await why_needed(site.meta, cluster.apps.nodes, cluster.config, disk, 0)
+
+        assert await why_not_drained(4) is None
+        assert "2 other disks take chunks" in await why_not_drained(1)
+        await site.commit(SetClassDisks("STANDARD_IA", ids({4, 5, 6})))
+        assert "2+1 needs 3 disks" in await why_not_drained(4)
+        assert await why_not_drained(1) is None
+
+        await cluster.stop("chunk-4")
+        facts = convert(await until(site.status, lambda found: not found["chunkds"][3]["up"]), StatusFacts)
+        assert "coded 2+1 could not be read" in _outage(cluster.config, "chunk-5", facts)
+        assert _outage(cluster.config, "chunk-1", facts) is None
