@@ -187,9 +187,9 @@ def folder(root: Path, module: str) -> str:
         return module
     if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries", "metaraft.protocol.replication")):
         return "metaraft.protocol"  # they import its model, and its client imports them
-    if within(module, ("metaraft.protocol.rewriting",)):
+    if within(module, ("metaraft.protocol.rewriting", "metaraft.protocol.classes")):
         return "metaraft.protocol"
-    if within(module, ("metaraft.state.replication", "metaraft.state.rewriting")):
+    if within(module, ("metaraft.state.replication", "metaraft.state.rewriting", "metaraft.state.classes")):
         return "metaraft.state"  # it changes versions, and the commands on versions call it
     if within(module, ("api.data.coding",)):
         return "api.data"  # it extends the upload and the read of a chunk, which choose by the scheme

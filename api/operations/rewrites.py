@@ -83,5 +83,5 @@ class Rewrites:
             for field in _SUMS:
                 setattr(sums, field, getattr(sums, field) * found.usage.bytes // sums.content_bytes)
         zones = Zones.of((await read(self._meta, GetSpace(), call)).space.disks)
-        disks = scheme.m if isinstance(scheme, Coded) else min(scheme.n, len(zones.by_disk)) - 1
+        disks = scheme.m if isinstance(scheme, Coded) else min(scheme.n, len(zones.pool(0))) - 1
         return Plan(scheme, sums, sums.cursor is None, disks, disks > 0 and zones.count >= ZONES_MIN)

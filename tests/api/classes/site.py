@@ -41,7 +41,7 @@ class Site:
     async def disks_of(self, key):
         """The disks that the rows name for an object and that have the file; a disk once for each of its files."""
         found = await self.read(GetObject("default", key))
-        files = {one.chunk_id: one.holders for stripe in found.stripes for one in stripe.fragments} or found.holders
+        files = {one.fragment_id: one.holders for stripe in found.stripes for one in stripe.fragments} or found.holders
         nodes = self.cluster.apps.nodes.responding()
         wanted = {node: [one for one, holders in files.items() if node.disk_id in holders] for node in nodes}
         there = await find_replicas(wanted, trio.current_time() + PATIENCE_S)

@@ -1,0 +1,106 @@
+"""Storage classes: which layouts are accepted, what their disks inherit, and their counts."""
+
+import pytest
+from msgspec.structs import replace
+
+from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
+from metaraft.protocol.commands.disks import RegisterDisk, ReplaceDisk
+from metaraft.protocol.commands.objects import CopyObject, DeleteObject
+from metaraft.protocol.commands.uploads import AbortUpload, CreateUpload
+from metaraft.protocol.model import POOLS, Coded, Disk, Replicated
+from metaraft.protocol.queries.chunks import GetSpace
+from metaraft.protocol.zones import Zones
+from metaraft.rows.classes import class_key
+from metaraft.rows.encoding import encode_row
+from metaraft.rows.schema import parse_scheme, scheme_bytes
+from metaraft.snapshot.references import WrongCounters, compare
+from tests.metaraft.metadata import disk_id, put, with_bucket
+
+COLD = tuple(map(disk_id, range(10, 16)))
+
+
+def disk(number):
+    return Disk(disk_id(number), f"node{number}", f"zone{number % 3}" if number < 10 else f"cold{number % 3}", 100)
+
+
+@pytest.fixture
+def metadata():
+    """Three disks of STANDARD in three zones, and six further disks in three other zones."""
+    found = with_bucket()
+    for number in (1, 2, 3, *range(10, 16)):
+        found.do(RegisterDisk(disk(number)))
+    return found
+
+
+def pools(metadata):
+    return {
+        one.disk_id: one.pool for one in metadata.ask(GetSpace()).space.disks if one.state != "removed" and one.pool
+    }
+
+
+def test_pool_0_keeps_its_key_bytes_and_all_pools_differ():
+    assert (scheme_bytes(Replicated(3)), scheme_bytes(Coded(4, 2))) == (b"\1\3\0", b"\2\4\2")
+    for pool in POOLS:
+        for scheme in (Replicated(3, pool), Coded(4, 2, pool)):
+            assert parse_scheme(scheme_bytes(scheme)) == scheme
+
+
+@pytest.mark.parametrize(
+    ("command", "code"),
+    [
+        (AddClass("STANDARD", Replicated(2)), "InvalidStorageClass"),
+        (AddClass("GLACIER", Replicated(2)), "ClassExists"),
+        (AddClass("GLACIER_IR", Replicated(1)), "InvalidScheme"),
+        (AddClass("GLACIER_IR", Coded(1, 1)), "InvalidScheme"),
+        (AddClass("GLACIER_IR", Replicated(2), (disk_id(99),)), "NoSuchDisk"),
+        (AddClass("GLACIER_IR", Replicated(3), COLD[2:]), "DiskInClass"),
+        (AddClass("GLACIER_IR", Coded(4, 2), COLD[3:]), "LayoutTooSmall"),
+        (SetClassDisks("GLACIER", (COLD[0], COLD[1], COLD[3])), "LayoutTooSmall"),  # two zones
+        (SetClassDisks("GLACIER", (*COLD, disk_id(1))), "LayoutTooSmall"),  # two disks for the bucket's three copies
+        (SetClassDisks("GLACIER_IR", ()), "NoSuchClass"),
+        (RemoveClass("STANDARD"), "NoSuchClass"),
+        (replace(put("k"), storage_class="GLACIER_IR"), "InvalidStorageClass"),
+    ],
+)
+def test_a_refused_command_changes_no_class(metadata, command, code):
+    metadata.do(AddClass("GLACIER", Replicated(3), COLD[:3]))
+    before = metadata.ask(GetSpace()).space
+    assert metadata.do(command).code == code
+    after = metadata.ask(GetSpace()).space
+    assert (after.disks, after.classes) == (before.disks, before.classes)
+
+
+def test_a_disk_keeps_its_class_and_its_replacement_inherits_it(metadata):
+    metadata.do(AddClass("STANDARD_IA", Coded(4, 2), COLD))
+    metadata.do(RegisterDisk(replace(disk(10), weight=5)))
+    metadata.do(ReplaceDisk(disk_id(11), disk(20), ()))
+    assert pools(metadata) == dict.fromkeys({*COLD, disk_id(20)} - {disk_id(11)}, 1)
+    metadata.do(RemoveClass("STANDARD_IA"))
+    metadata.do(ReplaceDisk(disk_id(20), disk(11), ()))
+    assert pools(metadata) == {}
+
+
+def test_replicas_are_crowded_only_if_their_pool_has_a_further_zone(metadata):
+    metadata.do(AddClass("STANDARD_IA", Replicated(4), COLD))
+    zones = Zones.of(metadata.ask(GetSpace()).space.disks)
+    assert not zones.is_crowded(Replicated(4, 1), COLD[:4])
+    assert zones.is_crowded(Replicated(4, 1), COLD[:2] + COLD[3:5])
+
+
+def test_a_class_counts_its_versions_and_uploads_and_stays_while_it_has_any(metadata):
+    metadata.do(AddClass("GLACIER", Replicated(3), COLD))
+    first = replace(put("a"), storage_class="GLACIER")
+    for command in (first, first, CopyObject("b", "a", "b", "c", storage_class="GLACIER"), put("d")):
+        metadata.do(command)
+    upload = metadata.do(CreateUpload("b", "u", bytes(8), "t/p", storage_class="GLACIER")).upload
+    counted = metadata.ask(GetSpace()).space.classes["GLACIER"]
+    assert (counted.bytes, counted.objects, counted.uploads) == (2 * first.size, 2, 1)
+    assert compare(metadata.rows) == WrongCounters()
+    metadata.rows.put(class_key("GLACIER"), encode_row(replace(counted, objects=3)))
+    assert len(compare(metadata.rows).classes) == 1
+    metadata.rows.put(class_key("GLACIER"), encode_row(counted))
+    for command in (DeleteObject("b", "a"), put("c"), AbortUpload("b", "u", upload.upload_id)):
+        assert metadata.do(RemoveClass("GLACIER")).code == "ClassInUse"
+        metadata.do(command)
+    metadata.do(RemoveClass("GLACIER"))
+    assert metadata.ask(GetSpace()).space.classes == {}
