@@ -217,7 +217,8 @@ class Transfer:
         if self._stays_plain:
             headers = {name: value for name, value in headers.items() if not name.startswith(ENCRYPTION)}
             lost.append("server-side encryption of objects")
-        if self._stays_standard and headers.pop(STORAGE_CLASS, None):
+        if self._stays_standard and STORAGE_CLASS in headers:
+            del headers[STORAGE_CLASS]
             lost.append("storage classes that this cluster does not have")
         return headers, lost
 

@@ -10,7 +10,7 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.nodes.class_table import class_table
+from api.cli.class_table import class_table
 from api.cli.options import json_option
 from api.cli.output import command, describe_space, human_bytes, human_seconds, print_json
 from api.client.endpoint import directory_of, find

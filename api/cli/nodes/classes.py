@@ -5,8 +5,8 @@ from collections.abc import Callable, Iterator, Sequence
 import click
 import trio
 
+from api.cli.class_table import class_table
 from api.cli.nodes.change import find_disk
-from api.cli.nodes.class_table import class_table
 from api.cli.nodes.movement import deadline
 from api.cli.options import config_of, dir_option, operator_client, reaches_operator
 from api.cli.output import command, print_json

@@ -223,8 +223,8 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
     if _takes_chunks(own):  # otherwise the node could not be restarted while all disks are full
         others, verb = list(filter(_takes_chunks, others)), "take new chunks"
     for one in facts.classes[1:]:
-        left = {chunkd.name.encode() for chunkd in others if chunkd.name in one.disks}
-        if name in one.disks and not zones.is_durable(Replicated(one.copies), left):
+        staying = {chunkd.name.encode() for chunkd in others if chunkd.name in one.disks}
+        if name in one.disks and not zones.is_durable(Replicated(one.copies), staying):
             return f"without {name}, too few disks of the class {one.name} would {verb} for a write"
     if facts.classes and name not in facts.classes[0].disks:
         return None

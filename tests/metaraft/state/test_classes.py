@@ -20,14 +20,14 @@ COLD = tuple(map(disk_id, range(10, 16)))
 
 
 def disk(number):
-    return Disk(disk_id(number), f"node{number}", f"zone{number % 3}" if number < 10 else f"cold{number % 3}", 100)
+    return Disk(disk_id(number), f"node{number}", f"cold{number % 3}", 100)
 
 
 @pytest.fixture
 def metadata():
     """Three disks of STANDARD in three zones, and six further disks in three other zones."""
-    found = with_bucket()
-    for number in (1, 2, 3, *range(10, 16)):
+    found = with_bucket(disks=3)
+    for number in range(10, 16):
         found.do(RegisterDisk(disk(number)))
     return found
 
