@@ -301,7 +301,7 @@ async def test_a_version_that_would_fill_the_disks_is_left_as_it_is(tmp_path, mo
         await o.put("fits", random_bytes(MIB))
         await o.put("too-large", random_bytes(2 * MIB))
         await b.change(*RECODE)
-        monkeypatch.setattr(room, "capacity_of", lambda _nodes: Capacity(GIB, 4 * MIB, 1))
+        monkeypatch.setattr(room, "capacity_of", lambda *_: Capacity(GIB, 4 * MIB, 1))
         await b.rewrite()
         assert (await b.schemes("fits"), await b.schemes("too-large")) == ([CODED], [COPIES])
         assert b.progress.failure.startswith("too-large: its new files need 3145728 bytes")
