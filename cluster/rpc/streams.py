@@ -135,33 +135,40 @@ class Connection:
         """Whether open files can be passed: both ends are on one host (unix(7), SCM_RIGHTS)."""
         return self.socket.family == socket.AF_UNIX
 
+    def send_file_nowait(self, fd: int) -> bool:
+        """Pass an open file, with one byte, if that fits. The receiver gets a descriptor of its own."""
+        try:
+            socket.send_fds(self.socket, [b"\0"], [fd])
+        except BlockingIOError:
+            return False
+        except OSError as error:
+            raise trio.BrokenResourceError(str(error)) from error
+        return True
+
     async def send_file(self, fd: int) -> None:
-        """Pass an open file, with one byte. The receiver gets a descriptor of its own."""
+        """As `send_file_nowait`, once it fits."""
         await trio.lowlevel.checkpoint()
-        while True:
-            try:
-                socket.send_fds(self.socket, [b"\0"], [fd])
-            except BlockingIOError:
-                await self._wait(trio.lowlevel.wait_writable)
-            except OSError as error:
-                raise trio.BrokenResourceError(str(error)) from error
-            else:
-                return
+        while not self.send_file_nowait(fd):
+            await self._wait(trio.lowlevel.wait_writable)
+
+    def receive_file_nowait(self) -> int | None:
+        """The descriptor of a file that the peer passes next, if it has arrived; the caller closes it."""
+        try:
+            data, found, _flags, _address = socket.recv_fds(self.socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
+        except BlockingIOError:
+            return None
+        except OSError as error:
+            raise trio.BrokenResourceError(str(error)) from error
+        if not found:  # also if this process has too many open files
+            raise trio.BrokenResourceError("the peer passed no file" if data else "the peer has disconnected")
+        return found[0]
 
     async def receive_file(self) -> int:
-        """The descriptor of a file that the peer passes next; the caller closes it."""
-        await trio.lowlevel.checkpoint()
+        """As `receive_file_nowait`, once it has arrived."""
         while True:
-            try:
-                data, found, _flags, _address = socket.recv_fds(self.socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
-            except BlockingIOError:
-                await self._wait_for_more()
-            except OSError as error:
-                raise trio.BrokenResourceError(str(error)) from error
-            else:
-                if not found:  # also if this process has too many open files
-                    raise trio.BrokenResourceError("the peer passed no file" if data else "the peer has disconnected")
-                return found[0]
+            await self._wait_for_more()
+            if (fd := self.receive_file_nowait()) is not None:
+                return fd
 
     async def drain(self) -> None:
         """Wait until nothing is `unsent`."""

@@ -123,11 +123,21 @@ class TransferStream:
 
     async def send_file(self, fd: int) -> None:
         """Pass an open file to the peer, which must expect it."""
+        try:
+            if self._connection.send_file_nowait(fd):
+                return
+        except trio.BrokenResourceError as error:
+            raise self._connection_error(error) from error
         with self._progress():
             await self._connection.send_file(fd)
 
     async def receive_file(self) -> int:
         """The descriptor of a file from the peer; the caller closes it."""
+        try:
+            if (fd := self._connection.receive_file_nowait()) is not None:
+                return fd
+        except trio.BrokenResourceError as error:
+            raise self._connection_error(error) from error
         with self._progress():
             return await self._connection.receive_file()
 
