@@ -17,6 +17,7 @@ def class_table(classes: Sequence[ClassFacts]) -> Iterator[str]:
 
 def _cells(one: ClassFacts) -> tuple[str, ...]:
     lost = plural(one.survives_disks, "disk") + (" or a zone" if one.survives_zone else "")
+    lost += ", but disks share drives" if one.shares_drives else ""
     return (
         one.name,
         one.scheme + (", archive" if one.archive else ""),

@@ -148,8 +148,8 @@ class ClassFacts(msgspec.Struct):
 
     `disks` take its data; they are STANDARD's if it `shares_disks`. `used_bytes` is what is used on those disks, or if
     it shares them, what its content takes by its scheme. `usable_bytes` estimates how much more content fits. With all
-    files in place it survives the loss of `survives_disks` disks, or of a zone if it `survives_zone`. `shortage` says
-    why its disks cannot carry its scheme.
+    files in place it survives the loss of `survives_disks` disks, or of a zone if it `survives_zone`; but disks are
+    lost together if it `shares_drives`. `shortage` says why its disks cannot carry its scheme.
     """
 
     name: str
@@ -163,6 +163,7 @@ class ClassFacts(msgspec.Struct):
     usable_bytes: int | None
     survives_disks: int
     survives_zone: bool
+    shares_drives: bool
     shortage: str | None
     copies: int
     """Of each object; if the class is coded, of small objects."""

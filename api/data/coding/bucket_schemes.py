@@ -25,7 +25,8 @@ async def schemes_in_use(meta: Metadata, deadline: float) -> dict[Scheme, list[s
     found = await buckets_by_scheme(meta, deadline)
     try:
         for coding in (await meta.read(ListCodings(), deadline=deadline)).codings:
-            found.setdefault(coding, [])
+            if not coding.pool:  # the others are those of storage classes
+                found.setdefault(coding, [])
     except Refused as error:
         if error.code != "BadQuery":  # from a member of a release without stripes
             raise

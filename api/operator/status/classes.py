@@ -30,7 +30,8 @@ def _facts(defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeSta
     scheme = defined.storage_class.scheme
     disks = {disk.disk_id: disk for disk in pool_disks(space.disks, scheme.pool)}
     shares = any(disk.pool != scheme.pool for disk in disks.values())
-    room = capacity(status for status in statuses if status.disk_id in disks)
+    own = [status for status in statuses if status.disk_id in disks]
+    room, drives = capacity(own), [status.volume.drive for status in own if status.volume.drive]
     if isinstance(scheme, Coded):
         text, usable = f"{scheme.k}+{scheme.m}", usable_coded_bytes(space.disks, statuses, scheme, reserve)
         survives = min(scheme.m, len(disks) - scheme.k)
@@ -51,6 +52,7 @@ def _facts(defined: DefinedClass, space: SpaceInfo, statuses: Collection[NodeSta
         usable_bytes=usable,
         survives_disks=max(0, survives),
         survives_zone=lacks is None and survives > 0 and Zones.of(space.disks).count >= ZONES_MIN,
+        shares_drives=len({*drives}) < len(drives),
         shortage=lacks,
         copies=scheme_for(scheme, 0).disks,
         coded=(scheme.k, scheme.m) if isinstance(scheme, Coded) else None,

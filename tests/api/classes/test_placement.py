@@ -5,7 +5,9 @@ import pytest
 from cluster.errors import Refused
 from cluster.limits import KIB, MIB
 from metaraft.protocol.classes.commands import RemoveClass, SetClassDisks
+from metaraft.protocol.commands.buckets import SetScheme
 from metaraft.protocol.commands.disks import RemoveDisk
+from metaraft.protocol.model import Coded
 from tests.api.classes.site import COLD, FAST, IA, ids, running_site
 from tests.seeded import random_bytes
 
@@ -33,7 +35,9 @@ async def test_files_lie_in_their_class_also_after_the_loss_of_a_disk():
         await site.settled("hot", FAST)
         assert (await cluster.get(f"{OBJECTS}/cold")).body == LARGE
 
-        standard, cold = (await site.status())["classes"]
+        status = await site.status()
+        assert status["codings"] == []  # those are of buckets
+        standard, cold = status["classes"]
         assert (standard["objects"], standard["content_bytes"], standard["survives_disks"]) == (1, MIB, 2)
         assert (cold["scheme"], cold["objects"], cold["content_bytes"]) == ("2+1", 2, MIB + 100 * KIB)
         assert cold["disks"] == [f"chunk-{number}" for number in sorted(COLD - {lost})]
@@ -45,6 +49,7 @@ async def test_files_lie_in_their_class_also_after_the_loss_of_a_disk():
         assert any(reason.startswith("too few disks for the class STANDARD_IA") for reason in status["reasons"])
 
 
+@pytest.mark.exhaustive
 async def test_data_follows_its_class_and_the_disks_of_its_class():
     async with running_site() as site:
         cluster, keys = site.cluster, [f"k{number}" for number in range(4)]
@@ -72,6 +77,21 @@ async def test_data_follows_its_class_and_the_disks_of_its_class():
         await site.commit(RemoveClass("STANDARD_IA"))
         for key, content in contents.items():
             assert (await cluster.get(f"{OBJECTS}/{key}")).body == content
+
+
+async def test_copies_with_equal_fragments_lie_in_two_classes_and_are_independent():
+    async with running_site() as site:
+        cluster = site.cluster
+        await site.add_class()
+        await site.commit(SetScheme("default", Coded(2, 1)))
+        await cluster.put(f"{OBJECTS}/cold", LARGE, **IA)
+        await cluster.put(f"{OBJECTS}/hot", x_copy_source="default/cold")
+        await cluster.start("steward-1")
+        await site.settled("hot", FAST)
+        await site.settled("cold", COLD)
+        for number in COLD:
+            await cluster.stop(f"chunk-{number}")
+        assert (await cluster.get(f"{OBJECTS}/hot")).body == LARGE
 
 
 async def test_a_class_whose_disks_are_down_takes_no_writes_and_standard_does():

@@ -4,8 +4,8 @@ import { html } from "../vendor/preact.js";
 import { Badge } from "../parts/fields.js";
 import { plural, size } from "../parts/format.js";
 
-function mayBeLost({ survives_disks: disks, survives_zone: zone }) {
-  return disks ? `${plural(disks, "disk")}${zone ? ", or a zone" : ""}` : "nothing";
+function mayBeLost({ survives_disks: disks, survives_zone: zone, shares_drives: shares }) {
+  return disks ? `${plural(disks, "disk")}${zone ? ", or a zone" : ""}${shares ? ", but disks share drives" : ""}` : "nothing";
 }
 
 // Shows nothing while STANDARD is the only class.
