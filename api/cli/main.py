@@ -65,6 +65,7 @@ _SUMMARIES = {
     "lifecycle": "Let objects, old versions and uploads expire or move by rules.",
     "member": "List metadata members, replace one, or move the leader.",
     "node": "Restart single nodes; invite hosts; add and remove chunk daemons.",
+    "replicate": "Replicate a bucket to another store, or show its lag.",
     "snapshot": "Back up the metadata, and restore a cluster from it.",
     "website": "Publish a folder as a website.",
 }

@@ -45,7 +45,7 @@ SINGLE_HEADERS = frozenset(
 
 _READ = re.compile(
     "amz-sdk-.*|authorization|cache-control|content-.*|date|.*digest|expect|expires|host|idempotency-key|if-.*|origin"
-    "|range|transfer-encoding|x-forwarded-proto|x-(?:amz|copy|metadata)-.*"
+    "|range|transfer-encoding|x-forwarded-proto|x-(?:amz|copy|metadata)-.*|x-trilith-replica"
 )
 """Headers that are interpreted, whose values must be text."""
 

@@ -52,7 +52,8 @@ def _get_object(model: Model, query: GetObject) -> QueryResult:
             completed = model.completed[upload_id].parts
             parts = tuple(UploadedPart(head, _references(chunks)) for head, chunks in completed)
             names = names_of(completed)
-    return ObjectFound(bucket, version, {name: model.chunks[name].holders for name in names}, parts)
+    key = query.key if isinstance(version.body, Parts | Assembled) else ""
+    return ObjectFound(bucket, version, {name: model.chunks[name].holders for name in names}, parts, key=key)
 
 
 def _get_holders(model: Model, query: GetHolders) -> QueryResult:

@@ -234,9 +234,9 @@ def test_envelopes_are_logged_in_the_bytes_in_which_they_came() -> None:
 def test_unknown_fields_of_a_long_envelope_are_dropped_because_they_could_be_nested_too_deep() -> None:
     commits = ProposalQueue(Limits())
     known = envelope()
-    assert known[0] == 0x99, "an array of nine"
-    nested = b"\x9a" + known[1:] + b"\x91" * NESTED_BYTES_MIN + b"\xc0"
+    assert known[0] == 0x9A, "an array of ten"
+    nested = b"\x9b" + known[1:] + b"\x91" * NESTED_BYTES_MIN + b"\xc0"
     assert add(commits, nested).open
-    assert add(commits, b"\x9a" + known[1:] + b"\x91" * 1_000_000 + b"\xc0").refusal == ("refused", "BadCommand")
+    assert add(commits, b"\x9b" + known[1:] + b"\x91" * 1_000_000 + b"\xc0").refusal == ("refused", "BadCommand")
     (data,) = commits.take(1, 0.0, 9)
     assert batch_of(data)[1] == [known]

@@ -20,6 +20,7 @@ from metaraft.raft.membership import Change, PromoteLearner, ReplaceVoter
 from metaraft.storage.member_folder import prepare
 from tests.api.operator.status.watched import disk_id, spread, watched
 from tests.api.operator.test_metrics import scrape, value
+from tests.api.replication.sites import two_sites
 from tests.polling import PATIENCE_S, until
 from tests.steady import skip_idle_time
 
@@ -183,3 +184,26 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         await w.cluster.stop("steward-1")
         await w.shows("degraded", 0, "  steward-1 is down\n", "steward-1  down")
         assert value(await scrape(w.cluster), "trilith_service_up", service="steward-1") == 0
+
+
+async def replication_note(site) -> str:
+    status = (await site.cluster.call("GET", "/status", app=site.cluster.apps.operator)).json
+    return next(note for note in status["notes"] if note.startswith("replication of data to far"))
+
+
+@state("Switch to the second site")
+async def the_other_site_is_down(_: pytest.MonkeyPatch) -> None:
+    async with two_sites() as (near, far):
+        far.wire.is_cut = True
+        await near.replicate()
+        await near.put("k", b"12345")
+        await until(lambda: replication_note(near), lambda note: "1 version" in note and "behind" in note)
+
+
+@state("Switch back to the first site")
+async def the_other_site_has_everything(_: pytest.MonkeyPatch) -> None:
+    async with two_sites() as (near, far):
+        await near.put("k", b"12345")
+        await near.replicate()
+        await until(lambda: replication_note(near), lambda note: "up to date" in note)
+        assert await far.history() == await near.history()
