@@ -1,5 +1,5 @@
-"""A bucket changes from replicas to 4+2 and back, and is then encrypted, under load and with kills: no read fails, and
-no space leaks. `TRILITH_REWRITE_MIB` sets the size of its content."""
+"""A bucket changes from replicas to 4+2 and back, is encrypted, and moves to another class by a rule, under load and
+with kills: no read fails, and no space leaks. `TRILITH_REWRITE_MIB` sets the size of its content."""
 
 import http.client
 import os
@@ -26,12 +26,24 @@ PART_MIB = 8
 CHANGE_S = 300 + TOTAL_MIB / 2
 """How long one change may take, with its kills and its garbage collection."""
 
+LOAD_SPACE = max(0.5, 128 / TOTAL_MIB)
+"""The space that the writes of the load and their garbage may take, in multiples of the content."""
+
+CLASS_DISKS = ("chunk-4", "chunk-5", "chunk-6")
+
 CHANGES = (
-    (("--coded", "4+2"), 1.5),
-    (("--copies", "3"), 3.0),
-    (("--encrypt", "--existing"), 3.0),
+    (("bucket set default --coded 4+2",), 1.5),
+    (("bucket set default --copies 3",), 3.0),
+    (("bucket set default --encrypt --existing",), 3.0),
+    (
+        (
+            f"class add STANDARD_IA --coded 2+1 --disks {','.join(CLASS_DISKS)}",
+            "lifecycle set default --move-days 0 --to STANDARD_IA --larger-than 3M",
+        ),
+        1.5,
+    ),
 )
-"""The options of each change, and the space afterwards in multiples of the content."""
+"""The commands of each change, and the space afterwards in multiples of the content."""
 
 
 def block(key, number):
@@ -67,13 +79,14 @@ class Bucket:
         return block_until(lambda: self.http("GET", "/buckets/default"), lambda answer: answer.status == 200).json
 
     def listing(self):
+        """The versions, without their classes."""
         entries = self.http("GET", "/buckets/default/versions").json["versions"]
-        return [entry for entry in entries if entry["key"] in self.mibs]
+        return [entry | {"storage_class": None} for entry in entries if entry["key"] in self.mibs]
 
-    def space(self):
-        """The bytes of all chunk files, in multiples of the content."""
+    def space(self, disk="chunk-*"):
+        """The bytes of the chunk files, in multiples of the content."""
         total = 0
-        for file in self.cluster.folder.glob("chunk-*/space-1/??/*"):
+        for file in self.cluster.folder.glob(f"{disk}/space-1/??/*"):
             with suppress(FileNotFoundError):
                 total += file.stat().st_size
         return total / (MIB * sum(self.mibs.values()))
@@ -148,25 +161,27 @@ def kill_during_the_change(bucket):
     return killed
 
 
-def test_a_bucket_is_coded_changed_back_and_encrypted_under_load_and_with_kills(folder, record_property):
-    cluster = LocalCluster(patient(folder, Shape(chunkds=6), horizon_s=10.0, renew_s=1.0))
+def test_a_bucket_is_coded_changed_back_encrypted_and_moved_under_load_and_with_kills(folder, record_property):
+    cluster = LocalCluster(patient(folder, Shape(chunkds=6), horizon_s=10.0, renew_s=1.0, lifecycle_day_s=2.0))
     cluster.set_limits(repair_bytes_per_s=min(64 * MIB, TOTAL_MIB * MIB // 10))  # slow enough for the kills
     with cluster:
         bucket = Bucket(cluster)
         bucket.fill()
         listing = bucket.listing()
-        for options, space in CHANGES:
+        for commands, space in CHANGES:
             began = time.monotonic()
             with bucket.under_load():
-                cluster.command("bucket", "set", "default", *options, "--dir", str(folder))
+                for line in commands:
+                    cluster.command(*line.split(), "--dir", str(folder))
+                block_until(bucket.describe, lambda found: found["converting"], logs=cluster.logs)
                 killed = kill_during_the_change(bucket)
                 block_until(
                     bucket.describe, lambda found: not found["converting"], timeout_s=CHANGE_S, logs=cluster.logs
                 )
                 took_s = time.monotonic() - began
-                block_until(bucket.space, lambda found: found < space + 0.5, timeout_s=CHANGE_S)  # noqa: B023
+                block_until(bucket.space, lambda found: found < space + LOAD_SPACE, timeout_s=CHANGE_S)  # noqa: B023
             found = block_until(bucket.space, lambda found: space <= found < 1.02 * space, timeout_s=CHANGE_S)  # noqa: B023
-            record_property(" ".join(options), f"{took_s:.0f} s, killed {killed}, {found:.3f} times the content")
+            record_property(commands[-1], f"{took_s:.0f} s, killed {killed}, {found:.3f} times the content")
             assert "steward-1" in killed
             assert bucket.listing() == listing
             block_until(
@@ -174,4 +189,6 @@ def test_a_bucket_is_coded_changed_back_and_encrypted_under_load_and_with_kills(
                 lambda said: "no differences" in said,
                 timeout_s=CHANGE_S,
             )
-        assert bucket.http.s3("HEAD", "/default/whole").headers["x-amz-server-side-encryption"] == "AES256"
+        headers = bucket.http.s3("HEAD", "/default/whole").headers
+        assert (headers["x-amz-server-side-encryption"], headers["x-amz-storage-class"]) == ("AES256", "STANDARD_IA")
+        assert sum(map(bucket.space, CLASS_DISKS)) == pytest.approx(bucket.space()), "all data is on the class's disks"

@@ -119,7 +119,7 @@ def set_lifecycle(visitor: Visitor) -> None:
     visitor.field("Keys that begin with").fill("<b>logs/")
     visitor.field("Delete objects after days").fill("30")
     visitor.field("Name").fill("logs")
-    visitor.press("What would it delete?")
+    visitor.press("What would it do?")
     visitor.see("Today it would delete 0 objects")
     visitor.finish("New rule", "Add the rule")
     visitor.see("Objects in <b>logs/")

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import sys
 from pathlib import Path
 
 import pytest
@@ -46,6 +47,20 @@ def test_terraform_creates_changes_and_destroys_without_drift(programs, store):
         check_present(store, terraform.name, tags, json.loads(terraform("output", "-json", "key")))
     terraform("destroy", "-auto-approve")
     check_absent(store, terraform.name)
+
+
+def test_terraform_sets_transitions_without_drift(programs, store):
+    def change_classes(verb):
+        for name in ("ONEZONE_IA", "GLACIER_IR"):
+            programs(sys.executable, "-P", "-m", "api.cli.main", "class", verb, name, "--dir", store.roles.folder)
+
+    change_classes("add")
+    terraform = Terraform(programs, [FOLDER / "bucket.tf", FOLDER / "classes" / "transitions.tf"])
+    terraform.apply(TAGS[0])
+    rules = client(store, "s3").get_bucket_lifecycle_configuration(Bucket=terraform.name)["Rules"]
+    assert [len(rule["Transitions"]) for rule in rules] == [2, 1]
+    terraform("destroy", "-auto-approve")
+    change_classes("remove")
 
 
 @pytest.mark.parametrize("lacking", ["account", "rights"])

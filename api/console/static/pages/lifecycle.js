@@ -101,7 +101,7 @@ function NewRule({ bucket, onAdd, onClose }) {
       </details>
       <label>Name<input name="id" maxlength="255" placeholder="Optional" /></label>
       <div class="inline"><span role="status">${outcome || "The rule takes effect within a minute."}</span>
-        <button type="button" class="secondary" onClick=${tryOut}>What would it delete?</button></div>
+        <button type="button" class="secondary" onClick=${tryOut}>What would it do?</button></div>
     <//>
   `;
 }
