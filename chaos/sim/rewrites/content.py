@@ -65,7 +65,7 @@ class SimulatedContent:
         for place, ref in enumerate(source.chunks):
             chunks.append(ChunkRef(sha256(secret + bytes([place])).digest(), 0, ref.length, ref.length))
             self._ciphertexts[chunks[-1].chunk_id] = ref.chunk_id, secret
-        seal = key.seal_part(number, source.size, chunks, PartSecret(PartKey(secret), source.md5, {}))
+        seal = key.seal_part(number, source.size, chunks, PartSecret(PartKey(secret), source.md5, b""))
         async with self.stored(chunks, scheme) as pending:
             yield Part(source.size, source.md5, tuple(chunks), scheme, seal=seal), pending
 
