@@ -62,6 +62,9 @@ async def run(folder: Path, *, size: int, rounds: int, seconds: float, done: Cal
             return figures["3 copies"]
 
         await compare("PUT")
+        for scheme in SCHEMES:  # a first read makes the daemons verify their files, in the other bucket's turn
+            await turn("GET", scheme)
+        await trio.sleep(seconds)
         healthy = await compare("GET")
         try:
             for name in PAUSED:
