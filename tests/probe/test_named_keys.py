@@ -39,7 +39,11 @@ def test_objects_follow_the_cluster_key_and_a_backup_needs_the_key_of_its_time(s
 
         assert f"1 key, under the cluster key {old_hash}" in site.trilith("snapshot", "verify", backup)
         for key, opens in ((old_key, True), (new_key, False)):
-            found = json.loads(site.trilith("snapshot", "verify", backup, "--cluster-key-file", key, "--json"))
+            done = site.command(
+                "snapshot", "verify", str(backup), "--cluster-key-file", str(key), "--json", check=False
+            )
+            assert (done.returncode, "NoClusterKey" in done.stderr) == ((0, False) if opens else (8, True))
+            found = json.loads(done.stdout)
             assert found["named_keys"] == [{"name": "pay", "cluster_keys": [old_hash], "opens": opens}]
         for more in ((), ("--cluster-key-file", str(new_key))):
             done = site.command("snapshot", "restore", str(backup), str(restored), *more, check=False)

@@ -1,5 +1,6 @@
 """`trilith snapshot`: the group of commands for backups of the metadata, with `save` and `verify`."""
 
+import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -10,8 +11,9 @@ from api.cli.check.snapshot_check import check_chunks
 from api.cli.metadata.restore import adopt, restore
 from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import config_of, dir_option, json_option
-from api.cli.output import command, human_bytes, meter, print_json
+from api.cli.output import command, human_bytes, meter, print_json, say
 from api.client.progress import shown
+from cluster.exit_codes import CommandExit
 from cluster.text import plural
 from metaraft.snapshot.backup_file import Manifest
 
@@ -53,6 +55,10 @@ def verify(file: Path, cluster_key_file: Path | None, as_json: bool) -> None:
         print_json(found)
     else:
         _print(found)
+    if lost := [key for key in found.named_keys if key.opens is False]:
+        needed = needed_cluster_keys(lost)
+        say(f"trilith: NoClusterKey: the encrypted objects need {needed}, and {shown(str(cluster_key_file))} lacks it")
+        sys.exit(CommandExit.INCOMPLETE)
 
 
 def _print(found: Verified) -> None:
