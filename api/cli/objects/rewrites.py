@@ -52,7 +52,8 @@ def _describe_plan(plan: RewritePlan) -> Iterator[str]:
     yield f"rewrites  {about}{plural(plan.versions, 'version')}, {human_bytes(plan.bytes)}"
     yield f"space     {about}{human_bytes(plan.stored_bytes)} now, {human_bytes(plan.planned_bytes)} afterwards"
     if plan.extra_bytes:
-        yield f"          up to {human_bytes(plan.extra_bytes)} more meanwhile, until the old files are collected"
+        needed = plan.extra_bytes + max(0, plan.planned_bytes - plan.stored_bytes)
+        yield f"          up to {human_bytes(needed)} more than now, until the old files are collected"
     if plan.written_bytes:
         rate = f"{human_bytes(plan.bytes_per_s)}/s (limits.repair_bytes_per_s)"
         yield f"time      at least {_duration(plan.seconds)}: {human_bytes(plan.written_bytes)} to write at {rate}"

@@ -70,6 +70,18 @@ async def test_only_somebody_who_may_use_the_key_has_existing_objects_encrypted_
         assert (await cluster.call("PUT", "/buckets/anns/encryption/existing")).status == 202
 
 
+async def test_a_plan_that_grows_a_bucket_counts_the_growth_in_the_space_that_it_needs():
+    async with running_cluster() as cluster:
+        keyed = Keyed(cluster)
+        await keyed.trilith("mb", "box", "--copies", "2")
+        await cluster.put("/buckets/box/objects/large", random_bytes(2 * MIB))
+        ended = await keyed.trilith("bucket", "set", "box", "--copies", "3", "--encrypt", "--existing", "--plan")
+        assert ended.stdout.splitlines()[3:5] == [
+            "  space     4.0 MiB now, 6.0 MiB afterwards",
+            "            up to 6.0 MiB more than now, until the old files are collected",
+        ]
+
+
 async def test_a_plan_shows_space_time_and_protection_and_changes_nothing():
     async with running_cluster() as cluster:
         keyed = Keyed(cluster)
@@ -81,7 +93,7 @@ async def test_a_plan_shows_space_time_and_protection_and_changes_nothing():
             "  scheme    copies 2",
             "  rewrites  1 version, 2.0 MiB",
             "  space     6.0 MiB now, 4.0 MiB afterwards",
-            "            up to 4.0 MiB more meanwhile, until the old files are collected",
+            "            up to 4.0 MiB more than now, until the old files are collected",
             "  time      at least 1 second: 4.0 MiB to write at 64.0 MiB/s (limits.repair_bytes_per_s)",
             "  survives  the loss of any one disk, or of any one zone",
         ]
