@@ -22,7 +22,20 @@ from api.s3.protocol.routing import route
 from cluster.errors import TrilithError
 
 PAGE = Path(__file__).resolve().parent.parent / "docs" / "compatibility.md"
-TESTS = ("tests/api/s3", "tests/security")
+TESTS = (
+    "tests/api/s3",
+    "tests/api/classes/test_s3.py",
+    "tests/api/encryption/test_defaults.py",
+    "tests/api/encryption/test_matrix.py",
+    "tests/api/encryption/test_requests.py",
+    "tests/api/events/notifications/test_buckets.py",
+    "tests/api/kms/test_rights.py",
+    "tests/api/kms/test_service.py",
+    "tests/api/replication/test_rules.py",
+    "tests/api/replication/test_sending.py",
+    "tests/security",
+)
+MARKERS = "not long and not probe and not clients and not exhaustive"
 HOSTILE = "tests/api/s3/test_hostile.py"
 
 
@@ -43,6 +56,11 @@ Some implemented operations differ from Amazon S3:
 * Trilith supports `If-None-Match` with an ETag on a PUT, and `If-Match` with a `versionId` on a DELETE. Amazon S3
   returns 501 for both.
 * A new bucket has `BlockPublicPolicy` and `RestrictPublicBuckets` off. Amazon S3 blocks all public access by default.
+* A bucket without a [default encryption](s3.md#encryption) stores objects in plain. Amazon S3 encrypts all objects.
+* A restore from an [archive](archives.md#differences-from-amazon-s3) is complete when it is answered.
+* The destination of a rule for [notifications](notifications.md#rules-by-s3-clients) or
+  [replication](replication.md#set-rules-with-s3-clients) is a target that an operator has added to the cluster.
+  EventBridge, `ReplicationTime` and `ReplicaModifications` are refused.
 
 `make compatibility` generates this page from `api/s3/protocol/operations.py` and from a run of the tests, so do not
 edit it. The page lists a parameter or a header only if a passing test has sent it in a successful request. It lists an
@@ -115,7 +133,7 @@ def record() -> tuple[Recorder, int]:
 
     S3Dialect.handle = noted  # type: ignore[method-assign]
     try:
-        code = pytest.main([*TESTS, "-m", "not long and not probe and not clients"], plugins=[recorder])
+        code = pytest.main([*TESTS, "-m", MARKERS], plugins=[recorder])
     finally:
         S3Dialect.handle = handle  # type: ignore[method-assign]
     return recorder, int(code)

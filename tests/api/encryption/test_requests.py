@@ -126,6 +126,28 @@ async def test_a_part_is_encrypted_like_its_upload():
             assert (await store.get("k", mode)).body == DATA
 
 
+async def test_each_write_accepts_and_confirms_a_named_key_with_its_context_and_a_bucket_key():
+    bucket_key = {f"{SSE}-bucket-key-enabled": "true"}
+    headers, source = KMS.write | bucket_key, {"x-amz-copy-source": "bucket/put"}
+    expected = {SSE: "aws:kms", **bucket_key}
+    async with running_store() as store:
+
+        def confirmed(answer):
+            assert expected.items() <= answer.headers.items(), answer
+            assert answer.headers[f"{SSE}-aws-kms-key-id"].endswith(":key/one")
+            return answer
+
+        confirmed(await store("PUT", "/bucket/put", DATA, headers))
+        confirmed(await store("PUT", "/bucket/copy", headers=headers | source))
+        created = confirmed(await store("POST", "/bucket/parts?uploads", headers=headers))
+        upload = f"/bucket/parts?uploadId={created.value('UploadId')}"
+        sent = confirmed(await store("PUT", f"{upload}&partNumber=1", DATA, headers))
+        copied = confirmed(await store("PUT", f"{upload}&partNumber=2", headers=headers | source))
+        confirmed(await store.complete(upload, [sent.headers["etag"], copied.value("ETag")], headers))
+        for key, data in (("put", DATA), ("copy", DATA), ("parts", DATA * 2)):
+            assert confirmed(await store("GET", f"/bucket/{key}")).body == data
+
+
 async def test_an_upload_is_completed_without_the_clients_key_unless_it_has_a_checksum():
     async with running_store() as store:
         upload = await store.begin("k", CUSTOMER)

@@ -34,6 +34,11 @@ def operations_with(**what: str) -> list[str]:
     ]
 
 
+def success(name: str) -> tuple[int, ...]:
+    """The statuses with which the first example request of an operation may succeed."""
+    return (202,) if name == "RestoreObject" else (200, 204)
+
+
 async def send(s3: Composed, name: str, **headers: str) -> HttpResponse:
     """Send the example request with additional headers, whose names have underscores for hyphens."""
     said = {header.replace("_", "-"): value for header, value in headers.items()}
@@ -45,7 +50,7 @@ async def send(s3: Composed, name: str, **headers: str) -> HttpResponse:
 async def test_the_example_request_of_each_operation_succeeds(tmp_path: Path, operation: Operation) -> None:
     async with composed(tmp_path) as s3:
         answer = await s3.ask(EXAMPLES[operation.name])
-        assert answer.status in (200, 204), answer.body
+        assert answer.status in success(operation.name), answer.body
 
 
 async def test_each_operation_reports_a_missing_bucket(tmp_path: Path) -> None:
@@ -72,6 +77,20 @@ async def test_missing_invalid_and_damaged_documents_are_refused(tmp_path: Path)
             assert await code(ask.body, md5(b"other")) == "BadDigest", name
             assert await code(ask.body, "x") == "InvalidDigest", name
             assert await code("", length=1 << 30) == "MaxMessageLengthExceeded", name
+
+
+async def test_a_refused_configuration_leaves_the_former_one(tmp_path: Path) -> None:
+    timed = "<ReplicationTime><Status>Enabled</Status></ReplicationTime></Destination>"
+    async with composed(tmp_path) as s3:
+        for name, right, wrong, code in (
+            ("PutBucketWebsite", "index.html", "a/index.html", "InvalidArgument"),
+            ("PutBucketReplication", "arn:aws:s3:::", "http://", "InvalidArgument"),
+            ("PutBucketReplication", "</Destination>", timed, "NotImplemented"),
+        ):
+            ask = EXAMPLES[name]
+            former = await s3.call("GET", ask.target)
+            assert (await s3.ask(replace(ask, body=ask.body.replace(right, wrong)))).code == code, wrong
+            assert (former.status, former.body) == (200, (await s3.call("GET", ask.target)).body)
 
 
 @pytest.mark.parametrize("name", operations_with(header="x-amz-sdk-checksum-algorithm"))
@@ -184,11 +203,11 @@ async def test_if_range_selects_the_range_or_the_whole_object(tmp_path: Path, na
 
 async def test_each_operation_on_a_version_accepts_its_id(tmp_path: Path) -> None:
     async with composed(tmp_path) as s3:
-        version = (await s3.head("key")).headers["x-amz-version-id"]
         for name in sorted(operations_with(parameter="versionId"), key=lambda name: name == "DeleteObject"):
             ask = EXAMPLES[name]
+            version = (await s3.head("cold" if name == "RestoreObject" else "key")).headers["x-amz-version-id"]
             joint = "&" if "?" in ask.target else "?"
             target = f"{ask.target}{joint}versionId={version}".replace("/new", "/key")
             target = ask.target if "versionId=" in ask.target else target
-            assert (await s3.ask(replace(ask, target=target))).status in (200, 204), name
+            assert (await s3.ask(replace(ask, target=target))).status in success(name), name
         assert (await s3.get("key")).code == "NoSuchKey"

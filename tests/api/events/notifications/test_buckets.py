@@ -6,6 +6,7 @@ import trio
 
 from api.client.endpoint import Access
 from tests.api.events.notifications.site import configuration, rule, running_site
+from tests.api.s3.signed_client import Client
 
 PATH = "/default?notification"
 CREATED, PUT = "s3:ObjectCreated:*", "s3:ObjectCreated:Put"
@@ -63,6 +64,17 @@ async def test_rules_are_read_back_as_written_and_a_refusal_changes_nothing():
         await site.s3("PUT", PATH, configuration())
         assert inner(await site.s3("GET", PATH)) == ""
         await site.trilith("target", "remove", "hook")
+
+
+async def test_a_client_can_skip_the_test_of_a_target():
+    async with running_site(steward=False) as site:
+        await site.trilith("target", "add", "hook", site.inbox.url)
+        client, rules = Client(site.cluster, site.access.access_key, site.access.secret_key), rule(name="1")
+        site.inbox.is_down = True
+        for skip, status, stored in (("false", 400, ""), ("maybe", 400, ""), ("true", 200, rules)):
+            headers = {"x-amz-skip-destination-validation": skip}
+            assert (await client("PUT", PATH, configuration(rules).encode(), headers)).status == status
+            assert inner(await site.s3("GET", PATH)) == stored
 
 
 async def test_a_user_may_name_only_the_targets_that_an_operator_has_allowed():
