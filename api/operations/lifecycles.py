@@ -67,12 +67,14 @@ class Lifecycles:
 
     async def plan(self, bucket: str, configuration: Configuration, cursor: bytes, days: int, call: Call) -> Step:
         """A page of what the rules would end or move if they were set in `days` days. Raises Refused (NoSuchBucket,
-        LevelTooLow)."""
+        InvalidStorageClass, LevelTooLow)."""
         reader, rules = self._reader(call), Rules(configuration, self._cache.day_ms)
         await self._buckets.find(bucket, call)
-        clock = (await reader(GetSpace())).space.clock
-        if clock is None:
+        space = (await reader(GetSpace())).space
+        if (clock := space.clock) is None:
             raise Refused("LevelTooLow", "lifecycle rules need feature level 3; see `trilith level`")
+        for name in sorted({name for rule in configuration.rules for name in rule.classes} - space.classes.keys()):
+            raise Refused("InvalidStorageClass", f"the storage class {name[:40]!r} is not defined")
         page = Step([], 0, cursor)
         for _ in range(PLAN_STEPS_MAX):
             if page.cursor is None or len(page.due) >= LIST_LIMIT_MAX:

@@ -438,9 +438,20 @@ def stat(
     if as_json:
         print_json(facts)
         return
+    facts = {fact: value for fact, value in facts.items() if value is not None}
     if "retention" in facts:
         facts["retention"] = "{mode} until {until}".format(**facts["retention"])
     if isinstance(stored := facts.get("encryption"), dict):
         facts["encryption"] = " with the key ".join(filter(None, (stored.get("mode"), stored.get("key"))))
     for fact, value in facts.items():
-        click.echo(f"{fact:<16} {shown(str(value))}")
+        if text := _fact_text(value):
+            click.echo(f"{fact:<16} {shown(text)}")
+
+
+def _fact_text(value: object) -> str:
+    """A value of JSON as text, without its absent parts."""
+    if isinstance(value, dict):
+        return ", ".join(f"{name}={_fact_text(one)}" for name, one in value.items() if one is not None)
+    if isinstance(value, bool):
+        return "yes" if value else "no"
+    return str(value)

@@ -1,6 +1,7 @@
 """`trilith class`, `--class`, and the commands on nodes that must leave a class enough disks."""
 
 import json
+import re
 
 import trio
 from msgspec import convert
@@ -32,7 +33,12 @@ async def test_a_class_is_added_used_changed_and_removed(monkeypatch, tmp_path):
         add = ("class", "add", "GLACIER_IR", "--disks", "chunk-4,chunk-5,chunk-6")
         assert "4+2 needs 6 disks" in (await trilith(*add, "--coded", "4+2", code=CommandExit.REFUSED)).stderr
         await trilith(*add, "--coded", "2+1", "--copies", "2", code=CommandExit.USAGE)
+        move = ("default", "--move-days", "1", "--to", "GLACIER_IR")
+        for verb in ("set", "plan"):
+            refused = await trilith("lifecycle", verb, *move, code=CommandExit.REFUSED)
+            assert "InvalidStorageClass: the storage class 'GLACIER_IR' is not defined" in refused.stderr
         await trilith(*add, "--coded", "2+1")
+        await trilith("lifecycle", "plan", *move)
         await trilith("class", "set", "GLACIER_IR", "--disks", "chunk-5,chunk-6", "--disks", "chunk-7")
 
         (tmp_path / "a").write_text("text")
@@ -42,6 +48,8 @@ async def test_a_class_is_added_used_changed_and_removed(monkeypatch, tmp_path):
             assert len(json.loads(done.stdout)["stored"]) == stored
         await trilith("cp", "default/a", "default/b", "--class", "GLACIER_IR")
         assert "storage_class    GLACIER_IR" in (await trilith("stat", "default/b")).stdout
+        for name in ("default", "default/b"):
+            assert not re.search("None|True|False|[{}]", (await trilith("stat", name)).stdout)
         listed = (await trilith("class", "list", "--endpoint", operator.endpoint)).stdout.splitlines()
         assert listed[2].split()[:4] == ["GLACIER_IR", "2+1", "8", "B"]
         assert listed[2].endswith("chunk-5,chunk-6,chunk-7")
