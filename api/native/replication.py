@@ -15,11 +15,13 @@ from cluster.errors import UNDECODABLE, Refused
 
 
 class BucketReplication(msgspec.Struct):
-    """The rules of a bucket, and how far each target is. `tag` changes with the rules, and is what `If-Match` names."""
+    """The rules of a bucket, and how far each target is. `tag` changes with the rules, and is what `If-Match` names.
+    `sends_kms` says whether any rule sends objects with SSE-KMS."""
 
     config: Configuration
     tag: str
     links: list[LinkState]
+    sends_kms: bool
 
 
 class Failure(msgspec.Struct):

@@ -2,6 +2,8 @@
 
 A rule can name only a target that an operator has defined. An account may name the targets that are open to it, and
 those that the bucket already uses. Only an operator may name others.
+
+The steward may use every named key, so only rules that an operator has set send objects with SSE-KMS.
 """
 
 from typing import NamedTuple
@@ -25,11 +27,13 @@ FAILURES_MAX = 10
 
 
 class Replication(NamedTuple):
-    """The configuration of a bucket, a `tag` that changes with it, and the state of its links."""
+    """The configuration of a bucket, a `tag` that changes with it, the state of its links, and whether any rule sends
+    objects with SSE-KMS."""
 
     configuration: Configuration
     tag: str
     links: list[LinkState]
+    sends_kms: bool
 
 
 class Replications:
@@ -42,7 +46,9 @@ class Replications:
     async def get(self, bucket: str, call: Call) -> Replication | None:
         """The replication of a bucket, if it has one. Raises Refused (NoSuchBucket)."""
         found = await self._find(bucket, call)
-        return None if found.rules is None else Replication(decode(found.rules), _tag(found.rules), link_states(found))
+        if (rules := found.rules) is None:
+            return None
+        return Replication(decode(rules), _tag(rules), link_states(found), any(route.kms for route in rules.routes))
 
     async def failures(self, bucket: str, call: Call) -> list[tuple[str, Waiting]]:
         """Some of the versions whose last attempt ended in an error, each with its target."""
@@ -56,9 +62,16 @@ class Replications:
         """Replace the rules, or remove them (None). Unless `replaces` is None, the present rules must have that tag,
         which is empty if there are none.
 
-        Raises Refused (NoSuchBucket, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow, RulesChanged).
+        Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow,
+        RulesChanged).
         """
-        present, rules = (await self._find(bucket, call)).rules, None if new is None else encode(new)
+        present, is_operator = (await self._find(bucket, call)).rules, call.principal.kind == "root"
+        rules = None if new is None else encode(new, kms=is_operator)
+        if not is_operator and _tag(rules) == _tag(present):  # an operator's routes stay as they are
+            return
+        if not is_operator and new is not None and any(rule.asks_for_kms for rule in new.rules):
+            message = "Only the root key may replicate SSE-KMS objects: leave out SseKmsEncryptedObjects"
+            raise Refused("AccessDenied", f"{message}, or have an operator set the rules with the root key")
         if replaces not in (None, _tag(present)) and rules != present:
             raise Refused("RulesChanged", "the replication rules of the bucket have been changed meanwhile")
         if rules == present:  # also succeeds at a level that has no rules

@@ -17,6 +17,7 @@ import trio
 from api.client.endpoint import Access
 from api.client.http import PIECE_BYTES, Response, status_of
 from api.client.s3 import S3Client, path_of
+from api.events.notifications.schema import WITHOUT_VERSIONING
 from api.events.senders import Destination
 from api.events.senders.tls import tls_context
 from api.http.messages import Buffer
@@ -204,10 +205,20 @@ class Remote:
                 pipe.error = error
 
 
-async def probe_target(target: Target, destination: Destination) -> None:
-    """Raises Refused or Unavailable unless the target's bucket can be reached with its key."""
+async def probe_target(target: Target, destination: Destination) -> str:
+    """A warning unless the target's bucket is known to have versioning, which some stores lack; else nothing.
+
+    Raises Refused or Unavailable unless the bucket can be reached with its key.
+    """
     remote = Remote(target, destination)
     try:
         await remote.probe()
+        try:
+            found = await remote.run(lambda client: client.document(path_of(target.bucket), {"versioning": ""}))
+            if found.value("Status") == "Enabled":
+                return ""
+        except TrilithError as error:
+            return f"the versioning of the target's bucket cannot be read ({error.message}). {WITHOUT_VERSIONING}"
+        return f"the target's bucket does not have versioning enabled. {WITHOUT_VERSIONING}"
     finally:
         remote.close()

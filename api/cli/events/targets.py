@@ -14,9 +14,9 @@ from api.cli.output import command, human_bytes, human_seconds, print_json, say
 from api.cli.users.keys import send
 from api.client.http import Client, decode
 from api.client.progress import shown
-from api.events.notifications.schema import Delivery, MovedList, TargetEntry, TargetList, Tested
+from api.events.notifications.schema import WITHOUT_VERSIONING, Delivery, MovedList, TargetEntry, TargetList, Tested
 from api.http.timestamps import iso_time, parse_iso_ms
-from cluster.errors import Refused
+from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
 
@@ -102,7 +102,10 @@ def add(
     """
     body = _body(**options) | {"name": name, "url": url, "blocks": block_writes}
     with operator_client(directory, endpoint) as client:
-        _print_stored(decode(send(client, "POST", "/targets", body), TargetEntry), as_json=as_json)
+        entry = decode(send(client, "POST", "/targets", body), TargetEntry)
+        _print_stored(entry, as_json=as_json)
+        if entry.kind == "s3":
+            _warn_of_versioning(client, name)
 
 
 @target.command("set")
@@ -157,6 +160,8 @@ def try_out(name: str, directory: str | None, endpoint: str | None, as_json: boo
         print_json(result)
     elif result.ok:
         click.echo(f"{shown(name)} passed the test in {1000 * result.seconds:.0f} ms")
+    if result.warning:
+        say(f"warning: {shown(result.warning)}")
     if not result.ok:
         say(f"trilith: TargetFailed: {shown(result.error)}")
         sys.exit(CommandExit.UNAVAILABLE)
@@ -255,6 +260,17 @@ def say_signing_secret(entry: TargetEntry) -> None:
     """Show a generated secret."""
     if entry.signing_secret:
         say(f"signing secret, shown only now: {entry.signing_secret}")
+
+
+def _warn_of_versioning(client: Client, name: str) -> None:
+    """The target is stored already, so a failed test does not fail the command."""
+    try:
+        result = try_target(client, name)
+    except TrilithError as error:
+        result = Tested(False, 0, error.message)
+    unread = f"the versioning of the target's bucket cannot be read ({result.error}). {WITHOUT_VERSIONING}"
+    if warning := result.warning if result.ok else unread:
+        say(f"warning: {shown(warning)}")
 
 
 def _print_stored(entry: TargetEntry, *, as_json: bool) -> None:

@@ -18,7 +18,7 @@ from api.operations.replication.states import LinkState
 from cluster.errors import Refused
 from cluster.text import plural
 
-_NONE = BucketReplication(Configuration(rules=()), "", [])
+_NONE = BucketReplication(Configuration(rules=()), "", [], sends_kms=False)
 _POLL_S = 0.5
 
 
@@ -158,7 +158,8 @@ def _lines(bucket: str, found: BucketReplication, failures: list[Failure]) -> li
     for link in found.links:
         sent = f"{plural(link.sent, 'version')} sent ({human_bytes(link.sent_bytes)})"
         lines.append(f"{bucket} -> {link.target}: {_lag(link)}; {sent}")
-        lines += (f"  rule {rule.id}: {_scope(rule)}" for rule in found.config.rules if rule.target == link.target)
+        rules = (rule for rule in found.config.rules if rule.target == link.target)
+        lines += (f"  rule {rule.id}: {_scope(rule, sends_kms=found.sends_kms)}" for rule in rules)
         if link.error:
             lines.append(f"  the target cannot be used: {link.error}")
         if link.unsendable:
@@ -180,10 +181,12 @@ def _lag(link: LinkState) -> str:
     return ", ".join(states) or "up to date"
 
 
-def _scope(rule: Rule) -> str:
+def _scope(rule: Rule, *, sends_kms: bool) -> str:
     route = rule.route
     words = [f"keys under {route.prefix}" if route.prefix else "all keys"]
     words += (f"tag {key}={value}" for key, value in route.tags.items())
     words += ["existing and new versions" if route.existing else "new versions"]
     words += ["with delete markers" if route.markers else "without delete markers"]
+    if rule.status == "Enabled" and not (route.kms and sends_kms):
+        words.append("without SSE-KMS objects")
     return ", ".join(words) + ("" if rule.status == "Enabled" else " (disabled)")

@@ -3,6 +3,12 @@
 import msgspec
 from msgspec import UNSET, UnsetType
 
+WITHOUT_VERSIONING = (
+    "Without versioning there, each replica overwrites the one before, and deleting an object here deletes its replica"
+    " for good, unless the rule leaves out delete markers (`trilith replicate --no-deletes`)"
+)
+"""The end of each warning about the versioning of another store."""
+
 
 class TargetChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The body of a request that changes a target. An absent field keeps its value, and an empty one removes it.
@@ -80,6 +86,7 @@ class Tested(msgspec.Struct):
     ok: bool
     seconds: float
     error: str = ""
+    warning: str | UnsetType = UNSET
 
 
 class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

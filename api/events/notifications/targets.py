@@ -39,7 +39,7 @@ class Targets:
     """Operations on targets, for a caller with the root key. Each raises Refused (NoSuchTarget) for an unknown name."""
 
     def __init__(
-        self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[None]]
+        self, meta: AccessMetadata, sealer: Sealer, test_store: Callable[[Target, Destination], Awaitable[str]]
     ) -> None:
         self._meta = meta
         self._test_store = test_store
@@ -76,15 +76,15 @@ class Targets:
 
     async def test(self, name: str, call: Call) -> Tested:
         """Send S3's test event from this process, or try out another store."""
-        target, began, error = await self._find(name, call), trio.current_time(), ""
+        target, began, error, warning = await self._find(name, call), trio.current_time(), "", ""
         try:
             if target.kind == "s3":
-                await self._test_store(target, destination_of(target, self._sealer))
+                warning = await self._test_store(target, destination_of(target, self._sealer))
             else:
                 await send_test(target, self._sealer, "", call.trace_id)
         except TrilithError as failure:
             error = failure.message
-        return Tested(not error, round(trio.current_time() - began, 3), error)
+        return Tested(not error, round(trio.current_time() - began, 3), error, warning or UNSET)
 
     async def replay(self, name: str, since: str, bucket: str, call: Call) -> list[Moved]:
         """Send the events since a time again, as far as the feeds reach back. Raises Refused (InvalidArgument)."""

@@ -124,6 +124,11 @@ class Rule(_Element, frozen=True, kw_only=True):
         return one.and_ or And(one.prefix, () if one.tag is None else (one.tag,))
 
     @property
+    def asks_for_kms(self) -> bool:
+        """Whether the rule itself says that objects with SSE-KMS are to be sent."""
+        return _is_on((self.source_selection_criteria or Criteria()).sse_kms_encrypted_objects)
+
+    @property
     def route(self) -> Route:
         destination, criteria = self.destination, self.source_selection_criteria or Criteria()
         return Route(
@@ -167,11 +172,11 @@ def parse(document: dict[str, object]) -> Configuration:
     return replace(given, role=given.role or "", rules=tuple(rules))
 
 
-def encode(configuration: Configuration) -> Rules:
-    """The configuration as it is stored."""
+def encode(configuration: Configuration, *, kms: bool = True) -> Rules:
+    """The configuration as it is stored. Without `kms`, no route sends objects with SSE-KMS."""
     rules = sorted(configuration.rules, key=lambda rule: -(rule.priority or 0))
     targets = tuple(sorted({rule.target for rule in rules}))
-    routes = tuple(rule.route for rule in rules if rule.status == "Enabled")
+    routes = tuple(rule.route if kms else replace(rule.route, kms=False) for rule in rules if rule.status == "Enabled")
     return Rules(msgspec.msgpack.encode(configuration), targets, routes)
 
 

@@ -156,3 +156,30 @@ async def test_a_cluster_below_level_3_has_no_rules():
         )  # it has no targets
         assert code(await near.s3("PUT", "/data/k", b"", REPLICA)) == "NotImplemented"
         await near.ok("DELETE", "/data?replication")
+
+
+async def test_only_rules_of_the_root_key_send_objects_with_sse_kms():
+    async with two_sites(accounts=("*",)) as (near, far):
+        await add_ann_and_bob(near.cluster)
+        ann = Client(near.cluster, "ANNKEY", ANN_SECRET)
+        keys = {"AWS_ACCESS_KEY_ID": "ANNKEY", "AWS_SECRET_ACCESS_KEY": ANN_SECRET}
+        trilith = Trilith(NO_KEYS | keys | {"AWS_ENDPOINT_URL": near.access.endpoint})
+        await ann("PUT", "/anns")
+        await ann("PUT", "/anns?versioning", ENABLED)
+        await near.ok("PUT", "/anns/plain", b"1")
+        await near.ok("PUT", "/anns/secret", b"2", {"x-amz-server-side-encryption": "aws:kms"})
+        refused = await ann("PUT", "/anns?replication", document(WHOLE))
+        assert (code(refused), b"with the root key" in refused.body) == ("AccessDenied", True)
+
+        silent = rule().replace("<Rule>", "<Rule><ID>x</ID>")
+        assert not code(await ann("PUT", "/anns?replication", document(silent)))
+        assert silent.encode() in (await ann("GET", "/anns?replication")).body
+        await near.cluster.start("steward-1")
+        assert "without SSE-KMS objects" in (await trilith("replicate", "anns", "--wait")).stdout
+        assert [*await far.history()] == ["plain"]
+
+        await near.ok("PUT", "/anns?replication", document(silent))
+        assert not code(await ann("PUT", "/anns?replication", document(silent)))  # changes nothing
+        assert "SSE-KMS" not in (await trilith("replicate", "anns", "--wait")).stdout
+        assert [*await far.history()] == ["plain", "secret"]
+        assert "without SSE-KMS objects" in (await trilith("replicate", "anns", "far", "--prefix", "a/")).stdout

@@ -49,7 +49,7 @@ function Target({ target, onChange }) {
   const [isTesting, setTesting] = useState(false);
   async function test() {
     setTesting(true);
-    await call("POST", path("targets", target.name, "test")).then(({ ok, error }) => (ok ? notify(`${target.name} passed the test.`) : failed(new Error(error))), failed);
+    await call("POST", path("targets", target.name, "test")).then(({ ok, error, warning }) => (ok ? notify(`${target.name} passed the test${warning ? `, but ${warning}` : ""}.`) : failed(new Error(error))), failed);
     setTesting(false);
   }
   const remove = () => call("DELETE", path("targets", target.name) + query({ force: true })).then(onChange);
