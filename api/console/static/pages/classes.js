@@ -17,11 +17,11 @@ export const Classes = ({ classes = [] }) => classes.length > 1 && html`
       <tbody>${classes.map((one) => html`
         <tr key=${one.name}>
           <th scope="row">${one.name} ${one.archive && html`<${Badge} kind="warn">archive<//>`}</th>
-          <td data-name="Scheme">${one.scheme}</td>
+          <td data-name="Scheme" class="unbroken">${one.scheme}</td>
           <td data-name="Disks">${one.shares_disks ? "those of STANDARD" : one.disks.join(", ")}</td>
           <td data-name="Content">${size(one.content_bytes)} in ${plural(one.objects, "version")}</td>
-          <td data-name="Used">${size(one.used_bytes)}</td>
-          <td data-name="Usable">${one.usable_bytes === null ? "–" : size(one.usable_bytes)}</td>
+          <td data-name="Used" class="unbroken">${size(one.used_bytes)}</td>
+          <td data-name="Usable" class="unbroken">${one.usable_bytes === null ? "–" : size(one.usable_bytes)}</td>
           <td data-name="May be lost">${mayBeLost(one)} ${one.shortage && html`<${Badge} kind="bad">too few disks<//>`}</td>
         </tr>
       `)}</tbody>

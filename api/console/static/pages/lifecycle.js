@@ -74,7 +74,7 @@ async function plan(bucket, rule) {
   return cursor === null ? `Today it would delete ${found}.` : `In the first part of the bucket alone, it would delete ${found} today.`;
 }
 
-function NewRule({ bucket, onAdd, onClose }) {
+function NewRule({ bucket, classes, onAdd, onClose }) {
   const [outcome, setOutcome] = useState("");
   async function tryOut(event) {
     const form = new FormData(event.target.form);
@@ -85,6 +85,7 @@ function NewRule({ bucket, onAdd, onClose }) {
       setOutcome(error.message);
     }
   }
+  const offered = CLASSES.filter((name) => !classes || classes.some((one) => one.name === name));
   const Days = (name, label, max) => html`<label>${label}<input type="number" name=${name} min="1" max=${max} onInput=${() => setOutcome("")} /></label>`;
   return html`
     <${FormDialog} title="New rule" action="Add the rule" onSubmit=${(form) => onAdd(ruleOf(form))} onClose=${onClose}>
@@ -95,9 +96,12 @@ function NewRule({ bucket, onAdd, onClose }) {
       ${Days("uploads", "Abort unfinished uploads after days")}
       <details>
         <summary>Move to a colder storage class</summary>
-        <label>Storage class<select name="class" onChange=${() => setOutcome("")}>${CLASSES.map((name) => html`<option value=${name}>${name}</option>`)}</select></label>
-        ${Days("move", "Move objects after days")}
-        ${Days("move-former", "Move former versions after days")}
+        ${offered.length ? html`
+          <label>Storage class<select name="class" onChange=${() => setOutcome("")}>${offered.map((name) => html`<option value=${name}>${name}</option>`)}</select></label>
+          ${Days("move", "Move objects after days")}
+          ${Days("move-former", "Move former versions after days")}
+          <p class="soft">Objects below 128 KiB are not moved.</p>
+        ` : html`<p class="soft">The cluster has no colder class. Add one with <code>trilith class add</code>.</p>`}
       </details>
       <label>Name<input name="id" maxlength="255" placeholder="Optional" /></label>
       <div class="inline"><span role="status">${outcome || "The rule takes effect within a minute."}</span>
@@ -111,7 +115,8 @@ const Scan = ({ scan }) => html`
     ${" "}${count(scan.expired)} expired${scan.moved > 0 && `, ${count(scan.moved)} moved`}${scan.skipped > 0 && `, ${count(scan.skipped)} locked or changed meanwhile`}.</p>
 `;
 
-export function Lifecycle({ bucket }) {
+// `classes`: those of the cluster, which only the root key can know.
+export function Lifecycle({ bucket, classes }) {
   const path = bucketPath(bucket, "/lifecycle");
   const found = useLoaded((signal) => call("GET", path, undefined, { signal }).catch((error) => {
     if (error.code !== "NoSuchRule") throw error;
@@ -147,7 +152,7 @@ export function Lifecycle({ bucket }) {
         ${scan && html`<${Scan} scan=${scan} />`}
         <div class="actions"><button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a rule</button></div>
       `}<//>
-      ${isAdding && html`<${NewRule} bucket=${bucket} onAdd=${(rule) => save((rules) => [...rules, rule])} onClose=${() => setAdding(false)} />`}
+      ${isAdding && html`<${NewRule} bucket=${bucket} classes=${classes} onAdd=${(rule) => save((rules) => [...rules, rule])} onClose=${() => setAdding(false)} />`}
       ${enabling && html`<${Confirm} title="Enable the rule" action="Enable" onSubmit=${() => setStatus(enabling.ID, "Enabled")} onClose=${() => setEnabling(null)}>
         ${conditions(enabling)}: ${actions(enabling)}. This takes effect within a minute.<//>`}
     </section>

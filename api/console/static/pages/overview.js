@@ -78,7 +78,6 @@ function Attention({ status }) {
     <section class="state ${kind}">
       <h2><${Icon} name=${icon} /> ${title}</h2>
       ${status.reasons.length > 0 && html`<ul>${status.reasons.map((reason) => html`<li>${reason}</li>`)}</ul>`}
-      ${status.notes?.map((note) => html`<p>${note}</p>`)}
       ${isRepairing && html`
         <p>${repair.step === "moving" ? "Moving" : "Restoring"} ${plural(repair.left, "copy", "copies")}, ${size(repair.left_bytes)}${repair.seconds_left === null ? "" : `: about ${duration(repair.seconds_left)} left`}
           <progress aria-label="Repair" value=${repair.made} max=${repair.made + repair.left} /></p>
@@ -112,6 +111,10 @@ function Disk({ disk }) {
     </tr>
   `;
 }
+
+const Notes = ({ notes = [] }) => notes.length > 0 && html`
+  <section class="card"><h2>Notes</h2><ul class="words">${notes.map((note) => html`<li>${note}</li>`)}</ul></section>
+`;
 
 const sentence = (text) => `${text[0].toUpperCase()}${text.slice(1)}.`;
 
@@ -178,6 +181,7 @@ export function Overview({ status }) {
       <header class="title"><h1>Overview</h1></header>
       <${Waiting} loaded=${status}>${(found) => html`
         <${Attention} status=${status.error ? { state: "unavailable", reasons: [status.error.message] } : found} />
+        <${Notes} notes=${status.error ? [] : found.notes} />
         <${Charts} />
         <${Disks} disks=${found.chunkds} />
         <${Layout} status=${found} />

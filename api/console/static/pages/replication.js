@@ -89,7 +89,7 @@ export function Replication({ bucket }) {
       `}<//>
       ${isAdding && html`
         <${FormDialog} title="Replicate to a target" action="Replicate" onSubmit=${(form) => save((rules) => withRule(rules, form))} onClose=${() => setAdding(false)}>
-          <label>Target<input name="target" required spellcheck="false" autocapitalize="off" /><small>An operator defines it with <code>trilith target add</code>.</small></label>
+          <label>Target<input name="target" required spellcheck="false" autocapitalize="off" /><small>An operator defines it on the page Targets, or with <code>trilith target add</code>.</small></label>
           <label>Keys that begin with<input name="prefix" placeholder="All keys" spellcheck="false" autocapitalize="off" /></label>
           <label><input type="checkbox" name="existing" checked /> Also the objects that exist already</label>
           <label><input type="checkbox" name="markers" checked /> Also deletions</label>

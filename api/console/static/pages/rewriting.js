@@ -1,18 +1,10 @@
 // How far the steward is in storing a bucket's existing objects anew, and what stops it.
 
 import { html } from "../vendor/preact.js";
-import { bucketPath, call } from "../parts/api.js";
-import { useLoaded } from "../parts/fields.js";
 import { count, plural, size } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 
-const EVERY_MS = 3000;
-
-// Shows nothing while no version of the bucket waits.
-export function Rewriting({ bucket }) {
-  const path = bucketPath(bucket, "/copies");
-  const progress = useLoaded((signal) => call("GET", path, undefined, { signal }), [path], EVERY_MS).data?.rewriting;
-  if (!progress) return null;
+export function Rewriting({ progress }) {
   const { left, left_bytes: leftBytes, done, done_bytes: doneBytes, failed, failure, obstacle } = progress;
   const text = `${plural(left, "version")} with ${size(leftBytes)} left, ${count(done)} done`;
   return html`

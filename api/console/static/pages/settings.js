@@ -18,6 +18,8 @@ import { Replication } from "./replication.js";
 import { BucketLock } from "./locks.js";
 import { Notifications } from "./targets.js";
 
+const COPIES_MS = 3000;
+
 const ACCESS = [
   ["private", "Private", "Only those with rights to this bucket"],
   ["authenticated-read", "All users", "Everybody with an access key may read and list it"],
@@ -83,7 +85,7 @@ function Versions({ bucket, round }) {
 
 function Copies({ bucket }) {
   const path = bucketPath(bucket, "/copies");
-  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path]);
+  const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path], COPIES_MS);
   async function save(event) {
     event.preventDefault();
     const copies = Number(new FormData(event.target).get("copies"));
@@ -95,14 +97,14 @@ function Copies({ bucket }) {
     await call("PUT", path, { coded }).then(() => { found.reload(); notify("The coding is changed."); }, failed);
   }
   return html`
-    <${Section} title="Copies">
+    <${Section} title="Copies or erasure coding">
       <${Waiting} loaded=${found}>${({ copies, coded, converting, disks }) => html`
         ${coded && html`<p>Objects of 1 MiB or more are coded ${coded}. To return to copies, save their number.</p>`}
-        <form class="inline" onSubmit=${save}>
-          <label>Each object is stored on <input type="number" name="copies" min="1" max=${Math.max(disks, copies)} required defaultValue=${copies ?? ""} value=${copies ?? ""} /> of ${plural(disks, "disk")}</label>
+        <form class="inline" onSubmit=${save} key=${`copies ${copies}`}>
+          <label>Each object is stored on <input type="number" name="copies" min="1" max=${Math.max(disks, copies)} required defaultValue=${copies ?? ""} /> of ${plural(disks, "disk")}</label>
           <button type="submit" class="secondary">Save</button>
         </form>
-        <form class="inline" onSubmit=${code}>
+        <form class="inline" onSubmit=${code} key=${`coded ${coded}`}>
           <label>Or with erasure coding <input name="coded" size="8" required placeholder="4+2 or auto" defaultValue=${coded ?? ""} /></label>
           <button type="submit" class="secondary">Set coding</button>
         </form>
@@ -110,6 +112,7 @@ function Copies({ bucket }) {
         ${converting && html`<p class="soft">Objects that were stored before the last change are being converted.</p>`}
       `}<//>
     <//>
+    ${found.data?.rewriting && html`<${Rewriting} progress=${found.data.rewriting} />`}
   `;
 }
 
@@ -207,7 +210,7 @@ function OtherSites({ bucket }) {
   `;
 }
 
-export function Settings({ route, session }) {
+export function Settings({ route, session, status }) {
   const bucket = route.name;
   const [isEnding, setEnding] = useState(false);
   const [round, setRound] = useState(0);
@@ -230,11 +233,10 @@ export function Settings({ route, session }) {
       <${Versions} bucket=${bucket} round=${round} />
       <${BucketLock} bucket=${bucket} onChange=${change} />
       <${BucketEncryption} bucket=${bucket} />
-      <${Rewriting} bucket=${bucket} />
-      <${Lifecycle} bucket=${bucket} />
+      <${Copies} bucket=${bucket} />
+      <${Lifecycle} bucket=${bucket} classes=${status.data?.classes} />
       ${session.root && html`<${Notifications} bucket=${bucket} />`}
       <${Replication} bucket=${bucket} />
-      <${Copies} bucket=${bucket} />
       <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
       <${Policy} bucket=${bucket} session=${session} round=${round} onChange=${change} />
       <${Section} title="Website"><${Website} bucket=${bucket} /><//>

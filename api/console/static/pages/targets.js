@@ -37,6 +37,7 @@ function NewTarget({ onAdded, onClose }) {
     <${FormDialog} title="New target" action="Add the target" onSubmit=${add} onClose=${onClose}>
       <label>Name<input name="name" required maxlength="64" spellcheck="false" autocapitalize="off" /></label>
       <label>URL<input name="url" required placeholder="https://example.com/hook, or kafka://host/topic" spellcheck="false" autocapitalize="off" /></label>
+      <p class="soft">To replicate to another store, give s3+https://host/bucket, with its access key as the user and its secret key as the password.</p>
       <label>User<input name="user" placeholder="Optional" autocomplete="off" spellcheck="false" autocapitalize="off" /></label>
       <label>Password or token<input name="secret" type="password" placeholder="Optional" autocomplete="new-password" /></label>
       <label><input type="checkbox" name="allow" /> All users may send the events of their buckets to it</label>

@@ -74,6 +74,7 @@ export const CUSTOMER_KEY = "This object is encrypted with a client's own key, s
 export async function readable(bucket, key, version) {
   const about = await call("GET", `${objectPath(bucket, key)}?metadata${version ? `&version=${encodeURIComponent(version)}` : ""}`);
   if (about.encryption?.mode === "SSE-C") throw new Error(CUSTOMER_KEY);
+  if (about.archived && !about.restored_until) throw new Error("This object is in an archive. Open it and restore it first.");
   return about;
 }
 

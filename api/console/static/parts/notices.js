@@ -26,16 +26,17 @@ export const failed = (error) => {
   if (error.name !== "AbortError" && error.status !== 401) notify(error.message, "bad");
 };
 
-// Each open dialog has them too, because it covers all else.
+// Each open dialog has them too, because it covers all else. It leaves out earlier ones, which would hide its buttons.
 export function Notices() {
   const [shown, setShown] = useState(notices);
+  const [earlier] = useState(last);
   useEffect(() => {
     watchers.add(setShown);
     return () => watchers.delete(setShown);
   }, []);
   return html`
     <div class="notices" role="status" aria-live="polite">
-      ${shown.map(({ id, text, kind }) => html`
+      ${shown.filter(({ id }) => id > earlier).map(({ id, text, kind }) => html`
         <div key=${id} class="notice ${kind}">
           <${Icon} name=${kind === "bad" ? "alert" : "check"} />
           <span>${text}</span>
