@@ -93,6 +93,12 @@ class Visitor:
         found.wait_for()
         return found
 
+    def call(self, method: str, path: str, body: str | None = None, headers: dict[str, str] | None = None) -> None:
+        """Send a request with the session of the page. It must succeed."""
+        options = {"method": method, "headers": {"x-console": "1", **(headers or {})}, "body": body}
+        status = self.page.evaluate("async (given) => (await fetch(...given)).status", [f"api/{path}", options])
+        assert status < 300, (path, status)
+
     def _top(self) -> Locator:
         dialogs = self.page.locator("dialog[open]")
         return dialogs.last if dialogs.count() else self.page.locator("body")

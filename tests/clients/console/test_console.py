@@ -5,6 +5,7 @@ TRILITH_CONSOLE_OBJECTS sets the size of the large bucket; TRILITH_OVERVIEW name
 
 import os
 import subprocess
+import sys
 import tempfile
 from pathlib import Path
 
@@ -37,6 +38,8 @@ def test_a_browser_walks_through_all_pages_of_the_console() -> None:
         access = roles.access()
         trio.run(load, roles.config, "large", OBJECTS, 1)
         cause_events(roles)
+        add_archive = ["class", "add", "GLACIER", "--archive", "--dir", roles.folder]
+        subprocess.run([sys.executable, "-P", "-m", "api.cli.main", *add_archive], check=True)
         keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
         done = subprocess.run(
             [python, HERE / "walk.py", f"http://{roles.config.api[0].operator_listen}", "large", str(OBJECTS)],

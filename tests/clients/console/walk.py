@@ -4,8 +4,8 @@ test_console.py runs it in its own environment:
 
     AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python walk.py http://127.0.0.1:9001 large 100000
 
-`large` is a bucket with so many objects in the folder `0/`. The pages must not cause an error in the browser, nor a
-request to another host.
+`large` is a bucket with so many objects in the folder `0/`, and the cluster has the archive GLACIER. The pages must not
+cause an error in the browser, nor a request to another host.
 """
 
 import os
@@ -20,6 +20,7 @@ from objects import change_objects, drop_files, look_at_encrypted, resume_upload
 from overview import read_scrubs, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
 from replication import replicate_a_bucket
+from storage import add_transition, code_a_bucket, read_rewrite, restore_from_archive
 from targets import notify_a_target
 
 ROOT = os.environ.get("AWS_ACCESS_KEY_ID", ""), os.environ.get("AWS_SECRET_ACCESS_KEY", "")
@@ -109,6 +110,10 @@ def change_settings(visitor: Visitor) -> None:
     visitor.field("Error page").fill("404.html")
     visitor.press("Serve as a website")
     visitor.see("The website is saved.")
+    visitor.see("Browsers get the public objects")
+    assert visitor.field("Error page").input_value() == "404.html"
+    visitor.press("Turn off")
+    visitor.see("Browsers can get the public objects")
     set_lifecycle(visitor)
     page.get_by_role("radio", name="Private").check()
 
@@ -341,6 +346,10 @@ def main(url: str, large: str, count: str) -> None:
             ("targets", lambda: notify_a_target(root)),
             ("replication", lambda: replicate_a_bucket(root)),
             ("encrypted objects", lambda: look_at_encrypted(root)),
+            ("coding", lambda: code_a_bucket(root)),
+            ("rewrites", lambda: read_rewrite(root)),
+            ("transitions", lambda: add_transition(root)),
+            ("archives", lambda: restore_from_archive(root)),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]

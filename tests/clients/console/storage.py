@@ -1,0 +1,92 @@
+"""Steps with the ways to store objects: coding, rewrites, storage classes and archives.
+
+The cluster has three disks, and the archive GLACIER on the same disks.
+"""
+
+import re
+
+from browser import Visitor
+
+LARGE = "x" * (1 << 20)
+"""The smallest content that is coded."""
+
+
+def code_a_bucket(visitor: Visitor) -> None:
+    """A coding that needs more disks is refused. Another one converts the bucket, which then returns to copies."""
+    page = visitor.page
+    visitor.call("PUT", "rest/buckets/coded")
+    visitor.call("PUT", "rest/buckets/coded/objects/large", LARGE)
+    visitor.go("settings/coded")
+    visitor.field("Or with erasure coding").fill("4+2")
+    visitor.press("Set coding")
+    visitor.see("4+2 needs 6 disks")
+    visitor.field("Or with erasure coding").fill("auto")
+    visitor.press("Set coding")
+    visitor.see("Objects of 1 MiB or more are coded 2+1.")
+    assert visitor.field("Or with erasure coding").input_value() == "2+1"
+    page.get_by_text("are being converted").wait_for(state="detached")
+    visitor.go("overview")
+    for scheme in ("with 3 copies", "coded 2+1"):
+        page.get_by_text(re.compile(rf"About \d.* usable for new objects {re.escape(scheme)}\.")).wait_for()
+    visitor.go("settings/coded")
+    page.get_by_label("Each object is stored on").fill("3")
+    page.locator("form:has([name=copies])").get_by_role("button", name="Save").click()
+    page.get_by_text("are coded 2+1").wait_for(state="detached")
+    assert visitor.field("Or with erasure coding").input_value() == ""
+
+
+def read_rewrite(visitor: Visitor) -> None:
+    """A given rewrite is shown with its progress and with what stops it, until it is over."""
+    page, place = visitor.page, "**/buckets/default/copies"
+    progress = {"left": 3, "left_bytes": 3 << 20, "done": 1, "done_bytes": 1 << 20}
+    trouble = {"failed": 2, "failure": "<b>key", "obstacle": "a disk is full"}
+    copies = {"copies": 3, "converting": True, "disks": 3, "rewriting": progress | trouble}
+    page.route(place, lambda route: route.fulfill(json=copies))
+    visitor.go("settings/default")
+    bar = page.get_by_role("progressbar", name=re.compile("3 versions with 3.* MiB left, 1 done"))
+    assert bar.evaluate("(bar) => bar.position") == 0.25
+    visitor.see("It waits: a disk is full")
+    visitor.see("2 failed, such as <b>key")
+    visitor.audit()
+    page.unroute(place)
+    bar.wait_for(state="detached")
+    page.get_by_text("are being converted").wait_for(state="detached")
+
+
+def add_transition(visitor: Visitor) -> None:
+    """The form of a rule offers the classes that the cluster has."""
+    visitor.call("PUT", "rest/buckets/aging")
+    visitor.go("settings/aging")
+    visitor.press("Add a rule")
+    visitor.see("Move to a colder storage class").click()
+    assert visitor.page.locator("dialog[open] option").all_inner_texts() == ["GLACIER"]
+    visitor.field("Move objects after days").fill("30")
+    visitor.field("Move former versions after days").fill("7")
+    visitor.press("What would it do?")
+    visitor.see("Today it would delete 0 objects")
+    visitor.audit()
+    visitor.finish("New rule", "Add the rule")
+    visitor.see("move to GLACIER after 30 days; move former versions to GLACIER after 7 days")
+
+
+def restore_from_archive(visitor: Visitor) -> None:
+    """An archived object is counted in its class, and can be read once it is restored."""
+    page = visitor.page
+    visitor.call("PUT", "rest/buckets/records")
+    visitor.call("PUT", "rest/buckets/records/objects/old.txt", "long ago", {"x-amz-storage-class": "GLACIER"})
+    visitor.go("buckets/records/")
+    visitor.press("Download old.txt")
+    visitor.see("Open it and restore it first.")
+    visitor.press("old.txt", "link")
+    visitor.see("This object is in an archive.")
+    assert page.get_by_role("button", name="Download", exact=True).is_disabled()
+    visitor.press("Restore it")
+    visitor.audit()
+    visitor.finish("Restore from the archive", "Restore")
+    visitor.see("Restored until")
+    page.frame_locator("iframe.preview").get_by_text("long ago").wait_for()
+    with page.expect_download() as download:
+        visitor.press("Download")
+    assert download.value.path().read_bytes() == b"long ago"
+    visitor.go("overview")
+    page.get_by_role("row", name="GLACIER archive").get_by_text("8 bytes in 1 version").wait_for()
