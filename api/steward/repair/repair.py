@@ -180,7 +180,7 @@ class Repair:
             for index, (found, wanted) in enumerate(zip(one.files, plan.files, strict=True)):
                 if wanted.missing and (sources := frozenset(found.confirmed & disks.keys())):
                     jobs.append(CopyJob(found.file, sources, wanted.targets, wanted.missing))
-                elif wanted.missing and wanted.lacking:
+                elif wanted.missing and wanted.lacking and one.chunk.fragments:
                     decoded[index] = wanted.targets
             if decoded and one.confirmed().state != "lost":
                 jobs.append(DecodeJob(one, decoded))

@@ -61,6 +61,13 @@ async def test_a_new_replica_is_made_in_a_zone_without_one(there: tuple[str, ...
     assert used == {"a", "b", "c"} - {ZONES[name] for name in there}
 
 
+async def test_a_replica_waits_if_its_only_source_has_stopped_responding_since_it_was_located() -> None:
+    daemons: Any = [Daemon(name) for name in ZONES if name != "a1"]
+    metadata: Any = Metadata()
+    chunk = ListedChunk(Replicated(3), bytes(32), 1000, (b"a1",))
+    assert await Repair(metadata, Timings()).restore([Located.of(chunk, {b"a1": {chunk.chunk_id}})], daemons) == 0
+
+
 async def make(*, stalling: str = "") -> tuple[Counter[bytes], dict[bytes, Any]]:
     """Copy 100 chunks from a1 or a2 to b1, or else to b2. The new replicas by disk, and the daemons."""
     daemons: Any = {name.encode(): Daemon(name, stalls=name == stalling) for name in ZONES}
