@@ -26,6 +26,7 @@ from metaraft.protocol.queries.buckets import GetUsage, UsageFound
 from metaraft.protocol.queries.objects import ListObjects, ObjectsFound
 from metaraft.protocol.results import BucketDone, Dereferenced, Failed, GarbageMarked, LeaseGranted, ObjectDone, Result
 from metaraft.rows.schema import Kind
+from metaraft.state.machine import RESULT_KEPT_MS
 from tests.examples import examples
 from tests.metaraft.metadata import COPIES, Metadata, chunk_id, disk_id, envelope, etag, put, put_chunks
 
@@ -86,7 +87,7 @@ class World(RuleBasedStateMachine):
         self.horizon = 0
         self.steward = (0, "")  # the present epoch, and its holder
         self.renewed_ms = 0
-        self.sent: list[tuple[bytes, Command, Result]] = []
+        self.sent: list[tuple[bytes, Command, Result, int]] = []
         for number in DISKS[:3]:
             self.do(RegisterDisk(Disk(disk_id(number), "n", "z", 1)))
         for name in BUCKETS:
@@ -103,7 +104,7 @@ class World(RuleBasedStateMachine):
         if isinstance(result, Failed):
             assert self.metadata.machine.revision() == before, "a refusal is no mutation"
         if not (isinstance(result, Failed) and result.kind == "unavailable"):
-            self.sent.append((key, command, result))
+            self.sent.append((key, command, result, self.metadata.now_ms))
         return result
 
     # ---- rules
@@ -325,10 +326,14 @@ class World(RuleBasedStateMachine):
             place: row for place, row in after.items() if not row.garbage
         }
 
-    @precondition(lambda self: self.sent)
+    def repeatable(self) -> list[tuple[bytes, Command, Result, int]]:
+        """The commands whose results are still kept."""
+        return [one for one in self.sent if self.metadata.now_ms - one[-1] < RESULT_KEPT_MS]
+
+    @precondition(lambda self: self.repeatable())
     @rule(data=st.data())
     def repeat(self, data: st.DataObject) -> None:
-        key, command, result = data.draw(st.sampled_from(self.sent))
+        key, command, result, _ = data.draw(st.sampled_from(self.repeatable()))
         limit = self.metadata.now_ms + 5000
         before = self.metadata.facts()
         assert self.metadata.enter([envelope(command, key, limit)]) == [result]
