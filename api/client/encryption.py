@@ -42,7 +42,7 @@ def without_key(headers: Mapping[str, str]) -> dict[str, str]:
 
 
 def is_as_asked(headers: Mapping[str, str], stored: Mapping[str, str] | None) -> bool:
-    """Whether an object with the encryption `stored` (of its metadata) has the one that the headers ask for."""
+    """Whether an object is encrypted as the headers ask. `stored` is the encryption in its metadata."""
     if _SSE not in headers:
         return f"{_SSE}-customer-key" not in headers or stored == {"mode": "SSE-C"}
     key = headers.get(f"{_SSE}-aws-kms-key-id")

@@ -172,7 +172,7 @@ async def loses_coding(meta: Metadata, config: Config, disks: Collection[Disk], 
             return f"bucket {names[0]} would lose its protection: {reason}"
     classes = (await meta.read(GetSpace(), deadline=deadline(config))).space.classes.values()
     schemes = [one.storage_class.scheme for one in classes]
-    # Without classes `loses_zone` covers STANDARD, whose zones are then those of the cluster.
+    # Without classes STANDARD has all zones of the cluster, and `loses_zone` checks them.
     reason = new_shortage([*schemes, Replicated(config.copies)], disks, after) if schemes else None
     return reason and f"a class would lose its protection: {reason}"
 

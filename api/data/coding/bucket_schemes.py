@@ -25,7 +25,7 @@ async def schemes_in_use(meta: Metadata, deadline: float) -> dict[Scheme, list[s
     found = await buckets_by_scheme(meta, deadline)
     try:
         for coding in (await meta.read(ListCodings(), deadline=deadline)).codings:
-            if not coding.pool:  # the others are those of storage classes
+            if not coding.pool:  # a coding with a pool belongs to a storage class
                 found.setdefault(coding, [])
     except Refused as error:
         if error.code != "BadQuery":  # from a member of a release without stripes

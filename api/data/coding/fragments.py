@@ -85,7 +85,7 @@ def encode(scheme: Coded, data: memoryview, hashes: bytes, parity: memoryview) -
 
 
 def is_data_fragment(shape: Shape, hashes: bytes, index: int, rest: bytes, fragment_id: bytes) -> bool:
-    """Whether an id is that of a data fragment of the chunk with this hash list. `rest` is what the fragment's payload
+    """Whether an id names a data fragment of the chunk with this hash list. `rest` is what the fragment's payload
     has after its last whole block."""
     if rest and not hashes.endswith(hash_blocks(rest)):
         return False

@@ -72,7 +72,7 @@ def changed(target: Target, change: TargetChange, sealer: Sealer) -> Target:
 
 
 def _opened(target: Target, sealer: Sealer, *, is_replaced: bool) -> Destination:
-    """New credentials may replace those of a lost cluster key."""
+    """A target with its secrets in clear. If no cluster key opens them, only new secrets may replace them."""
     if target.sealed:
         try:
             return destination_of(target, sealer)

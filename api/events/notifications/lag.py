@@ -13,7 +13,7 @@ type Subscribed = tuple[Feed, SubscriptionState]
 
 
 async def subscriptions_by_target(meta: Metadata, deadline: float) -> dict[str, list[Subscribed]]:
-    """The subscriptions for notifications, also those of deleted buckets. Raises Unavailable."""
+    """The subscriptions of all buckets by target, including deleted buckets. Raises Unavailable."""
     return by_target(await read_feeds(meta, deadline))
 
 

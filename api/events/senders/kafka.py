@@ -86,7 +86,7 @@ class _Connection:
             self._producer.flush(0)
 
     def _note(self, error: KafkaError) -> None:
-        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # that one follows the error with the cause
+        if error.code() != KafkaError._ALL_BROKERS_DOWN:  # it would replace the error that names the cause
             self._trouble = error.str()
         if error.fatal():
             self.is_open = False
