@@ -62,7 +62,7 @@ _SUMMARIES = {
     "import": "Copy buckets and users of another S3 store.",
     "join": "Make this host part of a cluster that has invited it.",
     "level": "Show the feature level, or raise it after an upgrade.",
-    "lifecycle": "Let objects, old versions and uploads expire or move by rules.",
+    "lifecycle": "Expire or move objects and old versions by rules.",
     "member": "List metadata members, replace one, or move the leader.",
     "node": "Restart single nodes; invite hosts; add and remove chunk daemons.",
     "replicate": "Replicate a bucket to another store, or show its lag.",

@@ -76,7 +76,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
 
 @click.group(cls=Aliases)
 def lifecycle() -> None:
-    """Let objects, old versions and uploads expire or move by rules."""
+    """Expire or move objects and old versions by rules."""
 
 
 @lifecycle.command("set")
