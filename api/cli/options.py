@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import directory_of, find
 from api.client.http import Client
@@ -112,13 +113,7 @@ class Bucket(Text):
 BUCKET = Bucket()
 
 
-class Aliases(click.Group):
-    """A group whose commands `ls` and `rm` are also called `list` and `remove`, and whose `remove` is `rm`."""
-
-    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of that name."""
-        other = {"list": "ls", "remove": "rm", "rm": "remove"}.get(cmd_name, cmd_name)
-        return super().get_command(ctx, cmd_name) or super().get_command(ctx, other)
+Aliases = Verbs
 
 
 def directory_argument(*, required: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:

@@ -25,6 +25,8 @@ from botocore.auth import S3SigV4Auth, SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
+from api.cli.commands import PREDECESSORS
+from api.cli.grammar import Renamed
 from api.cli.main import main
 from api.iam.protocol import responses as iam_responses
 from api.native import errors as rest_errors
@@ -42,9 +44,8 @@ from tests.stored.routes import STEPS
 ROOT = Path(__file__).parents[2]
 ROLES = ("api", "api.steward", "chunkd", "metaraft")
 
-_ALIASES = ("list", "remove")
 _FORMER_FLAGS = ("--anew", "--elsewhere")
-"""Names that a group or a command may accept without listing them."""
+"""Names that a command may accept without listing them."""
 
 _OTHER_KINDS = {"(unavailable)": Unavailable, "(outcome unknown)": OutcomeUnknown, "(corrupt)": Corrupt}
 
@@ -56,15 +57,19 @@ def commands(command: click.Command = main, name: str = "") -> Iterator[tuple[st
     yield name, command
     if not isinstance(command, click.Group):
         return
-    for inner in sorted({*command.list_commands(context), *command.commands, *_ALIASES}):
+    unlisted = PREDECESSORS if command is main else getattr(command, "synonyms", ())
+    for inner in sorted({*command.list_commands(context), *unlisted}):
         if (found := command.get_command(context, inner)) is not None:
             yield from commands(found, f"{name} {inner}".strip())
+    if command is main:  # without a verb, `host` takes options
+        yield "host", command.resolve_command(context, ["host", "--hosts", "a"])[1]
 
 
 def flags(command: click.Command) -> list[str]:
     """The flags that a command accepts, and the environment variables that replace them as `$NAME`."""
     options = [option for option in command.params if isinstance(option, click.Option)]
     names = {name for option in options for name in (*option.opts, *option.secondary_opts)}
+    names |= {option.formerly for option in options if isinstance(option, Renamed)}
     normalize = command.context_settings.get("token_normalize_func", str)
     names |= {flag for flag in _FORMER_FLAGS if f"--{normalize(flag.removeprefix('--'))}" in names}
     return sorted(names | {f"${option.envvar}" for option in options if option.envvar})

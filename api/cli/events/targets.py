@@ -9,7 +9,8 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.options import BUCKET, TEXT, Aliases, Duration, Size, operator_client, reaches_operator, read_document
+from api.cli.grammar import Verbs
+from api.cli.options import BUCKET, TEXT, Duration, Size, operator_client, reaches_operator, read_document
 from api.cli.output import command, human_bytes, human_seconds, print_json, say
 from api.cli.users.keys import send
 from api.client.http import Client, decode
@@ -75,7 +76,7 @@ def _body(allow: tuple[str, ...], region: str | None, bandwidth: int | None, **c
     return credentials_body(**credentials) | {name: value for name, value in body.items() if value is not None}
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def target() -> None:
     """Webhooks, brokers and other stores that the cluster sends to."""
 
@@ -128,7 +129,7 @@ def change(
         _print_stored(decode(send(client, "PUT", target_path(name), body), TargetEntry), as_json=as_json)
 
 
-@target.command("ls")
+@target.command("list")
 @reaches_operator
 @command
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -167,7 +168,7 @@ def try_out(name: str, directory: str | None, endpoint: str | None, as_json: boo
         sys.exit(CommandExit.UNAVAILABLE)
 
 
-@target.command("rm")
+@target.command("remove")
 @click.argument("name", type=TEXT)
 @click.option("--force", is_flag=True, help="Also remove its notification rules, and give up their undelivered events.")
 @reaches_operator

@@ -22,7 +22,6 @@ from api.cli.hosts.invitation import Invitation
 from api.cli.hosts.places import describe_survival, find_lost, follow_members, publish_addresses, read_members
 from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
-from api.cli.nodes.node import node
 from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import command, human_seconds, say
 from api.cli.session import operate
@@ -40,7 +39,7 @@ from metaraft.protocol.client import MetaClient
 _LOCK_FILE = "invite.lock"
 
 
-@node.command(short_help="Let another host join the cluster.")
+@click.command(short_help="Let another host join the cluster.")
 @click.option("--hosts", type=click.IntRange(1, 64), default=1, help="How many hosts may join (default 1).")
 @click.option("--expires", type=Duration(), default="1h", help="How long they may begin to join (default 1h).")
 @click.option("--replace", metavar="HOST", help="The new host takes the place of this one, which is lost.")

@@ -2,10 +2,11 @@
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.importing.iam_command import iam
 from api.cli.importing.s3_command import s3
 
 
-@click.group("import", commands=[s3, iam])
+@click.group("import", cls=Verbs, commands=[s3, iam])
 def main() -> None:
     """Copy buckets and users of another S3 store into this cluster."""

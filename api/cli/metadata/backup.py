@@ -7,8 +7,6 @@ from pathlib import Path
 import click
 
 from api.cli.check.saving import save_snapshot
-from api.cli.check.snapshot_check import check_chunks
-from api.cli.metadata.restore import adopt, restore
 from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_keys, verify_backup
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import command, human_bytes, meter, print_json, say
@@ -20,12 +18,7 @@ from metaraft.snapshot.backup_file import Manifest
 _FILE = click.Path(path_type=Path, dir_okay=False)
 
 
-@click.group(commands=[restore, adopt, check_chunks])
-def snapshot() -> None:
-    """Back up the metadata, and restore a cluster from it."""
-
-
-@snapshot.command(short_help="Save the metadata of a running cluster to a FILE.")
+@click.command(short_help="Save the metadata of a running cluster to a FILE.")
 @click.argument("file", type=_FILE)
 @dir_option()
 @click.option("--force", is_flag=True, help="Replace FILE if it exists.")
@@ -43,7 +36,7 @@ def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
         click.echo(f"cluster {manifest.cluster_id} at index {manifest.index}, {_when(manifest)}")
 
 
-@snapshot.command(short_help="Verify every byte and row of a snapshot FILE, and describe it.")
+@click.command(short_help="Verify every byte and row of a snapshot FILE, and describe it.")
 @click.argument("file", type=_FILE)
 @click.option("--cluster-key-file", type=_FILE, help="Check which keys in it this cluster key decrypts.")
 @json_option

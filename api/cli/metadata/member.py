@@ -4,6 +4,7 @@ from pathlib import Path
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import command, confirm, print_json, say
 from api.cli.session import operate_members
@@ -22,7 +23,7 @@ _FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
 """Hidden aliases of options of `replace`."""
 
 
-@click.group()
+@click.group(cls=Verbs)
 def member() -> None:
     """Manage the metadata members, which form the quorum."""
 

@@ -6,6 +6,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.monitoring.dashboard import dashboard as build_dashboard
 from api.cli.monitoring.targets import Node, find_targets, hosts_of, unreachable
 from api.cli.options import dir_option
@@ -29,7 +30,7 @@ _HOW_TO_OPEN = (
 )
 
 
-@click.group()
+@click.group(cls=Verbs)
 def metrics() -> None:
     """Print what Prometheus and Grafana need to watch the cluster."""
 

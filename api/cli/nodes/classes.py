@@ -6,6 +6,7 @@ import click
 import trio
 
 from api.cli.class_table import class_table
+from api.cli.grammar import Verbs
 from api.cli.nodes.change import find_disk
 from api.cli.nodes.movement import deadline
 from api.cli.options import config_of, dir_option, operator_client, reaches_operator
@@ -29,7 +30,7 @@ def _disks_option[F: Callable[..., None]](*, required: bool) -> Callable[[F], F]
     return click.option("--disks", metavar="NODES", multiple=True, required=required, help=text)
 
 
-@click.group("class")
+@click.group("class", cls=Verbs)
 def main() -> None:
     """Define storage classes: sets of disks with a scheme."""
 

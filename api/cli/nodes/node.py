@@ -1,4 +1,4 @@
-"""`trilith node`: the processes of this host, chunk daemons and their disks, certificates."""
+"""`trilith process`: the single processes of this host, and their certificates."""
 
 import time
 from collections.abc import Callable
@@ -7,11 +7,6 @@ from pathlib import Path
 
 import click
 
-from api.cli.nodes.add import add
-from api.cli.nodes.change import change, drain
-from api.cli.nodes.listing import show
-from api.cli.nodes.remove import remove
-from api.cli.nodes.replace import replace
 from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
 from api.client.endpoint import find
@@ -35,15 +30,7 @@ _SETTLE_S = 10.0  # how long to wait for other nodes; the API polls the chunk da
 _POLL_S = 0.05
 
 
-@click.group(commands=[show, add, change, drain, remove, replace])
-def node() -> None:
-    """Restart single nodes; invite hosts; add and remove chunk daemons.
-
-    Also drains them, replaces their disks, and creates certificates.
-    """
-
-
-@node.command()
+@click.command()
 @click.argument("name")
 @dir_option("the cluster")
 @click.option("--new", is_flag=True, help="For a chunk daemon that `trilith node add` will add on another host.")
@@ -70,7 +57,7 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
 _force = click.option("--force", is_flag=True, help="Even if writes or reads then fail.")
 
 
-@node.command()
+@click.command()
 @click.argument("name")
 @_force
 @dir_option("the cluster")
@@ -82,7 +69,7 @@ def stop(name: str, force: bool, directory: str | None) -> None:
     click.echo(f"{name} is stopped; `trilith node start {name}` starts it")
 
 
-@node.command()
+@click.command()
 @click.argument("name")
 @dir_option("the cluster")
 @command
@@ -92,7 +79,7 @@ def start(name: str, directory: str | None) -> None:
     click.echo(f"{name} runs")
 
 
-@node.command()
+@click.command()
 @click.argument("name")
 @_force
 @dir_option("the cluster")

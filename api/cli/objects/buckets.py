@@ -187,12 +187,7 @@ def versioning(bucket: str, change: str | None, directory: str | None, endpoint:
     print_json({"bucket": bucket, **found}) if as_json else click.echo(f"versioning is {shown(found['versioning'])}")
 
 
-@click.group()
-def bucket() -> None:
-    """Show a bucket, or change how it stores objects."""
-
-
-@bucket.command("show")
+@click.command("show")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command
@@ -250,7 +245,7 @@ def describe_lock(found: dict[str, Any]) -> str:
     return shown(f"object lock is on; new versions get {default['mode'].lower()} retention for {period}")
 
 
-@bucket.command("set")
+@click.command("set")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
 @_takes_coding

@@ -9,7 +9,8 @@ from typing import Any
 import click
 import msgspec
 
-from api.cli.options import BUCKET, TEXT, Aliases, Size, client_of, reaches_cluster, read_document
+from api.cli.grammar import Verbs
+from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document
 from api.cli.output import command, human_bytes, print_json, say
 from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
@@ -74,7 +75,7 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
     return function
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def lifecycle() -> None:
     """Expire or move objects and old versions by rules."""
 

@@ -6,6 +6,7 @@ from typing import Any
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.objects.buckets import describe_lock, put_json
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster, yes_option
 from api.cli.output import Skipped, command, confirm, print_json, say
@@ -25,7 +26,7 @@ _years = click.option("--years", type=click.IntRange(1, YEARS_MAX), help="Length
 _compliance = click.option("--compliance", is_flag=True, help="Nobody can bypass it. Default: the mode governance.")
 
 
-@click.group()
+@click.group(cls=Verbs)
 def lock() -> None:
     """Protect versions from deletion, for a time or until further notice."""
 

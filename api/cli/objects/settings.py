@@ -6,8 +6,9 @@ from xml.etree import ElementTree as ET
 import click
 import msgspec
 
+from api.cli.grammar import Verbs
 from api.cli.objects import s3_documents
-from api.cli.options import BUCKET, TEXT, Aliases, reaches_cluster, read_document
+from api.cli.options import BUCKET, TEXT, reaches_cluster, read_document
 from api.cli.output import command, print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
@@ -18,7 +19,7 @@ from cluster.errors import UNDECODABLE, Refused
 _version = click.option("--version", metavar="ID", help="Of this version, not the current one.")
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def tag() -> None:
     """Show, set and remove the tags of objects and buckets."""
 
@@ -73,7 +74,7 @@ def set_tags(
     print_json({"name": name, "tags": given}) if as_json else click.echo(f"set {len(pairs)} tags of {shown(name)}")
 
 
-@tag.command("rm")
+@tag.command("remove")
 @click.argument("name", metavar="BUCKET[/KEY]", shell_complete=complete_name)
 @_version
 @reaches_cluster
@@ -84,7 +85,7 @@ def remove_tags(name: str, version: str | None, directory: str | None, endpoint:
     print_json({"name": name, "tags": {}}) if as_json else click.echo(f"removed the tags of {shown(name)}")
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def cors() -> None:
     """Show, set and remove the CORS rules of a bucket.
 
@@ -170,7 +171,7 @@ def _rule(element: ET.Element) -> dict[str, Any]:
     return found | ({"MaxAgeSeconds": int(found["MaxAgeSeconds"])} if "MaxAgeSeconds" in found else {})
 
 
-@cors.command("rm")
+@cors.command("remove")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command

@@ -2,6 +2,7 @@
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.options import BUCKET, client_of, reaches_cluster
 from api.cli.output import command, print_json
 from api.cli.shell.names import complete_bucket, complete_name
@@ -10,12 +11,12 @@ from api.client.paths import upload_path
 from api.client.progress import shown
 
 
-@click.group()
+@click.group(cls=Verbs)
 def uploads() -> None:
     """List or abort multipart uploads in progress."""
 
 
-@uploads.command()
+@uploads.command("list")
 @click.argument("name", shell_complete=complete_name)
 @reaches_cluster
 @command

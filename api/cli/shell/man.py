@@ -42,7 +42,7 @@ def _page(root: click.Command) -> Iterator[str]:
     yield ".B trilith"
     yield r"\fICOMMAND\fR [\fIOPTIONS\fR] [\fIARGUMENTS\fR]"
     yield ".SH DESCRIPTION"
-    yield from _text(root.help or "")
+    yield from _text(f"{root.help}\n\n{root.epilog}")
     yield ".SH COMMANDS"
     yield from _commands(click.Context(root, info_name="trilith", resilient_parsing=True))
     yield ".SH ENVIRONMENT"

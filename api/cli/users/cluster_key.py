@@ -16,7 +16,8 @@ import click
 import msgspec
 import trio
 
-from api.cli.options import Aliases, config_of, dir_option
+from api.cli.grammar import Verbs
+from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
 from api.cli.session import operate
 from api.data.space import disks_in_use
@@ -43,12 +44,12 @@ _BATCH = 1000
 """The number of secrets in one command. This is the most that the metadata accepts."""
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def cluster_key() -> None:
     """Replace the cluster key, which encrypts users' secret keys, temporary credentials and named keys."""
 
 
-@cluster_key.command("ls")
+@cluster_key.command("list")
 @dir_option("the cluster")
 @command
 def show(directory: str | None) -> None:
@@ -109,7 +110,7 @@ def rotate(directory: str | None) -> None:
     click.echo(f"run `trilith cluster-key remove` after {_minute(_needed_until(keys))}, to remove the old key")
 
 
-@cluster_key.command("rm")
+@cluster_key.command("remove")
 @dir_option("the cluster")
 @click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them, up to 36 hours old.")
 @command

@@ -18,7 +18,8 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from api.cli.options import TEXT, Aliases, Duration, config_of, dir_option, operator_client, reaches_operator
+from api.cli.grammar import Verbs
+from api.cli.options import TEXT, Duration, config_of, dir_option, operator_client, reaches_operator
 from api.cli.output import command, print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
@@ -96,7 +97,7 @@ def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
     return takes_rights(function)
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def key() -> None:
     """Add, change and remove access keys."""
 
@@ -142,7 +143,7 @@ def change(
     print_json({"access_key": access_key, **body}) if as_json else click.echo(f"changed {shown(access_key)}")
 
 
-@key.command()
+@key.command("remove")
 @click.argument("access_key", type=TEXT)
 @reaches_operator
 @command

@@ -8,7 +8,8 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.options import TEXT, Aliases, operator_client, reaches_operator, read_document, yes_option
+from api.cli.grammar import Verbs
+from api.cli.options import TEXT, operator_client, reaches_operator, read_document, yes_option
 from api.cli.output import command, confirm, meter, print_json, say
 from api.cli.users.keys import send
 from api.client.http import Client, decode
@@ -25,7 +26,7 @@ _STALLED_S = 60
 _NOBODY = "none"
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def kms() -> None:
     """Add, rotate and remove the keys that encrypt objects."""
 
@@ -79,7 +80,7 @@ def change(name: str, directory: str | None, endpoint: str | None, as_json: bool
     _change(name, body, directory, endpoint, as_json=as_json)
 
 
-@kms.command()
+@kms.command("list")
 @reaches_operator
 @command
 def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -134,7 +135,7 @@ def enable(name: str, directory: str | None, endpoint: str | None, as_json: bool
     _change(name, {"enabled": True}, directory, endpoint, as_json=as_json)
 
 
-@kms.command()
+@kms.command("remove")
 @click.argument("name", type=TEXT)
 @click.option("--in-use", is_flag=True, help="Also if objects use it. They are then unreadable for good.")
 @yes_option

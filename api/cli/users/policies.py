@@ -2,10 +2,10 @@
 
 import click
 
+from api.cli.grammar import Verbs
 from api.cli.options import (
     BUCKET,
     TEXT,
-    Aliases,
     client_of,
     operator_client,
     reaches_cluster,
@@ -21,7 +21,7 @@ from api.operator.schema import Explanation, PolicyChecked
 from cluster.text import printable_json
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def policy() -> None:
     """Set and check policies of buckets, and explain who may do what."""
 
@@ -56,7 +56,7 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
     click.echo(printable_json(document if as_json else document.rstrip(b"\n")))
 
 
-@policy.command()
+@policy.command("remove")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command

@@ -7,7 +7,8 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.options import TEXT, Aliases, operator_client, reaches_operator
+from api.cli.grammar import Verbs
+from api.cli.options import TEXT, operator_client, reaches_operator
 from api.cli.output import command, print_json, say
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.users.keys import (
@@ -27,7 +28,7 @@ from api.native.schema import QuotaList
 from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 
 
-@click.group(cls=Aliases)
+@click.group(cls=Verbs)
 def user() -> None:
     """Users and their keys."""
 
@@ -108,7 +109,7 @@ def change(
         click.echo(f"  {describe_quota(each)}")
 
 
-@user.command()
+@user.command("list")
 @reaches_operator
 @command
 def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
@@ -128,7 +129,7 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
                 click.echo(shown(f"  {'  '.join(_facts(access_key))}"))
 
 
-@user.command()
+@user.command("remove")
 @click.argument("name", type=TEXT)
 @reaches_operator
 @command

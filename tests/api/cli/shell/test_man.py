@@ -18,7 +18,7 @@ def test_the_manual_page_has_all_commands_and_no_warnings(tmp_path: Path) -> Non
     page = CliRunner().invoke(main, ["man"]).stdout
     for line in (
         ".SS trilith put SOURCE TARGET",
-        ".SS trilith node restart NAME",
+        ".SS trilith process restart NAME",
         r".SS trilith member move\-leader NAME",
         ".SS trilith chaos",
         r".B \-\-checksum",

@@ -1,0 +1,138 @@
+"""The table of all commands, in the order of `trilith --help`.
+
+The module of a command is imported only when the command runs, so that a small command such as `ls` starts quickly.
+"""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from api.cli.grammar import Verbs
+
+
+class Lazy(NamedTuple):
+    """A command that a module defines: its `source` for `grammar.load`, and its line in the help."""
+
+    source: str
+    summary: str = ""
+
+
+type Entry = Lazy | Verbs
+
+
+def _group(text: str, sources: Mapping[str, str], former: Mapping[str, str] = {}) -> Verbs:
+    """A group whose verbs come from several modules. The first line of `text` is its line in the help."""
+    return Verbs(help=text, sources=sources, former=former)
+
+
+_HOST = {
+    "add": ".hosts.invite:invite",
+}
+_DISK = {
+    "list": ".nodes.listing:show",
+    "add": ".nodes.add:add",
+    "set": ".nodes.change:change",
+    "remove": ".nodes.remove:remove",
+    "drain": ".nodes.change:drain",
+    "replace": ".nodes.replace:replace",
+}
+_PROCESS = {
+    "restart": ".nodes.node:restart",
+    "stop": ".nodes.node:stop",
+    "start": ".nodes.node:start",
+    "cert": ".nodes.node:cert",
+}
+_BUCKET = {
+    "show": ".objects.buckets:show_bucket",
+    "add": ".objects.buckets:mb",
+    "set": ".objects.buckets:set_bucket",
+    "remove": ".objects.buckets:rb",
+}
+_BACKUP = {
+    "add": ".metadata.backup:save",
+    "verify": ".metadata.backup:verify",
+    "restore": ".metadata.restore:restore",
+    "adopt": ".metadata.restore:adopt",
+    "check": ".check.snapshot_check:check_chunks",
+}
+_backup = _group("Back up the metadata to a file, and restore a cluster.", _BACKUP, {"save": "add"})
+
+SECTIONS: dict[str, dict[str, Entry]] = {
+    "Start here": {
+        "up": Lazy(".local.up:up", "Run a cluster on this host; the first start creates it."),
+        "bucket": _group("List, add and remove buckets; set versioning, quota, access.", _BUCKET),
+        "cp": Lazy(".objects.objects:cp", "Upload, download or copy files and folders."),
+        "ls": Lazy(".objects.buckets:ls", "List buckets, or the objects of a bucket."),
+        "status": Lazy(".local.status:status", "Show the health of hosts and disks, and what to do."),
+    },
+    "Objects": {
+        "put": Lazy(".objects.objects:put", "Upload a file, a folder or standard input."),
+        "get": Lazy(".objects.objects:get", "Download an object, an old version or a folder."),
+        "cat": Lazy(".objects.objects:cat", "Print an object."),
+        "rm": Lazy(".objects.objects:rm", "Delete objects."),
+        "sync": Lazy(".objects.sync:sync", "Transfer what changed between a folder and a bucket."),
+        "share": Lazy(".users.share:share", "Print a link to an object that works without a key."),
+        "stat": Lazy(".objects.objects:stat", "Show the metadata of an object."),
+        "find": Lazy(".objects.search:find", "Find objects by name, size and age."),
+        "du": Lazy(".objects.search:du", "Show the number and the total size of objects."),
+        "tag": Lazy(".objects.settings:tag", "Show, set and remove the tags of objects and buckets."),
+        "thaw": Lazy(".objects.thaw:thaw", "Make an object in an archive readable for some days."),
+        "uploads": Lazy(".objects.uploads:uploads", "List and remove unfinished uploads."),
+    },
+    "What a bucket does": {
+        "lifecycle": Lazy(".objects.lifecycle:lifecycle", "Delete or move objects and old versions after some days."),
+        "lock": Lazy(".objects.locks:lock", "Protect objects from deletion."),
+        "website": Lazy(".objects.website:website", "Publish a folder as a website."),
+        "cors": Lazy(".objects.settings:cors", "Let web pages of other sites use a bucket."),
+        "watch": Lazy(".objects.watch:watch", "Print the changes of a bucket as they happen."),
+        "notify": Lazy(".events.notify:notify", "Send the events of a bucket to a webhook or a broker."),
+        "replicate": Lazy(".objects.replication:replicate", "Keep a copy of a bucket in another store."),
+        "target": Lazy(".events.targets:target", "Manage the webhooks, brokers and stores that these use."),
+    },
+    "Users and access": {
+        "user": Lazy(".users.users:user", "List, add and remove users, and give them rights."),
+        "key": Lazy(".users.keys:key", "Manage the access keys of users and of root."),
+        "policy": Lazy(".users.policies:policy", "Manage policies, and explain who may do what."),
+        "kms": Lazy(".users.kms:kms", "Manage the keys that encrypt objects."),
+    },
+    "Hosts and disks": {
+        "init": Lazy(".local.up:init", "Create a cluster without starting it."),
+        "down": Lazy(".local.up:down", "Stop the cluster on this host."),
+        "service": Lazy(".local.up:service", "Print a systemd unit that starts the cluster at boot."),
+        "host": _group("List, add, replace and remove hosts.", _HOST),
+        "join": Lazy(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
+        "autojoin": Lazy(".hosts.host:host", "Run one of several hosts that form a cluster by themselves."),
+        "disk": _group("List, add, replace and remove disks.", _DISK),
+        "class": Lazy(".nodes.classes:main", "Define storage classes, such as a set of slower disks."),
+    },
+    "Maintenance": {
+        "backup": _backup,
+        "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
+        "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
+        "metrics": Lazy(".monitoring.commands:metrics", "Print the configuration for Prometheus and Grafana."),
+        "level": Lazy(".metadata.level:level", "Show the feature level, or raise it after an upgrade."),
+        "clock": Lazy(".metadata.clock:clock", "Show or confirm the time by which retention ends."),
+        "cluster-key": Lazy(".users.cluster_key:cluster_key", "Replace the key that encrypts all other keys."),
+        "process": _group("Restart, stop and start single processes of this host.", _PROCESS),
+        "member": Lazy(".metadata.member:member", "Manage the processes that keep the metadata."),
+    },
+    "Tools": {
+        "completion": Lazy(".shell.completion:completion", "Print the script for completion in a shell."),
+        "man": Lazy(".shell.man:man", "Print the manual page."),
+        # `api` does not depend on `chaos`, and knows only this name
+        "chaos": Lazy("chaos.__main__:main", "Inject faults, simulate and measure (for developers)."),
+    },
+}
+
+LISTED = {name: entry for section in SECTIONS.values() for name, entry in section.items()}
+
+PREDECESSORS: dict[str, Entry] = {
+    "mb": Lazy(_BUCKET["add"]),
+    "rb": Lazy(_BUCKET["remove"]),
+    "versioning": Lazy(".objects.buckets:versioning"),
+    "node": _group(
+        "The former name of `trilith disk`, `trilith process` and `trilith host add`.",
+        _DISK | _PROCESS | {"add": ".nodes.add:add", "invite": ".hosts.invite:invite"},
+    ),
+    "snapshot": _backup,
+}
+"""Commands of earlier releases that have a successor. They work as before, and the help does not list them."""

@@ -1,0 +1,72 @@
+"""The grammar of the command line: groups of verbs, and former names that work without being listed."""
+
+import importlib
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+_SYNONYMS = {"ls": "list", "rm": "remove"}
+_FIRST_VERBS = ("list", "show", "add", "set", "remove")
+
+
+def load(source: str) -> click.Command:
+    """Import the command MODULE:NAME. A module that begins with a dot is in `api.cli`."""
+    module, _, name = source.partition(":")
+    found = getattr(importlib.import_module(module, "api.cli"), name)
+    assert isinstance(found, click.Command)
+    return found
+
+
+class Verbs(click.Group):
+    """A group such as `trilith user`. It lists the common verbs first, and accepts `ls` and `rm` for `list` and
+    `remove`.
+
+    `sources` has further verbs, as arguments of `load`; each is imported only when it is needed. `former` maps unlisted
+    names of verbs to the listed ones.
+    """
+
+    def __init__(
+        self, *args: Any, sources: Mapping[str, str] = {}, former: Mapping[str, str] = {}, **others: Any
+    ) -> None:
+        super().__init__(*args, **others)
+        self._sources = sources
+        self.synonyms = {**_SYNONYMS, **former}
+
+    def list_commands(self, _ctx: click.Context) -> list[str]:
+        """The verbs: the common ones, then the others in the order of their definition."""
+        verbs = [*self.commands, *self._sources]
+        return [verb for verb in _FIRST_VERBS if verb in verbs] + [verb for verb in verbs if verb not in _FIRST_VERBS]
+
+    def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """The command of a verb."""
+        verb = self.synonyms.get(cmd_name, cmd_name)
+        return load(self._sources[verb]) if verb in self._sources else self.commands.get(verb)
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command. Raises NoSuchCommand, which names the verbs."""
+        try:
+            return super().resolve_command(ctx, args)
+        except click.exceptions.NoSuchCommand as error:
+            found = ((verb, self.get_command(ctx, verb)) for verb in self.list_commands(ctx))
+            verbs = ", ".join(verb for verb, command in found if command is not None and not command.hidden)
+            message = f"No such command {error.command_name!r}. The commands of `{ctx.command_path}` are: {verbs}."
+            raise click.exceptions.NoSuchCommand(error.command_name, message, ctx=ctx) from None
+
+
+class Renamed(click.Option):
+    """An option that also accepts its former name. Help, completion and errors show only the present name."""
+
+    def __init__(self, *args: Any, formerly: str, **others: Any) -> None:
+        super().__init__(*args, **others)
+        self.formerly = formerly
+
+    def add_to_parser(self, parser: Any, ctx: click.Context) -> None:
+        """Enter both names."""
+        listed, self.opts = self.opts, [*self.opts, self.formerly]
+        try:
+            super().add_to_parser(parser, ctx)
+        finally:
+            self.opts = listed
