@@ -2,12 +2,12 @@
 
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
-import { Changes } from "./pages/changes.js";
+import { Changes } from "./pages/objects/changes.js";
 import { Keys } from "./pages/encryption.js";
-import { Objects } from "./pages/objects.js";
-import { Overview } from "./pages/overview.js";
+import { Objects } from "./pages/objects/objects.js";
+import { Overview } from "./pages/cluster/overview.js";
 import { Policies } from "./pages/policies.js";
-import { Settings } from "./pages/settings.js";
+import { Settings } from "./pages/settings/settings.js";
 import { SignIn } from "./pages/sign_in.js";
 import { Targets } from "./pages/targets.js";
 import { Users } from "./pages/users.js";

@@ -9,7 +9,7 @@ import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { go, to } from "../parts/route.js";
 import { Rows } from "../parts/rows.js";
-import { Quota } from "./quota.js";
+import { Quota } from "./settings/quota.js";
 
 const RIGHTS = [
   ["read", "Read"],

@@ -1,16 +1,16 @@
 // The content of a bucket: browse by folder, upload, select and delete. `show` in the URL opens the details of an object.
 
-import { html, useEffect, useMemo, useRef, useState } from "../vendor/preact.js";
-import { bucketPath, call, download, objectPath } from "../parts/api.js";
-import { FormDialog } from "../parts/dialog.js";
-import { Empty, FileButton, Problem, useLoaded } from "../parts/fields.js";
-import { count, lastName, plural, size, when } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
-import { failed } from "../parts/notices.js";
-import { go, to } from "../parts/route.js";
-import { Rows } from "../parts/rows.js";
-import { filesOfDrop, filesOfInput } from "../uploads/files.js";
-import { addUploads, onStored } from "../uploads/queue.js";
+import { html, useEffect, useMemo, useRef, useState } from "../../vendor/preact.js";
+import { bucketPath, call, download, objectPath } from "../../parts/api.js";
+import { FormDialog } from "../../parts/dialog.js";
+import { Empty, FileButton, Problem, useLoaded } from "../../parts/fields.js";
+import { count, lastName, plural, size, when } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { failed } from "../../parts/notices.js";
+import { go, to } from "../../parts/route.js";
+import { Rows } from "../../parts/rows.js";
+import { filesOfDrop, filesOfInput } from "../../uploads/files.js";
+import { addUploads, onStored } from "../../uploads/queue.js";
 import { Deletion } from "./deletion.js";
 import { Details } from "./details.js";
 import { kindOf } from "./preview.js";

@@ -1,9 +1,9 @@
 // Recent events of the cluster, on the overview: the newest first.
 
-import { html, useState } from "../vendor/preact.js";
-import { call } from "../parts/api.js";
-import { Badge, useLoaded, Waiting } from "../parts/fields.js";
-import { fullTime } from "../parts/format.js";
+import { html, useState } from "../../vendor/preact.js";
+import { call } from "../../parts/api.js";
+import { Badge, useLoaded, Waiting } from "../../parts/fields.js";
+import { fullTime } from "../../parts/format.js";
 
 const EVERY_MS = 5000;
 const SHOWN = 6;

@@ -1,10 +1,10 @@
 // The website of a bucket: its addresses, its index page and its error page.
 
-import { html } from "../vendor/preact.js";
-import { bucketPath, call } from "../parts/api.js";
-import { Waiting, useLoaded } from "../parts/fields.js";
-import { plural } from "../parts/format.js";
-import { failed, notify } from "../parts/notices.js";
+import { html } from "../../vendor/preact.js";
+import { bucketPath, call } from "../../parts/api.js";
+import { Waiting, useLoaded } from "../../parts/fields.js";
+import { plural } from "../../parts/format.js";
+import { failed, notify } from "../../parts/notices.js";
 
 export function Website({ bucket }) {
   const path = bucketPath(bucket, "/website");

@@ -1,22 +1,22 @@
 // The settings of a bucket: who may read it, versions, lock, lifecycle, copies, its policy, website, CORS rules, its end.
 
-import { html, useEffect, useState } from "../vendor/preact.js";
-import { Failure, bucketPath, call, s3Path } from "../parts/api.js";
-import { Confirm } from "../parts/dialog.js";
-import { Waiting, useLoaded } from "../parts/fields.js";
-import { plural } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
-import { failed, notify } from "../parts/notices.js";
-import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
-import { go, to } from "../parts/route.js";
-import { BucketEncryption } from "./encryption.js";
+import { html, useEffect, useState } from "../../vendor/preact.js";
+import { Failure, bucketPath, call, s3Path } from "../../parts/api.js";
+import { Confirm } from "../../parts/dialog.js";
+import { Waiting, useLoaded } from "../../parts/fields.js";
+import { plural } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { failed, notify } from "../../parts/notices.js";
+import { PolicyEditor, Trial, userNames } from "../../parts/policy_editor.js";
+import { go, to } from "../../parts/route.js";
+import { BucketEncryption } from "../encryption.js";
 import { Rewriting } from "./rewriting.js";
 import { Quota } from "./quota.js";
 import { Lifecycle } from "./lifecycle.js";
 import { Website } from "./website.js";
 import { Replication } from "./replication.js";
 import { BucketLock } from "./locks.js";
-import { Notifications } from "./targets.js";
+import { Notifications } from "../targets.js";
 
 const COPIES_MS = 3000;
 

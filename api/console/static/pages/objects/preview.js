@@ -1,9 +1,9 @@
 // Previews of images, text, video and sound. They come from the object port; text is shown in a frame without rights.
 
-import { html, useState } from "../vendor/preact.js";
-import { link } from "../parts/api.js";
-import { useLoaded } from "../parts/fields.js";
-import { size } from "../parts/format.js";
+import { html, useState } from "../../vendor/preact.js";
+import { link } from "../../parts/api.js";
+import { useLoaded } from "../../parts/fields.js";
+import { size } from "../../parts/format.js";
 
 const TEXT_BYTES_MAX = 2 * 1024 * 1024;
 const LINK_S = 3600; // a video may be paused

@@ -1,12 +1,12 @@
 // The lifecycle rules of a bucket: a list in words, and a form for a new rule that shows what it would do.
 
-import { html, useState } from "../vendor/preact.js";
-import { bucketPath, call, query } from "../parts/api.js";
-import { Confirm, FormDialog } from "../parts/dialog.js";
-import { Badge, Waiting, useLoaded } from "../parts/fields.js";
-import { ago, count, plural, size } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
-import { failed, notify } from "../parts/notices.js";
+import { html, useState } from "../../vendor/preact.js";
+import { bucketPath, call, query } from "../../parts/api.js";
+import { Confirm, FormDialog } from "../../parts/dialog.js";
+import { Badge, Waiting, useLoaded } from "../../parts/fields.js";
+import { ago, count, plural, size } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { failed, notify } from "../../parts/notices.js";
 
 const NONE = { config: { Rules: [] }, revision: 0 };
 

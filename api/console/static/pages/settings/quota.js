@@ -1,10 +1,10 @@
 // The quotas of a bucket and of a user: usage against each limit, and the form that changes the limits.
 
-import { html } from "../vendor/preact.js";
-import { call } from "../parts/api.js";
-import { Waiting, useLoaded } from "../parts/fields.js";
-import { size } from "../parts/format.js";
-import { failed, notify } from "../parts/notices.js";
+import { html } from "../../vendor/preact.js";
+import { call } from "../../parts/api.js";
+import { Waiting, useLoaded } from "../../parts/fields.js";
+import { size } from "../../parts/format.js";
+import { failed, notify } from "../../parts/notices.js";
 
 const GIB = 2 ** 30;
 

@@ -1,11 +1,11 @@
 // The changes of a bucket as they happen, the newest first, and the switch of its change feed.
 
-import { html, useEffect, useState } from "../vendor/preact.js";
-import { bucketPath, call, query } from "../parts/api.js";
-import { Badge, Empty, Problem } from "../parts/fields.js";
-import { fullTime, size } from "../parts/format.js";
-import { failed } from "../parts/notices.js";
-import { to } from "../parts/route.js";
+import { html, useEffect, useState } from "../../vendor/preact.js";
+import { bucketPath, call, query } from "../../parts/api.js";
+import { Badge, Empty, Problem } from "../../parts/fields.js";
+import { fullTime, size } from "../../parts/format.js";
+import { failed } from "../../parts/notices.js";
+import { to } from "../../parts/route.js";
 
 const SHOWN = 200;
 const RETRY_MS = 2000;

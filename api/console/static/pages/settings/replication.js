@@ -1,12 +1,12 @@
 // The replication of a bucket to other stores: the lag of each target, its rules, and a form for a new rule.
 
-import { html, useState } from "../vendor/preact.js";
-import { bucketPath, call } from "../parts/api.js";
-import { Confirm, FormDialog } from "../parts/dialog.js";
-import { Badge, Waiting, useLoaded } from "../parts/fields.js";
-import { count, duration, plural, size } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
-import { notify } from "../parts/notices.js";
+import { html, useState } from "../../vendor/preact.js";
+import { bucketPath, call } from "../../parts/api.js";
+import { Confirm, FormDialog } from "../../parts/dialog.js";
+import { Badge, Waiting, useLoaded } from "../../parts/fields.js";
+import { count, duration, plural, size } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { notify } from "../../parts/notices.js";
 
 const NONE = { config: { Rules: [] }, tag: "", links: [] };
 const ARN = "arn:aws:s3:::";

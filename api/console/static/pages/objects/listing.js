@@ -1,7 +1,7 @@
 // The content of a folder, page by page, in the order of names. If it fits into one page, folders are first.
 
-import { useCallback, useEffect, useRef, useState } from "../vendor/preact.js";
-import { bucketPath, call, query } from "../parts/api.js";
+import { useCallback, useEffect, useRef, useState } from "../../vendor/preact.js";
+import { bucketPath, call, query } from "../../parts/api.js";
 
 const LIMIT = 1000;
 const AHEAD = 500; // rows that are loaded before they come into view

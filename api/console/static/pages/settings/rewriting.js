@@ -1,8 +1,8 @@
 // How far the steward is in storing a bucket's existing objects anew, and what stops it.
 
-import { html } from "../vendor/preact.js";
-import { count, plural, size } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
+import { html } from "../../vendor/preact.js";
+import { count, plural, size } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
 
 export function Rewriting({ progress }) {
   const { left, left_bytes: leftBytes, done, done_bytes: doneBytes, failed, failure, obstacle } = progress;

@@ -1,8 +1,8 @@
 // The storage classes: their disks, their space, and what may be lost.
 
-import { html } from "../vendor/preact.js";
-import { Badge } from "../parts/fields.js";
-import { plural, size } from "../parts/format.js";
+import { html } from "../../vendor/preact.js";
+import { Badge } from "../../parts/fields.js";
+import { plural, size } from "../../parts/format.js";
 
 function mayBeLost({ survives_disks: disks, survives_zone: zone, shares_drives: shares }) {
   return disks ? `${plural(disks, "disk")}${zone ? ", or a zone" : ""}${shares ? ", but disks share drives" : ""}` : "nothing";

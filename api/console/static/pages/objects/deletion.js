@@ -1,11 +1,11 @@
 // Deletes objects and whole folders, a thousand at a time, with progress.
 
-import { html, useRef, useState } from "../vendor/preact.js";
-import { bucketPath, call, query, s3Path } from "../parts/api.js";
-import { Dialog } from "../parts/dialog.js";
-import { lastName, plural } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
-import { notify } from "../parts/notices.js";
+import { html, useRef, useState } from "../../vendor/preact.js";
+import { bucketPath, call, query, s3Path } from "../../parts/api.js";
+import { Dialog } from "../../parts/dialog.js";
+import { lastName, plural } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { notify } from "../../parts/notices.js";
 
 const BATCH = 1000;
 

@@ -1,15 +1,15 @@
 // The panel of one object: preview, what is known about it, tags, lock, versions, and what can be done with it.
 
-import { html, useState } from "../vendor/preact.js";
-import { CUSTOMER_KEY, Failure, bucketPath, call, download, link, objectPath, query, readable, s3Path } from "../parts/api.js";
-import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
-import { Badge, Copied, Waiting, useLoaded } from "../parts/fields.js";
-import { fullTime, lastName, plural, size } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
-import { failed, notify } from "../parts/notices.js";
+import { html, useState } from "../../vendor/preact.js";
+import { CUSTOMER_KEY, Failure, bucketPath, call, download, link, objectPath, query, readable, s3Path } from "../../parts/api.js";
+import { Confirm, Dialog, FormDialog } from "../../parts/dialog.js";
+import { Badge, Copied, Waiting, useLoaded } from "../../parts/fields.js";
+import { fullTime, lastName, plural, size } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { failed, notify } from "../../parts/notices.js";
 import { Deletion } from "./deletion.js";
-import { modeText } from "./encryption.js";
-import { Bypass, ObjectLock } from "./locks.js";
+import { modeText } from "../encryption.js";
+import { Bypass, ObjectLock } from "../settings/locks.js";
 import { Preview } from "./preview.js";
 
 const VERSIONS_MAX = 1000;

@@ -1,12 +1,12 @@
 // The state of the cluster at a glance: what needs attention, live charts, disks, members of the metadata, and events.
 
-import { html, useEffect, useState } from "../vendor/preact.js";
-import { call } from "../parts/api.js";
-import { Chart } from "../parts/chart.js";
-import { Badge, Waiting } from "../parts/fields.js";
-import { ago, count, duration, plural, size } from "../parts/format.js";
-import { Icon } from "../parts/icons.js";
-import { failed } from "../parts/notices.js";
+import { html, useEffect, useState } from "../../vendor/preact.js";
+import { call } from "../../parts/api.js";
+import { Chart } from "../../parts/chart.js";
+import { Badge, Waiting } from "../../parts/fields.js";
+import { ago, count, duration, plural, size } from "../../parts/format.js";
+import { Icon } from "../../parts/icons.js";
+import { failed } from "../../parts/notices.js";
 import { Classes } from "./classes.js";
 import { Events } from "./events.js";
 

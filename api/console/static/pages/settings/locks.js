@@ -1,11 +1,11 @@
 // Object lock: the default retention of a bucket, and the retention and legal hold of an object.
 
-import { html, useState } from "../vendor/preact.js";
-import { bucketPath, call, query } from "../parts/api.js";
-import { FormDialog } from "../parts/dialog.js";
-import { Waiting, useLoaded } from "../parts/fields.js";
-import { fullTime, plural } from "../parts/format.js";
-import { failed, notify } from "../parts/notices.js";
+import { html, useState } from "../../vendor/preact.js";
+import { bucketPath, call, query } from "../../parts/api.js";
+import { FormDialog } from "../../parts/dialog.js";
+import { Waiting, useLoaded } from "../../parts/fields.js";
+import { fullTime, plural } from "../../parts/format.js";
+import { failed, notify } from "../../parts/notices.js";
 
 const MODES = [
   ["GOVERNANCE", "Governance", "Keys with the right to bypass it can still delete"],
