@@ -43,6 +43,7 @@ api.http < api.server
 api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations
+api.edge, api.feed < api.edge.register < api.operator
 api.events.senders < api.events
 api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward
 api.access, api.data < api.operations < api.native, api.s3.protocol, api.steward

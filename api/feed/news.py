@@ -15,6 +15,9 @@ PAUSE_S = 0.02
 SUBSCRIPTIONS = 0
 """In place of a bucket's id: any subscription was added, changed or removed."""
 
+ANY_FEED = -1
+"""In place of a bucket's id: any feed has changed."""
+
 _RETRY_S = 0.2
 
 _REMEMBERED_MAX = 10_000
@@ -68,6 +71,8 @@ class News:
         if found.bucket_ids is None or len(self._changed) > _REMEMBERED_MAX:
             self._floor, self._changed = found.revision, {}
         self._changed |= dict.fromkeys(found.bucket_ids or (), found.revision) | {SUBSCRIPTIONS: found.subscriptions}
+        if found.bucket_ids:
+            self._changed[ANY_FEED] = found.revision
         for woken, bucket_id in self._waiting.items():
             if self._floor == found.revision or self._changed.get(bucket_id, 0) > asked_after:
                 woken.set()

@@ -87,8 +87,9 @@ class Feed(msgspec.Struct, array_like=True):
     """The feed of a bucket. It outlives the bucket until its subscriptions have got all changes.
 
     The feed has all changes after the revision `floor`, which is of the time `floor_ms`. `changes` and `bytes` count
-    all that it has ever recorded. A feed is `on` while it is `switched` on or has a subscription. While it is `full`,
-    the objects of its bucket cannot be changed.
+    all that it has ever recorded. A feed is `on` while it is `switched` on, has a subscription, or `edges` follow it.
+    Edges must evict the bucket's responses from before the revision `purged`. While the feed is `full`, the objects of
+    its bucket cannot be changed.
     """
 
     bucket_id: int
@@ -102,6 +103,8 @@ class Feed(msgspec.Struct, array_like=True):
     floor_ms: int = 0
     changes: int = 0
     bytes: int = 0
+    edges: bool = False
+    purged: int = 0
 
 
 class FeedNews(msgspec.Struct, array_like=True):
@@ -109,11 +112,13 @@ class FeedNews(msgspec.Struct, array_like=True):
 
     `latest` has the newest revision of each feed that has changed after the revision `floor`, by bucket id and oldest
     first. `subscriptions` is the revision at which a subscription was last changed by anybody but its follower.
+    `dropped` is the newest revision at which a feed was purged that has been removed since.
     """
 
     floor: int = 0
     latest: dict[int, int] = {}
     subscriptions: int = 0
+    dropped: int = 0
 
 
 class Gap(msgspec.Struct, frozen=True, array_like=True):

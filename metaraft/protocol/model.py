@@ -316,6 +316,10 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
     """The ids of its links to the targets that it is replicated to."""
     encrypts_existing: bool = False
     """Whether the steward encrypts its plain versions as `encryption` says."""
+    cache_control: str = ""
+    """The Cache-Control of its public objects that have none."""
+    edge_responses: bool = False
+    """Whether edges may answer public reads without the origin."""
 
     added: ClassVar = {
         "region": 2,
@@ -326,6 +330,8 @@ class Bucket(msgspec.Struct, frozen=True, array_like=True):
         "feed": 3,
         "replication": 3,
         "encrypts_existing": 3,
+        "cache_control": 3,
+        "edge_responses": 3,
     }
 
 

@@ -22,6 +22,7 @@ from metaraft.protocol.rewriting.queries import ListQueued, ListRewrites, Survey
 from metaraft.protocol.targets import GetTarget, ListTargets
 from metaraft.query import (
     chunks,
+    edges,
     entities,
     feeds,
     identities,
@@ -263,6 +264,8 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     queries.feeds.ListFeeds: feeds.list_feeds,
     queries.feeds.ReadChanges: feeds.read_changes,
     AwaitNews: feeds.await_news,
+    queries.edges.ListEdges: edges.list_edges,
+    queries.edges.ReadEvictions: edges.read_evictions,
     queries.lifecycle.GetLifecycle: _in_bucket(lifecycle.get_lifecycle),
     queries.lifecycle.ListScans: lifecycle.list_scans,
     queries.named_keys.GetNamedKey: named_keys.get_named_key,

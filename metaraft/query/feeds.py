@@ -45,7 +45,7 @@ _decode_state = msgspec.msgpack.Decoder(State).decode
 def get_feed(rows: Reader, bucket: Bucket, _query: GetFeed, _rows_max: int) -> FeedFound:
     """The feed of a bucket."""
     feed = feed_of(rows, bucket.space, bucket.bucket_id) if bucket.feed else None
-    return FeedFound(bucket, None if feed is None else _state(rows, bucket.space, feed, _now_ms(rows), configs=True))
+    return FeedFound(bucket, None if feed is None else _state(rows, bucket.space, feed, date_ms(rows), configs=True))
 
 
 def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> FeedsFound | Failed:
@@ -53,20 +53,20 @@ def list_feeds(rows: Reader, space: int, query: ListFeeds, _rows_max: int) -> Fe
     if not 0 <= query.cursor <= REVISION_MAX:
         return refused("BadQuery", "the cursor is the id of a bucket")
     page: list[FeedState] = []
-    now_ms, entries, config_bytes = _now_ms(rows), 0, 0
+    now_ms, entries, config_bytes = date_ms(rows), 0, 0
     for feed in feeds_from(rows, space, query.cursor):
         if entries >= _PAGE_ENTRIES or config_bytes >= _PAGE_CONFIG_BYTES:
-            return FeedsFound(tuple(page), _revision(rows, space), feed.bucket_id)
+            return FeedsFound(tuple(page), newest_revision(rows, space), feed.bucket_id)
         state = _state(rows, space, feed, now_ms, configs=query.configs)
         entries += 1 + len(state.subscriptions)
         config_bytes += sum(len(one.subscription.subscriber.config) for one in state.subscriptions)
         page.append(state)
-    return FeedsFound(tuple(page), _revision(rows, space), None)
+    return FeedsFound(tuple(page), newest_revision(rows, space), None)
 
 
 def read_changes(rows: Reader, space: int, query: ReadChanges, rows_max: int) -> ChangesFound | Failed:
     """A page of changes. With a prefix it may be empty, although there are more."""
-    feed, revision = feed_of(rows, space, query.bucket_id), _revision(rows, space)
+    feed, revision = feed_of(rows, space, query.bucket_id), newest_revision(rows, space)
     if feed is None or feed.state == "off":
         return refused("FeedOff", "the change feed of the bucket is off")
     after = _start(rows, space, feed, query, revision)
@@ -88,7 +88,7 @@ def await_news(rows: Reader, space: int, query: AwaitNews, _rows_max: int) -> Ne
     """The news, which may be empty. The member decides whether to wait."""
     news = news_of(rows, space)
     changed = tuple(bucket_id for bucket_id, revision in news.latest.items() if revision > query.after)
-    return NewsFound(_revision(rows, space), changed if query.after >= news.floor else None, news.subscriptions)
+    return NewsFound(newest_revision(rows, space), changed if query.after >= news.floor else None, news.subscriptions)
 
 
 def _start(rows: Reader, space: int, feed: Feed, query: ReadChanges, revision: int) -> int:
@@ -122,11 +122,11 @@ def _state(rows: Reader, space: int, feed: Feed, now_ms: int, *, configs: bool) 
     return FeedState(feed, backlog(0), states)
 
 
-def _revision(rows: Reader, space: int) -> int:
+def newest_revision(rows: Reader, space: int) -> int:
     row = rows.get(space_key(space))
     return 0 if row is None else _decode_space(row).revision
 
 
-def _now_ms(rows: Reader) -> int:
+def date_ms(rows: Reader) -> int:
     row = rows.get(STATE_KEY)
     return 0 if row is None else _decode_state(row).date_ms

@@ -107,6 +107,8 @@ class FeedCache:
         key = bucket_key(space, feed.bucket_id, Kind.FEED)
         self._rows.delete(key)
         del self._used[key]
+        news = self.news(space)
+        news.dropped = max(news.dropped, feed.purged)
 
     def news(self, space: int) -> FeedNews:
         key = space_key(space, Kind.FEED)

@@ -47,6 +47,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
 | CLASS | name | `DefinedClass` |
 | TARGET | name | `Target` |
+| EDGE | name | `Edge` |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
 | CHANGE | space, bucket id, revision | `Change` in the feed of a bucket |
@@ -151,6 +152,7 @@ class Kind(enum.IntEnum):
     REWRITE = 0x4C
     REWRITE_PROGRESS = 0x4D
     CLASS = 0x50
+    EDGE = 0x58
 
 
 class State(msgspec.Struct, array_like=True):

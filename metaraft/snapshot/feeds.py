@@ -38,7 +38,7 @@ def _buckets_with(rows: Reader, space: int, kind: Kind) -> Iterator[int]:
 
 def _faults(rows: Reader, space: int, feed: Feed) -> Iterator[str]:
     subscriptions = subscriptions_of(rows, space, feed.bucket_id)
-    if feed.state != "deleted" and (feed.state == "on") != (feed.switched or bool(subscriptions)):
+    if feed.state != "deleted" and (feed.state == "on") != (feed.switched or feed.edges or bool(subscriptions)):
         yield f"is {feed.state} with {len(subscriptions)} subscriptions"
     for one in subscriptions:
         if one.progress.cursor < feed.floor:

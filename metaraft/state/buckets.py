@@ -21,6 +21,7 @@ from metaraft.rows.quotas import account_quota_key
 from metaraft.rows.schema import Kind, bucket_key, setting_key, successor
 from metaraft.state.conversion import convert_bucket
 from metaraft.state.counters import Counters
+from metaraft.state.feed.edges import purge_responses
 from metaraft.state.feed.subscriptions import end_feed
 from metaraft.state.lifecycle import drop_lifecycle
 from metaraft.state.locks import fixed_versioning, invalid_default
@@ -122,6 +123,7 @@ def delete_bucket(counters: Counters, space: int, command: DeleteBucket) -> Resu
         counters.rows.delete(row_key)
     drop_lifecycle(counters, bucket)
     drop_replication(counters, bucket)
+    purge_responses(counters, bucket)
     end_feed(counters, bucket)
     forget_done(counters, bucket)
     counters.drop_bucket(bucket)
@@ -211,6 +213,7 @@ def set_bucket_setting(counters: Counters, bucket: Bucket, command: SetBucketSet
             message = f"the bucket {bucket.name!r} has {count} settings; at most {SETTINGS_MAX} are possible"
             return refused("BadSetting", message)
         counters.rows.insert(row_key, command.value)
+    purge_responses(counters, bucket)
     if command.name in ACCESS_SETTINGS:
         counters.revise_access()
     return Done(counters.revise(bucket.space))

@@ -74,7 +74,7 @@ from metaraft.state import (
 )
 from metaraft.state.classes.definitions import add_class, remove_class, set_class_disks
 from metaraft.state.counters import Counters, no_such_bucket
-from metaraft.state.feed import subscriptions, trimming
+from metaraft.state.feed import edges, subscriptions, trimming
 from metaraft.state.iam import access_keys, entities, policies, users
 from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.lease import fenced
@@ -184,6 +184,10 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.named_keys.RotateNamedKey: named_keys.rotate_named_key,
     commands.named_keys.ResealNamedKey: named_keys.reseal_named_key,
     commands.named_keys.RemoveNamedKey: named_keys.remove_named_key,
+    commands.edges.AddEdge: edges.add_edge,
+    commands.edges.RemoveEdge: edges.remove_edge,
+    commands.edges.ReportEdge: edges.report_edge,
+    commands.edges.SetCaching: _in_bucket(edges.set_caching),
     commands.feeds.SwitchFeed: _in_bucket(subscriptions.switch_feed),
     commands.feeds.SetSubscriptions: _in_bucket(subscriptions.set_subscriptions),
     commands.feeds.RemoveSubscription: subscriptions.remove_subscription,

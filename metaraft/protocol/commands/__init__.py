@@ -16,6 +16,7 @@ from metaraft.protocol.classes.commands import ClassCommand
 from metaraft.protocol.commands.buckets import BucketCommand
 from metaraft.protocol.commands.chunks import ChunkCommand
 from metaraft.protocol.commands.disks import DiskCommand
+from metaraft.protocol.commands.edges import EdgeCommand
 from metaraft.protocol.commands.feeds import FeedCommand
 from metaraft.protocol.commands.lifecycle import LifecycleCommand
 from metaraft.protocol.commands.locks import LockCommand
@@ -38,6 +39,7 @@ type AnyCommand = (
     | ClassCommand
     | StewardCommand
     | AccessCommand
+    | EdgeCommand
     | FeedCommand
     | LifecycleCommand
     | LockCommand

@@ -11,6 +11,7 @@ The rules are divided into **subjects**. A subject is a name, whether or not any
 | instance profile | its row, with its role's name |
 | bucket | its existence and owner, policy, ACL, ownership and public access block |
 | named key | its row: versions, state and users |
+| edge | its removal |
 
 From feature level 3 on, each step of the access revision changes one subject (`metaraft.state.iam.changes`). A decision
 notes the subjects of all that it reads, and the access revision from before the first read.
@@ -72,6 +73,12 @@ def bucket_subject(name: str) -> Subject:
 def named_key_subject(name: str) -> Subject:
     """The subject of a named key."""
     return _subject("named key", "", name)
+
+
+@lru_cache(maxsize=256)
+def edge_subject(name: str) -> Subject:
+    """The subject of an edge."""
+    return _subject("edge", "", name)
 
 
 def _subject(kind: str, account: str, name: str) -> Subject:

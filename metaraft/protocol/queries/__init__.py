@@ -9,6 +9,7 @@ import msgspec
 from metaraft.protocol.iam.queries import AccessQuery, AccessQueryResult
 from metaraft.protocol.queries.buckets import BucketQuery, BucketResult
 from metaraft.protocol.queries.chunks import ChunkQuery, ChunkResult
+from metaraft.protocol.queries.edges import EdgeQuery, EdgeResult
 from metaraft.protocol.queries.feeds import FeedQuery, FeedResult
 from metaraft.protocol.queries.lifecycle import LifecycleQuery, LifecycleResult
 from metaraft.protocol.queries.named_keys import NamedKeyQuery, NamedKeyResult
@@ -25,6 +26,7 @@ from metaraft.protocol.targets import TargetQuery, TargetsFound
 type AnyQuery = (
     BucketQuery
     | ObjectQuery
+    | EdgeQuery
     | FeedQuery
     | UploadQuery
     | ChunkQuery
@@ -41,6 +43,7 @@ type AnyQuery = (
 type QueryResult = (
     BucketResult
     | ObjectResult
+    | EdgeResult
     | FeedResult
     | UploadResult
     | ChunkResult

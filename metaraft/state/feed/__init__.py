@@ -7,4 +7,6 @@ Rules:
   it was off. Revisions are never reused, so no cursor of a deleted bucket is valid in a later one.
 * The cursor of a subscription is never below the floor. If the floor passes it, the subscription gets a gap.
 * A feed is full only while a subscription that blocks has undelivered changes.
+* `Feed.edges` is the bucket's `edge_responses`. While it is set, a change of any setting of the bucket, and the
+  bucket's deletion, raise `purged`.
 """

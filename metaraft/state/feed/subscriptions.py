@@ -30,9 +30,9 @@ from metaraft.state.feed.counters import Counters
 def switch_feed(counters: Counters, bucket: Bucket, command: SwitchFeed) -> Result:
     """Switch a feed on or off."""
     if command.on or bucket.feed:
-        feed = _start(counters, bucket)
+        feed = start_feed(counters, bucket)
         feed.switched = command.on
-        _settle(counters, bucket.space, feed)
+        settle_feed(counters, bucket.space, feed)
     return Done(counters.revision(bucket.space))
 
 
@@ -50,7 +50,7 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
             return target
     if {one.subscriber for one in before.values()} == set(command.subscribers):
         return Done(counters.revision(space))
-    feed = _start(counters, bucket)
+    feed = start_feed(counters, bucket)
     revision = revise_subscriptions(counters, space)
     for subscriber in command.subscribers:
         old = before.pop(subscriber.name, None)
@@ -61,7 +61,7 @@ def set_subscriptions(counters: Counters, bucket: Bucket, command: SetSubscripti
             put_subscription(rows, space, restarted(replace(old, subscriber=subscriber), revision))
     for old in before.values():
         rows.delete(subscription_key(space, old.id))
-    _settle(counters, space, feed)
+    settle_feed(counters, space, feed)
     return Done(revision)
 
 
@@ -82,7 +82,7 @@ def remove_subscription(counters: Counters, space: int, command: RemoveSubscript
     if isinstance(found, Failed):
         return found
     counters.rows.delete(subscription_key(space, command.subscription))
-    _settle(counters, space, found[0])
+    settle_feed(counters, space, found[0])
     return Done(revise_subscriptions(counters, space))
 
 
@@ -115,7 +115,7 @@ def skip_changes(counters: Counters, space: int, command: SkipChanges) -> Result
     if subscription.gap is not None:
         subscription = restarted(replace(subscription, gap=None), revision)
     put_subscription(counters.rows, space, subscription)
-    _settle(counters, space, feed)
+    settle_feed(counters, space, feed)
     return Done(revision)
 
 
@@ -137,7 +137,7 @@ def report_progress(counters: Counters, space: int, command: ReportProgress) -> 
     gap = None if command.past_gap else subscription.gap
     put_subscription(counters.rows, space, replace(subscription, progress=progress, gap=gap))
     if feed.full:
-        _settle(counters, space, feed)
+        settle_feed(counters, space, feed)
     return Done(counters.revision(space))
 
 
@@ -174,7 +174,7 @@ def _find(counters: Counters, space: int, name: SubscriptionId) -> tuple[Feed, S
     return feed, subscription
 
 
-def _start(counters: Counters, bucket: Bucket) -> Feed:
+def start_feed(counters: Counters, bucket: Bucket) -> Feed:
     """The feed of a bucket, which is on afterwards."""
     feed = counters.feeds.get(bucket.space, bucket.bucket_id)
     feed = feed or counters.feeds.add(bucket.space, Feed(bucket.bucket_id, bucket.name, bucket.owner, bucket.region))
@@ -183,14 +183,14 @@ def _start(counters: Counters, bucket: Bucket) -> Feed:
     return feed
 
 
-def _settle(counters: Counters, space: int, feed: Feed) -> None:
+def settle_feed(counters: Counters, space: int, feed: Feed) -> None:
     """Turn off a feed that nobody needs, and admit changes again if no subscription has a reason to block them."""
     subscriptions = subscriptions_of(counters.rows, space, feed.bucket_id)
     feed.full = feed.full and any(
         one.subscriber.blocks and number_after(counters, space, feed, one.progress.cursor) < feed.changes
         for one in subscriptions
     )
-    if feed.state == "on" and not feed.switched and not subscriptions:
+    if feed.state == "on" and not (feed.switched or feed.edges or subscriptions):
         _turn(counters, feed, on=False)
 
 

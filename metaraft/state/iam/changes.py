@@ -7,11 +7,13 @@ the removal or renaming of a user need not name its keys.
 
 from metaraft.protocol.commands import AnyCommand, named_keys
 from metaraft.protocol.commands.buckets import CreateBucket, DeleteBucket, SetBucketSetting
+from metaraft.protocol.commands.edges import RemoveEdge, SetCaching
 from metaraft.protocol.commands.feeds import SetSubscriptions, SwitchFeed
 from metaraft.protocol.iam import commands as access
 from metaraft.protocol.iam.changes import (
     Subjects,
     bucket_subject,
+    edge_subject,
     entity_subject,
     key_subject,
     named_key_subject,
@@ -27,8 +29,10 @@ def changed_subjects(command: AnyCommand) -> Subjects:
     match command:
         case CreateBucket(name=name) | DeleteBucket(name=name) | SetBucketSetting(bucket=name):
             return (bucket_subject(name),)
-        case SwitchFeed(bucket=name) | SetSubscriptions(bucket=name):
+        case SwitchFeed(bucket=name) | SetSubscriptions(bucket=name) | SetCaching(bucket=name):
             return (bucket_subject(name),)
+        case RemoveEdge(name=name):
+            return (edge_subject(name),)
         case access.AddUser(user=user, key=key):
             return user_subject(user.name), key_subject(key.access_key)
         case access.RemoveUser(name=name) | access.SetMembership(user=name):

@@ -26,6 +26,10 @@ PutPart               1  light  always     none
 CopyPart              1  heavy  always     all
 CompleteUpload        1  heavy  always     all
 AbortUpload           1  light  never      all
+AddEdge               3  light  always     all
+RemoveEdge            3  light  never      all
+ReportEdge            3  light  never      none
+SetCaching            3  light  never      all
 SwitchFeed            3  light  never      all
 SetSubscriptions      3  light  sometimes  all
 RemoveSubscription    3  light  never      all

@@ -1,0 +1,57 @@
+"""The token of an edge: all that its process needs to reach the origin, as one word. Pure.
+
+The cluster stores only a hash of the secret. The secret is random, so a fast hash is enough.
+"""
+
+import base64
+import secrets
+
+import msgspec
+from blake3 import blake3
+
+from cluster.errors import UNDECODABLE, Refused
+
+_PREFIX = "trilith-edge-1."
+
+
+class Token(msgspec.Struct, frozen=True, array_like=True):
+    """`origins` are the URLs of the object port. The edge trusts `certificates` (PEM) beside the authorities of its
+    system."""
+
+    name: str
+    secret: str
+    origins: tuple[str, ...]
+    certificates: str = ""
+
+    @property
+    def credential(self) -> str:
+        """What the edge sends with each request to the origin."""
+        return f"{self.name}:{self.secret}"
+
+    def text(self) -> str:
+        return _PREFIX + base64.urlsafe_b64encode(msgspec.msgpack.encode(self)).decode().rstrip("=")
+
+    def __repr__(self) -> str:
+        return f"Token(name={self.name!r}, origins={self.origins!r})"
+
+
+def parse_token(text: str) -> Token:
+    """Raises Refused (BadEdgeToken)."""
+    before, _, encoded = text.strip().partition(_PREFIX)
+    try:
+        token = msgspec.msgpack.decode(base64.urlsafe_b64decode(encoded + "=="), type=Token)
+    except (ValueError, *UNDECODABLE):
+        token = None
+    if before or token is None or not token.origins:
+        message = f"this is not a whole token of an edge; `trilith edge add NAME` prints one, which begins {_PREFIX}"
+        raise Refused("BadEdgeToken", message)
+    return token
+
+
+def new_secret() -> str:
+    return secrets.token_urlsafe(32)
+
+
+def digest_of(secret: str) -> bytes:
+    """What the cluster stores of a secret."""
+    return blake3(secret.encode(), derive_key_context="trilith 2026 edge token v1").digest()

@@ -1,0 +1,45 @@
+"""Reads of edges, and of what they must evict. Pure reads."""
+
+from collections.abc import Iterable
+from itertools import islice
+
+from metaraft.protocol.feed import Feed
+from metaraft.protocol.queries.edges import EdgesFound, EvictionsFound, ListEdges, ReadEvictions, Tag, cache_tag
+from metaraft.query.feeds import date_ms, newest_revision
+from metaraft.rows.edges import all_edges, find_edge
+from metaraft.rows.feeds import changes_after, decode_change, feed_of, feeds_from, news_of
+from metaraft.rows.lookups import access_revision
+from metaraft.rows.schema import Reader
+
+KEYS_MAX = 2000
+"""Changes that one query reads. The buckets with further changes are evicted as a whole (chosen)."""
+
+
+def list_edges(rows: Reader, _space: int, query: ListEdges, _rows_max: int) -> EdgesFound:
+    edges = all_edges(rows) if query.name is None else tuple(filter(None, [find_edge(rows, query.name)]))
+    return EdgesFound(edges, access_revision(rows), date_ms(rows))
+
+
+def read_evictions(rows: Reader, space: int, query: ReadEvictions, _rows_max: int) -> EvictionsFound:
+    """The tags of changed keys and of purged buckets."""
+    after, revision, news = query.after, newest_revision(rows, space), news_of(rows, space)
+    if not 0 < after <= revision or after < news.dropped:
+        return EvictionsFound(revision, None)
+    feeds: Iterable[Feed] = feeds_from(rows, space)
+    if after >= news.floor:
+        feeds = filter(None, (feed_of(rows, space, bucket_id) for bucket_id, at in news.latest.items() if at > after))
+    tags: list[Tag] = []
+    for feed in feeds:
+        tags += _changed(rows, space, feed, after, max(0, KEYS_MAX - len(tags)))
+    return EvictionsFound(revision, tuple(tags))
+
+
+def _changed(rows: Reader, space: int, feed: Feed, after: int, limit: int) -> list[Tag]:
+    if feed.purged > after or (feed.edges and feed.floor > after):
+        return [cache_tag(feed.bucket)]
+    if not feed.edges:
+        return []
+    changes = list(islice(changes_after(rows, space, feed.bucket_id, after), limit + 1))
+    if len(changes) > limit:
+        return [cache_tag(feed.bucket)]
+    return [cache_tag(feed.bucket, decode_change(value).key) for _, value in changes]

@@ -1,0 +1,25 @@
+"""Rows of edges: their keys, and lookups that queries and commands share. Pure reads."""
+
+import msgspec
+
+from metaraft.protocol.commands.edges import EDGE_NAME_BYTES_MAX, Edge
+from metaraft.rows.schema import Kind, Reader, prefix, successor
+
+_EDGES = prefix(Kind.EDGE)
+
+_decode = msgspec.msgpack.Decoder(Edge).decode
+
+
+def edge_key(name: str) -> bytes:
+    return _EDGES + name.encode()
+
+
+def find_edge(rows: Reader, name: str) -> Edge | None:
+    """The edge of a name, which may have any length."""
+    row = rows.get(edge_key(name)) if len(name) <= EDGE_NAME_BYTES_MAX else None
+    return None if row is None else _decode(row)
+
+
+def all_edges(rows: Reader) -> tuple[Edge, ...]:
+    """All edges, in the order of their names."""
+    return tuple(_decode(value) for _, value in rows.scan(_EDGES, successor(_EDGES)))
