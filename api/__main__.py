@@ -54,11 +54,10 @@ def main() -> RoleExit:
         return RoleExit.CONFIG
     tune_process()
     try:
-        trio.run(run_role, config, node, me, credentials, cluster_key, ports)
+        return trio.run(run_role, config, node, me, credentials, cluster_key, ports)
     except Exception:
         log.exception("failed")
         return RoleExit.INTERNAL
-    return RoleExit.DONE
 
 
 def fit_connections(config: Config, files: int) -> Config:

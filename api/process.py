@@ -21,6 +21,8 @@ from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
+from api.trust.follower import TrustFollower
+from api.trust.restarts import wait_for_restart
 from cluster.config import ApiConfig, Config
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import RoleExit
@@ -86,13 +88,23 @@ def tune_process() -> None:
 
 async def run_role(
     config: Config, node: ApiConfig, me: NodeIdentity, credentials: Credentials, cluster_key: bytes, ports: Ports
-) -> None:
-    """Serve until SIGTERM or SIGINT."""
-    stopping = trio.Event()
+) -> RoleExit:
+    """Serve until SIGTERM or SIGINT, or until the settings have changed."""
+    stopping, code = trio.Event(), RoleExit.DONE
+
+    async def restart() -> None:
+        nonlocal code
+        await wait_for_restart(config, node.name)
+        _log.info("stopping", reason="the settings have changed")
+        code = RoleExit.AGAIN
+        _stop(stopping, config.timings.shutdown_s)
+
     async with trio.open_nursery() as nursery:
+        nursery.start_soon(restart)
         await nursery.start(_await_signal, stopping, config.timings.shutdown_s)
         await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
+    return code
 
 
 async def run_api(
@@ -117,7 +129,9 @@ async def run_api(
 
     apps.links.port = ports.object.getsockname()[1]
     async with trio.open_nursery() as services:
-        for service in (apps.key_updates, apps.meta, apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
+        for first in (apps.meta, TrustFollower(config, apps.meta, me), apps.key_updates):
+            await services.start(first.run)
+        for service in (apps.nodes, apps.writer, apps.reader, apps.s3.long_responses):
             await services.start(service.run)
         for task in (apps.reader.notes, apps.audit, apps.key_uses, apps.traffic, apps.events, apps.siblings):
             services.start_soon(task.run)
@@ -182,8 +196,12 @@ async def _await_signal(
         task_status.started()
         async for number in signals:
             _log.info("stopping", signal=signal.Signals(number).name)
-            exit_timer = threading.Timer(_HARD_SHARE * shutdown_s, os._exit, (RoleExit.INTERNAL,))
-            exit_timer.daemon = True
-            exit_timer.start()
-            stopping.set()
+            _stop(stopping, shutdown_s)
             return
+
+
+def _stop(stopping: trio.Event, shutdown_s: float) -> None:
+    exit_timer = threading.Timer(_HARD_SHARE * shutdown_s, os._exit, (RoleExit.INTERNAL,))
+    exit_timer.daemon = True
+    exit_timer.start()
+    stopping.set()

@@ -27,6 +27,7 @@ from cluster.log import get_logger
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Request, Service, serve
 from cluster.tracing.spans import open_exporter, traced
+from cluster.trust.host_keys import report_host_keys
 
 WATCH_S = 1.0
 """Interval of the check that the disk is still mounted."""
@@ -79,6 +80,7 @@ class ChunkServer:
             Method.SET_CAPACITY: self._set_capacity,
             Method.NOTE_SHORT: self._note_short,
             Method.NEXT_SHORT: self._next_short,
+            Method.HOST_KEYS: lambda _request: report_host_keys(self._config),
             Method.PUT_SMALL: self._transfers.put_small,
         }
         service = traced(

@@ -117,8 +117,9 @@ class StewardConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 type NodeConfig = MemberConfig | ChunkdConfig | ApiConfig | StewardConfig
 
 CHUNK_DAEMON = "chunkd"
+STEWARD = "api.steward"
 
-_ROLES = {MemberConfig: "metaraft", ChunkdConfig: CHUNK_DAEMON, ApiConfig: "api", StewardConfig: "api.steward"}
+_ROLES = {MemberConfig: "metaraft", ChunkdConfig: CHUNK_DAEMON, ApiConfig: "api", StewardConfig: STEWARD}
 
 
 def role_of(node: NodeConfig) -> str:

@@ -14,6 +14,7 @@ import secrets
 import shlex
 import ssl
 import string
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -22,7 +23,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cluster import import_lazily
-from cluster.config import Config, TcpAddress, address, role_of
+from cluster.config import Config, NodeConfig, TcpAddress, address, role_of
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.sealing import CLUSTER_KEY_BYTES, ClusterKeys
@@ -75,7 +76,7 @@ class KeyFiles:
     then the previous files stay in use. Open connections always keep the previous files."""
 
     def __init__(self, folder: Path, name: str) -> None:
-        self._folder = folder
+        self.folder = folder
         self._name = name
         self._seen = self._versions()
         self._renewed: NodeIdentity | None = None
@@ -90,7 +91,7 @@ class KeyFiles:
             log = get_logger("identity")
             self._seen = seen
             try:
-                found = tls_identity(self._folder, identity.cluster_id, self._name)
+                found = tls_identity(self.folder, identity.cluster_id, self._name)
             except Refused as error:
                 log.warning("certificate_not_renewed", reason=error.message)
             else:
@@ -103,7 +104,7 @@ class KeyFiles:
         )
 
     def _versions(self) -> list[tuple[int, int] | None]:
-        return [file_version(self._folder / file) for file in ("ca.pem", f"{self._name}.pem", f"{self._name}.key")]
+        return [file_version(self.folder / file) for file in ("ca.pem", f"{self._name}.pem", f"{self._name}.key")]
 
 
 def file_version(file: Path) -> tuple[int, int] | None:
@@ -140,18 +141,26 @@ def load_identity(config: Config, name: str) -> NodeIdentity:
 def operator_identity(config: Config) -> NodeIdentity:
     """The identity of a command that an operator runs on a host of the cluster.
 
-    With TCP, this is the identity of the first node whose keys are on this host. Members come first, because some RPC
-    methods accept only members. Chunk daemons come last, because most methods refuse them.
-
-    Raises Refused (BadKeys, WrongOwner).
+    With TCP, this is the identity of the node `operator_name`. Raises Refused (BadKeys, WrongOwner).
     """
     if not speaks_tcp(config):
         _refuse_other_users(config.path(config.run))
         return NodeIdentity(config.cluster_id, OPERATOR_NAME)
+    return tls_identity(config.path(config.identity.tls), config.cluster_id, operator_name(config))
+
+
+def operator_name(config: Config) -> str:
+    """The first node whose keys are on this host. Raises Refused (BadKeys).
+
+    Members and stewards come first, because some RPC methods accept only them. Chunk daemons come last, because most
+    methods refuse them. A member without a folder has moved away, and its key may not be registered.
+    """
     folder = config.path(config.identity.tls)
-    for node in sorted(config.nodes, key=lambda node: node in config.chunkd):  # stable: members are the first
+    members = [node for node in config.member if config.path(node.directory).exists()]
+    nodes: list[NodeConfig] = [*members, *config.steward, *config.member, *config.api, *config.chunkd]
+    for node in nodes:
         if (folder / f"{node.name}.key").exists():
-            return tls_identity(folder, config.cluster_id, node.name)
+            return node.name
     raise Refused("BadKeys", f"{folder} has the keys of no node; run this on a host of the cluster")
 
 
@@ -227,9 +236,11 @@ def make_ca(folder: Path, cluster_id: str) -> None:
     write_file(folder / "ca.key", _pem(key), 0o600)
 
 
-def make_node_certificate(folder: Path, name: str, role: str = "", *, renew: bool = False) -> None:
+def make_node_certificate(
+    folder: Path, name: str, role: str = "", *, renew: bool = False, announce: Callable[[bytes], None] | None = None
+) -> None:
     """Create a node's `NAME.pem` and `NAME.key`, signed by the folder's CA, unless they exist; `renew`: replace them.
-    Its role is the organizational unit.
+    Its role is the organizational unit. `announce` is called with the certificate before the files are written.
 
     Raises Refused (BadName, NoAuthority).
     """
@@ -237,6 +248,8 @@ def make_node_certificate(folder: Path, name: str, role: str = "", *, renew: boo
         return
     key = ec.generate_private_key(ec.SECP256R1())
     certificate = certify(folder, name, role, key.public_key())
+    if announce is not None:
+        announce(certificate)
     write_file(folder / f"{name}.key", _pem(key), 0o600)
     write_file(folder / f"{name}.pem", certificate, 0o644)
 
@@ -264,6 +277,15 @@ def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) 
         x509.SubjectAlternativeName([x509.DNSName(name)]),
     )
     return certificate.public_bytes(serialization.Encoding.PEM)
+
+
+def has_authority(folder: Path) -> bool:
+    """Whether a folder has the private key that belongs to its `ca.pem`."""
+    try:
+        key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
+        return key.public_key() == x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes()).public_key()
+    except (OSError, ValueError, TypeError):
+        return False
 
 
 def make_key() -> tuple[bytes, bytes]:

@@ -27,8 +27,7 @@ COMMAND_LINE = "api.cli"
 """The top floor of `api`. It may import everything below it, and only `chaos` and the tests import it."""
 
 LAYERS = """
-cluster < cluster.rpc < cluster.tracing
-cluster < cluster.local
+cluster < cluster.local < cluster.trust < cluster.rpc < cluster.tracing
 metaraft.raft < metaraft.journal, metaraft.protocol
 metaraft.protocol.base < metaraft.protocol.iam < metaraft.protocol
 metaraft.protocol < metaraft.rows < metaraft.state, metaraft.query
@@ -40,6 +39,7 @@ metaraft.storage < metaraft.members
 chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
 api.http < api.server
+api.data < api.trust < api.operator, api.steward
 api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations
@@ -62,6 +62,7 @@ api.client, api.iam, api.operator, api.server < api.console
 api.console, api.s3 < api
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
+api.cli < api.cli.shared
 api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
 api.cli.local < api.cli.nodes
 api.cli.check < api.cli.metadata < api.cli.hosts
@@ -188,10 +189,15 @@ def folder(root: Path, module: str) -> str:
         return module
     if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries", "metaraft.protocol.replication")):
         return "metaraft.protocol"  # they import its model, and its client imports them
-    if within(module, ("metaraft.protocol.rewriting", "metaraft.protocol.classes")):
+    if within(module, ("metaraft.protocol.rewriting", "metaraft.protocol.classes", "metaraft.protocol.trust")):
         return "metaraft.protocol"
-    if within(module, ("metaraft.state.replication", "metaraft.state.rewriting", "metaraft.state.classes")):
+    if within(
+        module,
+        ("metaraft.state.replication", "metaraft.state.rewriting", "metaraft.state.classes", "metaraft.state.trust"),
+    ):
         return "metaraft.state"  # it changes versions, and the commands on versions call it
+    if within(module, ("metaraft.state.trust",)):
+        return "metaraft.state"
     if within(module, ("api.data.coding",)):
         return "api.data"  # it extends the upload and the read of a chunk, which choose by the scheme
     return module if root.joinpath(*module.split(".")).is_dir() else module.rpartition(".")[0]

@@ -32,11 +32,10 @@ def main() -> RoleExit:
         log.error("refused_to_start", code=error.code, reason=error.message)
         return RoleExit.CONFIG
     try:
-        trio.run(run_role, config, node, me)
+        return trio.run(run_role, config, node, me)
     except Exception:
         log.exception("failed")
         return RoleExit.INTERNAL
-    return RoleExit.DONE
 
 
 if __name__ == "__main__":

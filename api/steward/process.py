@@ -31,7 +31,10 @@ from api.steward.rewrapping import Rewrapping
 from api.steward.rewriting.content import StoredContent
 from api.steward.rewriting.job import rewriting_job
 from api.steward.subscriptions import Subscriptions
+from api.trust.follower import TrustFollower
+from api.trust.restarts import wait_for_restart
 from cluster.config import Config, StewardConfig
+from cluster.exit_codes import RoleExit
 from cluster.identity import NodeIdentity
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -41,17 +44,29 @@ from metaraft.protocol.client import MetaClient, TimedMetadata
 _log = get_logger("steward")
 
 
-async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> None:
-    """Work until SIGTERM or SIGINT. A step in progress is interrupted, which is harmless."""
+async def run_role(config: Config, node: StewardConfig, me: NodeIdentity) -> RoleExit:
+    """Work until SIGTERM or SIGINT, or until the settings have changed. A step in progress is interrupted, which is
+    harmless."""
+    code = RoleExit.DONE
+
+    async def restart() -> None:
+        nonlocal code
+        await wait_for_restart(config, node.name)
+        _log.info("stopping", reason="the settings have changed")
+        code = RoleExit.AGAIN
+        nursery.cancel_scope.cancel()
+
     with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
         async with trio.open_nursery() as nursery:
             await nursery.start(run_steward, config, node, me)
             _log.info("ready", pid=os.getpid())
             notify_ready()
+            nursery.start_soon(restart)
             async for number in signals:
                 _log.info("stopping", signal=signal.Signals(number).name)
                 break
             nursery.cancel_scope.cancel()
+    return code
 
 
 async def run_steward(
@@ -72,6 +87,7 @@ async def run_steward(
     rewriting = partial(rewriting_job, meta, nodes, content, config)
     async with trio.open_nursery() as nursery:
         await nursery.start(meta.run)
+        await nursery.start(TrustFollower(config, meta, me).run)
         await nursery.start(keys.run)
         await nursery.start(nodes.run)
         await nursery.start(reader.run)

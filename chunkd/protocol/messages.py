@@ -64,6 +64,7 @@ class Method(IntEnum):
     GET_SMALL = 17
     VERIFY = 18
     NOTE_READ = 19
+    HOST_KEYS = 20
 
 
 class PutRequest(msgspec.Struct, frozen=True, array_like=True):

@@ -8,6 +8,7 @@ in `credentials.json`.
 
 import os
 import time
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
@@ -86,8 +87,8 @@ def note_loaded(config: Config, name: str, used: Versions) -> None:
 
 def wait_until_loaded(config: Config) -> None:
     """Wait until all API processes of this host use the present files. Raises Unavailable (KeysNotLoaded)."""
-    present, deadline = versions(config), time.monotonic() + LOAD_S
-    while late := [node.name for node in config.api if not _uses(config, node.name, present)]:
+    deadline = time.monotonic() + LOAD_S
+    while late := apis_with_other_keys(config):
         if time.monotonic() > deadline:
             logs = ", ".join(str(config.path(config.run) / f"{name}.log") for name in late)
             message = (
@@ -95,6 +96,12 @@ def wait_until_loaded(config: Config) -> None:
             )
             raise Unavailable("KeysNotLoaded", message)
         time.sleep(0.1)
+
+
+def apis_with_other_keys(config: Config) -> list[str]:
+    """The API processes of this host that do not use the present files yet."""
+    present = versions(config)
+    return [node.name for node in config.api if not _uses(config, node.name, present)]
 
 
 def _uses(config: Config, name: str, wanted: Versions) -> bool:
@@ -113,8 +120,9 @@ def _noted(config: Config, name: str) -> Path:
     return config.path(config.run) / f"{name}.keys"
 
 
-def replace_root_secret(config: Config, secret: str, *, revoke: bool) -> int:
-    """Replace the secret of the root key on this host, so that a secret in use is never refused in between.
+def replace_root_secret(config: Config, secret: str, spread: Callable[[], None], *, revoke: bool) -> int:
+    """Replace the secret of the root key, so that a secret in use is never refused in between. `spread` is called after
+    each change of this host's files, and returns when all API processes use them.
 
     Returns the Unix time until which the former secret is accepted. With `revoke`, the former secret is refused at
     once.
@@ -130,10 +138,10 @@ def replace_root_secret(config: Config, secret: str, *, revoke: bool) -> int:
             message = f"{len(others) - 1} former secrets are still accepted; use --revoke to end them"
             raise Refused("TooManySecrets", message)
         write_file(accepted, msgspec.json.encode([*others.values()]), 0o600)
-        wait_until_loaded(config)
+        spread()
         write_credentials(file, Credentials(present.access_key, secret))
-        wait_until_loaded(config)
+        spread()
         if revoke:
             accepted.unlink()
-            wait_until_loaded(config)
+            spread()
     return now + OVERLAP_S

@@ -12,7 +12,7 @@ from math import inf
 import trio
 from outcome import Error, Value
 
-from cluster.config import Address
+from cluster.config import Address, TcpAddress
 from cluster.errors import OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.limits import Limits, Timings
@@ -32,6 +32,7 @@ from cluster.rpc.handshake import connect, connection_lost
 from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.streams import Connection
 from cluster.rpc.trace_context import with_context
+from cluster.trust.gate import CHECK_S, Gate, gate_of
 
 _FIRST_RETRY_S = 0.05
 _REQUEST_IDS = 2**32
@@ -102,6 +103,25 @@ class Channel:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Connect, and reconnect with backoff, until cancelled. Reports started at once."""
         task_status.started()
+        if (gate := gate_of(self._me)) is None:
+            await self._keep_connected()
+            return
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._pass_on_register, gate)
+            await self._keep_connected()
+
+    async def _pass_on_register(self, gate: Gate) -> None:
+        """Follow the host's register, and give the peer each new revision, by the handshake of a further connection."""
+        passed = gate.current().revision
+        while True:
+            await trio.sleep(CHECK_S)
+            if (revision := gate.current().revision) != passed and self.connected and isinstance(self.dial, TcpAddress):
+                with suppress(TrilithError):
+                    timeout_s = self._timings.connect_s
+                    (await connect(self.dial, self._service, "transfer", self.peer, self._me, timeout_s)).close()
+                    passed = revision
+
+    async def _keep_connected(self) -> None:
         delay = _FIRST_RETRY_S
         while True:
             failure = "its address has changed"

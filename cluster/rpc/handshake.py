@@ -2,6 +2,9 @@
 
 The client sends a HELLO; the server responds with its own, or with an ERROR that says what does not match, and closes.
 Nothing else is read before that, and no frame longer than HELLO_BYTES_MAX.
+
+With TLS, the end that has the newer register of keys (`cluster.trust`) then sends it. An end checks the other's key at
+once if its own register is as new, and otherwise after it has received the other's.
 """
 
 from typing import Literal
@@ -12,6 +15,7 @@ import trio
 from cluster.config import Address
 from cluster.errors import UNDECODABLE, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity, peer_role
+from cluster.limits import MIB
 from cluster.rpc.frames import (
     HEADER_BYTES,
     HELLO_BYTES_MAX,
@@ -26,13 +30,16 @@ from cluster.rpc.frames import (
 )
 from cluster.rpc.sockets import dial
 from cluster.rpc.streams import Connection
+from cluster.trust.gate import decode_register, encode_register, gate_of
+from cluster.trust.register import key_in, may_replace
 
 type Mode = Literal["mux", "transfer"]
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=False):
     """Body of a HELLO frame, in both directions. `expects` is the name that the peer should have; `role` is empty in
-    earlier versions. `trace_contexts`: the node accepts the messages of `cluster.rpc.trace_context`."""
+    earlier versions. `trace_contexts`: the node accepts the messages of `cluster.rpc.trace_context`. `register` is
+    the revision of its register, or None if it exchanges none."""
 
     cluster_id: str
     service: str
@@ -43,7 +50,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     protocol_max: int = PROTOCOL_VERSION
     role: str = ""
     trace_contexts: bool = False
+    register: int | None = None
 
+
+_REGISTER_BYTES_MAX = MIB
 
 _encoder = msgspec.msgpack.Encoder()
 _decoder = msgspec.msgpack.Decoder(Hello)
@@ -88,8 +98,9 @@ async def connect(
 
 
 async def client_handshake(connection: Connection, service: str, mode: Mode, peer: str, me: NodeIdentity) -> None:
-    """The client's half. Raises the server's refusal, Refused (WrongName) or Unavailable (NotConnected)."""
-    mine = Hello(me.cluster_id, service, mode, me.name, peer, role=me.role)
+    """The client's half. Raises the server's refusal, Refused (WrongName, LockedOut), Unavailable (NotConnected)."""
+    check = _KeyCheck(connection, me)
+    mine = Hello(me.cluster_id, service, mode, me.name, peer, role=me.role, register=check.revision)
     try:
         await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
         frame = await receive_frame(connection, HELLO_BYTES_MAX)
@@ -98,6 +109,8 @@ async def client_handshake(connection: Connection, service: str, mode: Mode, pee
         if frame.kind == Kind.ERROR:
             raise decode_error(frame.body)
         theirs = _decode(frame)
+        check.admit_unless_behind(theirs)
+        await check.exchange(theirs)
     except (trio.BrokenResourceError, FrameError) as error:
         raise Unavailable("NotConnected", f"{peer} did not complete the handshake: {error}") from error
     if theirs.name != peer or theirs.cluster_id != me.cluster_id:
@@ -109,6 +122,7 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
     """The server's half: returns the client's HELLO. With TLS, its name and role are those of the certificate.
 
     None: the client closed the connection or was refused. Raises FrameError. The client gets the reason in both cases.
+    Raises Refused (LockedOut).
     """
     try:
         frame = await receive_frame(connection, HELLO_BYTES_MAX)
@@ -122,11 +136,62 @@ async def server_handshake(connection: Connection, service: str, me: NodeIdentit
     if refused is not None:
         await send_refusal(connection, refused)
         return None
-    mine = Hello(me.cluster_id, service, hello.mode, me.name, hello.name, role=me.role, trace_contexts=True)
+    check = _KeyCheck(connection, me)
+    try:
+        check.admit_unless_behind(hello)
+    except Refused as error:
+        await send_refusal(connection, error)
+        raise
+    mine = Hello(
+        me.cluster_id,
+        service,
+        hello.mode,
+        me.name,
+        hello.name,
+        role=me.role,
+        trace_contexts=True,
+        register=check.revision,
+    )
     await connection.send_all(encode(Kind.HELLO, body=_encoder.encode(mine)))
+    await check.exchange(hello)
     if connection.certificate is None:
         return hello
     return msgspec.structs.replace(hello, role=peer_role(connection.certificate))
+
+
+class _KeyCheck:
+    """One end's check of the other's key. On a Unix socket it does nothing."""
+
+    def __init__(self, connection: Connection, me: NodeIdentity) -> None:
+        self._connection = connection
+        self._gate = None if connection.certificate is None else gate_of(me)
+        self._known = None if self._gate is None else self._gate.current()
+        self.revision = None if self._known is None else self._known.revision
+
+    def admit_unless_behind(self, theirs: Hello) -> None:
+        """Check the key, unless the other end is about to send a newer register. Raises Refused (LockedOut)."""
+        if self._gate is not None and (theirs.register or 0) <= (self.revision or 0):
+            self._gate.admit(self._connection, key_in(self._connection.certificate or b""))
+
+    async def exchange(self, theirs: Hello) -> None:
+        """Send the newer register, or receive it and check the key. Raises Refused (LockedOut), FrameError."""
+        if self._gate is None or self._known is None or theirs.register in (None, self.revision):
+            return
+        if (theirs.register or 0) < self._known.revision:
+            await self._connection.send_all(encode(Kind.HELLO, body=encode_register(self._known)))
+            return
+        frame, key = (
+            await receive_frame(self._connection, _REGISTER_BYTES_MAX),
+            key_in(self._connection.certificate or b""),
+        )
+        try:
+            offered = decode_register(b"" if frame is None else frame.body)
+            is_taken = may_replace(self._gate.current(), offered, key)
+        except UNDECODABLE as error:
+            raise FrameError(f"the register of {key.name} cannot be read: {error}") from error
+        if is_taken:
+            await self._gate.adopt(offered)
+        self._gate.admit(self._connection, key)
 
 
 async def send_refusal(connection: Connection, error: TrilithError) -> None:

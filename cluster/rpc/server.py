@@ -36,6 +36,7 @@ from cluster.rpc.send_queue import SendQueue
 from cluster.rpc.sockets import Listener, open_listener
 from cluster.rpc.streams import Connection
 from cluster.rpc.transfer import TransferPool, TransferStream
+from cluster.trust.gate import gate_of
 
 __all__ = ["Channel", "Peer", "Reply", "Request", "Service", "TransferPool", "TransferStream", "serve"]
 
@@ -156,6 +157,8 @@ async def serve(
     """Serve until cancelled; reports started with the actual address. Raises as `open_listener` does."""
     async with open_listener(listen, me) as listener, trio.open_nursery() as nursery:
         task_status.started(listener.address)
+        if (gate := gate_of(me)) is not None:
+            nursery.start_soon(gate.watch)
         free_slots = trio.Semaphore(limits.rpc_connections_max)
         server = _Server(service, listener, me, limits, timings, free_slots)
         while True:

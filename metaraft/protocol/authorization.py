@@ -4,15 +4,14 @@ Rules:
 * On TCP the name and the role come from the peer's certificate. On a Unix socket the peer states them itself, and only
   processes of the cluster's own user can connect. So on a Unix socket the check prevents mistakes, not attacks.
 * Raft messages, and snapshots for followers, are for members only.
-* Operator methods change members, move the leader, raise the level or copy the whole database. Members may call them,
-  because an operator connects with the identity of the host's member. On a Unix socket `OPERATOR_NAME` may call them
-  too; no certificate has that name. Chunk daemons, APIs and stewards are refused, although their certificates come from
-  the same CA.
+* Operator methods change members, move the leader, raise the level or copy the whole database. Members and stewards may
+  call them, because an operator connects with the identity of the host's member, or else of its steward. On a Unix
+  socket `OPERATOR_NAME` may call them too; no certificate has that name. Chunk daemons and APIs are refused.
 * Commands and queries are for APIs, stewards and operators. Chunk daemons are refused, so the stolen keys of a chunk
   daemon expose its chunks but not the metadata.
 """
 
-from cluster.config import Config, UnixAddress
+from cluster.config import STEWARD, Config, UnixAddress
 from cluster.errors import Refused
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.roles import ChunkDaemons
@@ -39,7 +38,9 @@ class PeerAuthorizer:
 
     def operates(self, peer: Peer) -> bool:
         """Whether the peer may call operator methods."""
-        return self.member(peer) is not None or (peer.name == OPERATOR_NAME and isinstance(peer.address, UnixAddress))
+        if isinstance(peer.address, UnixAddress):
+            return self.member(peer) is not None or peer.name == OPERATOR_NAME
+        return self.member(peer) is not None or peer.role == STEWARD
 
     def refuse_chunk_daemons(self, request: Request) -> None:
         """Raises Refused (NotAClient) for a chunk daemon."""
@@ -53,5 +54,5 @@ class PeerAuthorizer:
         raise Refused(
             "NotAnOperator",
             f"{request.peer.name} may neither change members nor copy the metadata; run this on a host that has the "
-            f"keys of a member: {', '.join(self._slots)}",
+            f"keys of a steward or of a member: {', '.join(self._slots)}",
         )

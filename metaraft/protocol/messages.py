@@ -48,8 +48,8 @@ class Method(enum.IntEnum):
     """Methods of the service. `metaraft.protocol.authorization` checks who may call them.
 
     Only members call RAFT, NOTE and REPORT, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
-    SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER and BACKUP. Chunk daemons may not call COMMIT, READ, INDEX
-    and DIRECT.
+    SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER and BACKUP. Chunk daemons may not call COMMIT, READ, INDEX,
+    DIRECT and HOST_KEYS.
 
     The body of CHANGE is a `metaraft.raft.membership.Change`. Its response is empty, and is sent when the change is
     done.
@@ -70,6 +70,7 @@ class Method(enum.IntEnum):
     INDEX = 15
     BACKUP = 16
     DIRECT = 17
+    HOST_KEYS = 20
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]

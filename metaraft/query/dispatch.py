@@ -20,6 +20,7 @@ from metaraft.protocol.replication.queries import GetReplication, ListBacklog, L
 from metaraft.protocol.results import Failed, refused
 from metaraft.protocol.rewriting.queries import ListQueued, ListRewrites, SurveyBucket
 from metaraft.protocol.targets import GetTarget, ListTargets
+from metaraft.protocol.trust.messages import GetTrust
 from metaraft.query import (
     chunks,
     edges,
@@ -34,6 +35,7 @@ from metaraft.query import (
     replication,
     rewrites,
     targets,
+    trust,
     users,
 )
 from metaraft.query.list_objects import list_objects
@@ -284,6 +286,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Reader, int, Any, int], _Found]] = {
     SurveyBucket: _in_bucket(rewrites.survey_bucket),
     GetTarget: targets.get_target,
     ListTargets: targets.list_targets,
+    GetTrust: trust.get_trust,
     GetReplication: _in_bucket(replication.get_replication),
     ListLinks: replication.list_links,
     ListBacklog: replication.list_backlog,

@@ -47,6 +47,7 @@ Kinds and their keys (big-endian integers, so byte order is the order of numbers
 | LIFECYCLE_TOTALS | space | `LifecycleTotals`, from the first scan on |
 | CLASS | name | `DefinedClass` |
 | TARGET | name | `Target` |
+| TRUST | `r`, `s`, or `h` and a public key | the `Register`; the `SharedFiles`; a `HostState` |
 | EDGE | name | `Edge` |
 | REPLICATION | space, `r` and bucket id, or `l` and link id | the `Rules` of a bucket; a `Link` |
 | BACKLOG | space, link id, `k`, key, `0x00`, revision | `Waiting`; and an empty row under `d`, date, revision |
@@ -153,6 +154,7 @@ class Kind(enum.IntEnum):
     REWRITE_PROGRESS = 0x4D
     CLASS = 0x50
     EDGE = 0x58
+    TRUST = 0x60
 
 
 class State(msgspec.Struct, array_like=True):

@@ -52,6 +52,7 @@ from metaraft.server.health_reports import HealthReports, is_from_assigned
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.server.proposals import not_leader
 from metaraft.server.ready_loop import ReadyLoop
+from metaraft.server.register_copy import copy_register, send_host_keys
 from metaraft.snapshot.backup_stream import Backups
 from metaraft.snapshot.fetch import SnapshotFetcher
 from metaraft.snapshot.install import finish
@@ -186,6 +187,7 @@ class Member:
                 SERVICE,
                 handlers={
                     Method.STATUS: self._status,
+                    Method.HOST_KEYS: partial(send_host_keys, config, self._callers),
                     Method.SNAPSHOT_OFFER: snapshots.offer,
                     Method.SNAPSHOT_READ: snapshots.read,
                     Method.SNAPSHOT_DONE: snapshots.done,
@@ -219,6 +221,7 @@ class Member:
                     partial(serve, service, listen, self._me, config.limits, config.timings)
                 )
                 nursery.start_soon(self._tend)
+                nursery.start_soon(copy_register, self.store, self._me)
                 nursery.start_soon(scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._note_scrub)
                 nursery.start_soon(snapshots.run)
                 nursery.start_soon(self._fetcher.run)

@@ -12,6 +12,7 @@
 * State time continues from the value in the rows. As usual, the first leader moves state time forward to its wall
   clock, if that clock is ahead.
 * Each subscription of a change feed keeps its cursor, and gets a gap.
+* The register of keys and the shared files are removed. The new hosts register their own keys.
 * The slots belong to the new members. The steward's lease is removed, so that the next steward need not wait for the
   lease to expire. The stored results of commands stay, so a client that repeats a command gets the original result.
 """
@@ -28,6 +29,7 @@ from cluster.errors import Refused
 from metaraft.journal.journal import Journal
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import LEASE_KEY, STATE_KEY, Kind, Rows, Space, State, prefix, successor
+from metaraft.rows.trust import forget_hosts
 from metaraft.snapshot.backup_file import check_bytes, read_manifest
 from metaraft.snapshot.feeds import note_restored
 from metaraft.storage.database import ORIGIN_INDEX, Origin
@@ -75,5 +77,6 @@ def reset(rows: Rows) -> None:
         space.revision += REVISIONS_AHEAD
         rows.put(key, encode_row(space))
         note_restored(rows, int.from_bytes(key[1:]), 0 if state is None else _decode_state(state).date_ms)
+    forget_hosts(rows)
     if rows.get(LEASE_KEY) is not None:
         rows.delete(LEASE_KEY)

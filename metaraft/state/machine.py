@@ -39,6 +39,7 @@ from metaraft.protocol.replication import commands as replication
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.protocol.rewriting import commands as rewriting
 from metaraft.protocol.targets import RemoveTarget, SetTarget
+from metaraft.protocol.trust.messages import SetHostState, SetRegister, SetSharedFiles
 from metaraft.raft.log import BrokenInvariant
 from metaraft.raft.membership import Membership, decode_change
 from metaraft.rows.encoding import encode_row
@@ -80,6 +81,7 @@ from metaraft.state.iam.changes import changed_subjects
 from metaraft.state.lease import fenced
 from metaraft.state.replication import links
 from metaraft.state.rewriting import drafts
+from metaraft.state.trust.commands import set_host_state, set_register, set_shared_files
 
 RESULT_KEPT_MS = 60_000
 """How long a command's result is kept after its `not_after`."""
@@ -157,6 +159,9 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     RemoveClass: remove_class,
     SetTarget: targets.set_target,
     RemoveTarget: targets.remove_target,
+    SetRegister: set_register,
+    SetSharedFiles: set_shared_files,
+    SetHostState: set_host_state,
     commands.objects.PutObject: objects.put_object,
     commands.objects.CopyObject: objects.copy_object,
     commands.objects.DeleteObject: _in_bucket(objects.delete_object),

@@ -133,7 +133,7 @@ async def test_the_root_secret_is_replaced_without_refusing_either(
 
 
 def change_root(config: Config, secret: str, *, revoke: bool = False) -> int:
-    return key_files.replace_root_secret(config, secret, revoke=revoke)
+    return key_files.replace_root_secret(config, secret, lambda: key_files.wait_until_loaded(config), revoke=revoke)
 
 
 def test_a_process_that_does_not_read_the_keys_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,6 +19,7 @@ import trio
 from api.cli.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
 from api.data.nodes import Nodes
+from api.trust.registration import register_keys
 from cluster.config import ApiConfig, Config, Identity, StewardConfig, address, dump
 from cluster.disk import write_file
 from cluster.errors import Refused
@@ -125,7 +126,9 @@ class Invitation:
             place = self._choose(join.keys, members, [disk.node for disk in info.disks])
             self._places[join.address] = place
             self._report(f"{join.address} is joining")
-        return await trio.to_thread.run_sync(self._make_grant, join, place, members)
+        grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
+        await register_keys(self._config, self._meta, join.address, map(str.encode, grant.certificates.values()))
+        return grant
 
     def _choose(self, keys: dict[str, str], members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")

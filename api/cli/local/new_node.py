@@ -15,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 
+from api.trust.registration import require_authority
 from chunkd.prepare import prepare_first_disk
 from cluster.config import CHUNK_DAEMON, ChunkdConfig, Config, MemberConfig, TcpAddress, UnixAddress, address, invalid
 from cluster.errors import Refused
@@ -154,12 +155,14 @@ def add_node(
 def _certify(config: Config, name: str) -> None:
     folder = config.path(config.identity.tls)
     try:
-        make_node_certificate(folder, name, CHUNK_DAEMON)
+        if not (folder / f"{name}.pem").exists():
+            require_authority(config)
+        make_node_certificate(folder, name, CHUNK_DAEMON)  # this host's API process or steward registers the key
     except Refused as error:
         if error.code != "NoAuthority":
             raise
         raise Refused(
             error.code,
-            f"{name} needs a certificate, and {folder} has no ca.key. On the host that has it run "
+            f"{name} needs a certificate, and {folder} has no ca.key. On a host that has it run "
             f"`trilith node cert {name} --new`, copy {name}.pem and {name}.key to {folder}, and run this again",
         ) from error

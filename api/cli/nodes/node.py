@@ -9,6 +9,7 @@ import click
 
 from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
+from api.cli.sharing import certify_node
 from api.client.endpoint import find
 from api.client.http import Client, decode
 from api.operator.schema import ChunkdFacts, MemberFacts, ServiceFacts, StatusFacts
@@ -37,7 +38,7 @@ _POLL_S = 0.05
 @click.option("--renew", is_flag=True, help="Replace them; the running node uses them for new connections.")
 @command
 def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
-    """Create the key and certificate of node NAME, signed by the cluster's CA."""
+    """Create the key and certificate of node NAME, signed by the cluster's CA, and register the key."""
     config = config_of(directory)
     role = CHUNK_DAEMON if new else role_of(config.role(name))
     folder = config.path(config.identity.tls)
@@ -45,7 +46,7 @@ def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
         identity.make_ca(folder, config.cluster_id)
         say(f"made the cluster's CA in {folder}; if the cluster has one on another host, make certificates there")
     made = renew or not (folder / f"{name}.pem").exists()
-    identity.make_node_certificate(folder, name, role, renew=renew)
+    certify_node(config, name, role, renew=renew)
     verb = "made" if made else "there already:"
     click.echo(f"{verb} {folder / name}.pem and {folder / name}.key; ca.pem goes with them, ca.key stays here")
     if role == "api":

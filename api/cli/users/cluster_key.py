@@ -2,7 +2,8 @@
 
 A rotation has three steps. First all API processes load the new key. Then they start to encrypt with it. Finally the
 stored secrets are encrypted again with it. The former key is kept, and still decrypts temporary credentials. So every
-process can decrypt every secret, even while the hosts are changed one after another.
+process can decrypt every secret, even while the hosts are changed one after another. From level 3 on, each step reaches
+all hosts (`api.cli.sharing`).
 """
 
 import secrets
@@ -20,10 +21,12 @@ from api.cli.grammar import Verbs
 from api.cli.options import config_of, dir_option
 from api.cli.output import command, say
 from api.cli.session import operate
+from api.cli.sharing import Sharing
 from api.data.space import disks_in_use
 from api.events.registry import reseal_targets
 from api.iam.sts.credentials import USER_SESSION_S_MAX
 from api.kms.registry import reseal_named_keys
+from api.trust.items import CLUSTER_KEY
 from cluster.config import Config
 from cluster.errors import Corrupt, Refused
 from cluster.identity import read_cluster_keys, write_cluster_keys
@@ -68,46 +71,56 @@ def show(directory: str | None) -> None:
 @dir_option("the cluster")
 @command
 def add(directory: str | None) -> None:
-    """Add the next key, on a cluster with API processes on several hosts.
+    """Add the next key. Only a cluster of several hosts below feature level 3 needs this step.
 
-    Copy the file to the others, then run `trilith cluster-key rotate` on each.
+    Copy the file to the other hosts, then run `trilith cluster-key rotate` on each.
     """
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
-        _add(config, read_cluster_keys(file))
-    click.echo(f"{file} has the next key; copy it to each host with an API process or a steward")
+        sharing = Sharing(config, needs_all=True)
+        _add(config, read_cluster_keys(file), sharing)
+    step = (
+        "run `trilith cluster-key rotate`"
+        if sharing.is_shared
+        else "copy it to each host with an API process or a steward"
+    )
+    click.echo(f"{file} has the next key; {step}")
 
 
 @cluster_key.command()
 @dir_option("the cluster")
 @command
 def rotate(directory: str | None) -> None:
-    """Replace the cluster key on this host, and encrypt all secret keys and named keys with the new one."""
+    """Replace the cluster key on all hosts, and encrypt all secret keys and named keys with the new one."""
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
         _with_metadata(config, lambda meta: _require_level(meta, config))
+        sharing = Sharing(config, needs_all=True)
         keys = read_cluster_keys(file)
         if keys.next is None and keys.former:  # an earlier attempt may have ended after the switch
-            wait_until_loaded(config)
+            sharing.spread(CLUSTER_KEY)
             if count := _with_metadata(config, lambda meta: encrypt_again(meta, keys, config)):
                 click.echo(f"{file} has had a new key already; {count} more secret keys were encrypted with it")
                 return
         if keys.next is None:
-            if others := _with_metadata(config, lambda meta: _elsewhere(meta, config)):
+            if not sharing.is_shared and (others := _with_metadata(config, lambda meta: _elsewhere(meta, config))):
                 message = (
                     f"other hosts ({', '.join(others)}) must have the new key first: see `trilith cluster-key add`"
                 )
                 raise Refused("OtherHosts", message)
-            keys = _add(config, keys)
-        wait_until_loaded(config)  # the file may just have been copied here
+            keys = _add(config, keys, sharing)
+        else:
+            sharing.spread(CLUSTER_KEY)  # the file may just have been copied here
         keys = keys.switched(datetime.now(UTC))
         write_cluster_keys(file, keys)
-        wait_until_loaded(config)
+        sharing.spread(CLUSTER_KEY)
         count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
     click.echo(f"{file} has a new key; {count} secret keys were encrypted with it. Keep a copy of the file")
     click.echo(f"run `trilith cluster-key remove` after {_minute(_needed_until(keys))}, to remove the old key")
+    if sharing.is_shared:
+        sharing.report()
 
 
 @cluster_key.command("remove")
@@ -115,16 +128,24 @@ def rotate(directory: str | None) -> None:
 @click.option("--end-sessions", is_flag=True, help="End the temporary credentials that need them, up to 36 hours old.")
 @command
 def remove(directory: str | None, end_sessions: bool) -> None:
-    """Remove the former keys from this host, once nothing needs them."""
+    """Remove the former keys from all hosts, once nothing needs them."""
     config = config_of(directory)
     file = _file(config)
     with locked_for_change(file.with_name(f"{file.name}.lock")):
+        sharing = Sharing(config, needs_all=True)
         keys = read_cluster_keys(file)
         if not keys.former:
+            if sharing.is_shared:  # a script for an earlier release runs this on each host
+                click.echo(f"{file} has no former key")
+                return
             raise Refused("NoFormerKey", f"{file} has no former key")
         if not end_sessions and datetime.now(UTC) < _needed_until(keys):
             message = f"temporary credentials may need the former key until {_minute(_needed_until(keys))}"
             raise Refused("KeyInUse", f"{message}; --end-sessions ends them now")
+        sharing.spread(CLUSTER_KEY)
+        if sharing.late:
+            message = f"{', '.join(sharing.late)} may still encrypt with a former key; start or remove it first"
+            raise Refused("KeyInUse", message)
         count = _with_metadata(config, lambda meta: encrypt_again(meta, keys, config))
         if count:
             message = (
@@ -133,7 +154,7 @@ def remove(directory: str | None, end_sessions: bool) -> None:
             advice = "run `trilith cluster-key rotate` on each host where it did not run, then this again"
             raise Refused("KeyInUse", f"{message}; {advice}")
         write_cluster_keys(file, replace(keys, former=()))
-        wait_until_loaded(config)
+        sharing.spread(CLUSTER_KEY)
     click.echo(f"{file} has no former key; secrets and temporary credentials encrypted with one are refused")
     click.echo("backups from before the rotation need the former key: keep the old copy of the file as long as them")
 
@@ -185,15 +206,15 @@ async def _elsewhere(meta: Metadata, config: Config) -> list[str]:
     return sorted(host for host in {parse_listen(each)[0] for each in places} if not is_this_host(host))
 
 
-def _add(config: Config, keys: ClusterKeys) -> ClusterKeys:
-    """Add the next key to the file, and wait until the processes of this host have it."""
+def _add(config: Config, keys: ClusterKeys, sharing: Sharing) -> ClusterKeys:
+    """Add the next key to the file, and wait until the API processes have it."""
     if keys.next is not None:
         raise Refused("KeyExists", f"{_file(config)} has the next key already")
     if len(keys.former) >= FORMER_MAX:
         raise Refused("TooManyKeys", f"{_file(config)} has {FORMER_MAX} former keys: `trilith cluster-key remove`")
     keys = replace(keys, next=secrets.token_bytes(CLUSTER_KEY_BYTES))
     write_cluster_keys(_file(config), keys)
-    wait_until_loaded(config)
+    sharing.spread(CLUSTER_KEY)
     return keys
 
 

@@ -160,18 +160,23 @@ def rm(access_key: str, directory: str | None, endpoint: str | None, as_json: bo
 @dir_option("the cluster")
 @command
 def rotate_root(secret_key_file: str | None, revoke: bool, directory: str | None) -> None:
-    """Replace the secret key of the root key on this host, while the cluster runs.
+    """Replace the secret key of the root key on all hosts, while the cluster runs.
 
-    The old one works for two more hours. On several hosts, give each the same --secret-key-file.
+    The old one works for two more hours.
     """
     config = config_of(directory)
     secret = random_credentials().secret_key if secret_key_file is None else _read_secret(secret_key_file)
     if not _ROOT_SECRET.fullmatch(secret):
         raise Refused("BadSecret", "the secret key is not valid: 8 to 128 printable ASCII characters without spaces")
-    until_s = replace_root_secret(config, secret, revoke=revoke)
+    from api.cli.sharing import Sharing  # 0.1 s, which the other commands on keys do not need
+    from api.trust.items import ROOT_KEY
+
+    sharing = Sharing(config)
+    until_s = replace_root_secret(config, secret, lambda: sharing.spread(ROOT_KEY), revoke=revoke)
     until = datetime.fromtimestamp(until_s, UTC).strftime("%Y-%m-%d %H:%M UTC")
     click.echo(f"the root key has a new secret key, in {config.path(config.identity.credentials)}")
     click.echo("the old one is refused" if revoke else f"the old one works until {until}")
+    sharing.report()
 
 
 def rights_body(buckets: tuple[str, ...], rights: tuple[list[str], ...]) -> dict[str, Any]:

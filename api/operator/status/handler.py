@@ -31,6 +31,8 @@ from api.operator.status.reasons import learner_reasons, next_steps, node_reason
 from api.operator.status.replication import read_replication
 from api.operator.status.rewrites import read_rewrites, rewrite_notes
 from api.operator.status.services import services
+from api.operator.status.trust import trust_notes
+from api.trust.registration import read_trust
 from chunkd.protocol.client import NodeStatus
 from cluster.config import Address, Config, TcpAddress, address
 from cluster.errors import TrilithError
@@ -38,6 +40,7 @@ from cluster.local.hints import replace_disk
 from cluster.ports import host_of
 from cluster.rpc.server import Channel
 from cluster.text import plural
+from cluster.trust.host_keys import reloaded
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.messages import MemberStatus
 from metaraft.protocol.model import Disk, RepairProgress, SpaceInfo
@@ -101,6 +104,7 @@ class Status:
             degraded += await self._add_encryption(facts, space)
             await self._add_feeds(facts)
             await self._add_rewrites(facts)
+            await self._add_trust(facts)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
@@ -184,6 +188,13 @@ class Status:
         if facts.rewrites and facts.protection is not None:
             names = listed([one.bucket for one in facts.rewrites])
             facts.protection.summary.append(f"objects keep their former protection until they are rewritten: {names}")
+
+    async def _add_trust(self, facts: StatusFacts) -> None:
+        if len({chunkd.host for chunkd in facts.chunkds if chunkd.host}) > 1:
+            names = [node.name for nodes in (facts.members, facts.chunkds, facts.services) for node in nodes]
+            with trio.move_on_after(METADATA_SHARE * self._config.timings.metadata_deadline_s):
+                with contextlib.suppress(TrilithError):
+                    facts.notes += trust_notes(await read_trust(reloaded(self._config), self._meta), names)
 
     async def _add_lifecycle(self, facts: StatusFacts) -> None:
         timings = self._config.timings

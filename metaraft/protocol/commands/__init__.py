@@ -29,6 +29,7 @@ from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.replication.commands import ReplicationCommand
 from metaraft.protocol.rewriting.commands import RewriteCommand
 from metaraft.protocol.targets import TargetCommand
+from metaraft.protocol.trust.messages import TrustCommand
 
 type AnyCommand = (
     BucketCommand
@@ -48,4 +49,5 @@ type AnyCommand = (
     | RewriteCommand
     | SetQuota
     | TargetCommand
+    | TrustCommand
 )

@@ -22,6 +22,7 @@ from metaraft.protocol.replication.queries import ReplicationQuery, ReplicationR
 from metaraft.protocol.results import Failed
 from metaraft.protocol.rewriting.queries import RewriteQuery, RewriteResult
 from metaraft.protocol.targets import TargetQuery, TargetsFound
+from metaraft.protocol.trust.messages import GetTrust, TrustFound
 
 type AnyQuery = (
     BucketQuery
@@ -35,6 +36,7 @@ type AnyQuery = (
     | NamedKeyQuery
     | AccessQuery
     | TargetQuery
+    | GetTrust
     | QuotaQuery
     | RewriteQuery
     | LifecycleQuery
@@ -54,6 +56,7 @@ type QueryResult = (
     | LifecycleResult
     | ReplicationResult
     | TargetsFound
+    | TrustFound
     | QuotasFound
     | RewriteResult
     | Failed

@@ -64,6 +64,9 @@ SetClassDisks         3  heavy  never      all
 RemoveClass           3  light  never      all
 SetTarget             3  heavy  sometimes  all
 RemoveTarget          3  heavy  never      all
+SetRegister           3  heavy  never      all
+SetSharedFiles        3  heavy  never      all
+SetHostState          3  heavy  never      all
 SetReplication        3  heavy  sometimes  all
 AdvanceLink           3  heavy  always     all
 NoteDelivery          3  light  never      one

@@ -1,0 +1,1 @@
+"""Commands for the settings and the certificate that all hosts share."""

@@ -1,0 +1,1 @@
+"""Keeps the register of keys and the shared files equal on all hosts: the changes, and each host's part in them."""

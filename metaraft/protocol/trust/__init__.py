@@ -1,0 +1,1 @@
+"""The register of the nodes' keys, and the files that all hosts share."""
