@@ -7,7 +7,7 @@ from that memory instead. A cancelled request leaves no file behind.
 
 import os
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 
 import msgspec
 import trio
@@ -165,13 +165,16 @@ class Transfers:
         with self.counted(), closing(await self._open(request, body)) as chunk:
             start, stop = _cover(chunk, body)
             hashes = chunk.hashes if body.with_hashes else b""
-            as_file = body.as_file and stream.passes_files
-            response = _encode(messages.GetResponse(chunk.length, hashes, as_file))
-            if as_file:
-                await stream.send_response(response)
-                await stream.send_file(chunk.descriptor)
-            else:
-                await self._send(stream, response, chunk, start, stop)
+            if not (body.as_file and stream.passes_files):
+                await self._send(stream, _encode(messages.GetResponse(chunk.length, hashes)), chunk, start, stop)
+                return
+            with ExitStack() as files:
+                opened = (self._store.open_nowait(chunk_name(request, chunk_id)) for chunk_id in body.ahead)
+                more = [None if one is None else files.enter_context(closing(one)) for one in opened]
+                ahead = tuple(None if one is None else messages.GetResponse(one.length, one.hashes) for one in more)
+                await stream.send_response(_encode(messages.GetResponse(chunk.length, hashes, True, ahead)))
+                for one in filter(None, [chunk, *more]):
+                    await stream.send_file(one.descriptor)
 
     async def get_small(self, request: Request) -> bytes:
         """GET_SMALL."""

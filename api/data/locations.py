@@ -4,13 +4,15 @@ Locations are looked up in batches, and again when they are older than `timings.
 scheme of a part during a read. The chunk keeps its id then, and the read follows it once the old files are garbage.
 """
 
-from collections.abc import Awaitable, Iterable
+from collections.abc import Awaitable, Iterable, Iterator
 from contextlib import suppress
 from typing import Protocol
 
 import trio
 
+from api.data.coding.fragments import Shape
 from api.data.segments import Page, Segment, gone
+from chunkd.protocol.files_ahead import Replica
 from cluster.errors import Refused
 from metaraft.protocol.base import Query
 from metaraft.protocol.model import Coded, Scheme
@@ -63,6 +65,19 @@ class Locations:
                 page.read_at = now
             found = page.holders.get(chunk_id)
         return found or await self.anywhere(segment)
+
+    def fragments_from(self, page: Page, number: int) -> Iterator[Replica]:
+        """The data fragments that a page's segments need from this one on, as far as their stripes are known."""
+        for segment in page.segments[number : number + _STRIPES_MAX]:
+            if not isinstance(scheme := segment.scheme, Coded):
+                return
+            if (stripe := self._stripes.get((scheme, segment.chunk_id))) is None:
+                return
+            step = Shape(scheme, stripe.size).slice_bytes
+            for fragment in stripe.fragments[
+                segment.offset // step : (segment.offset + segment.length - 1) // step + 1
+            ]:
+                yield from ((holder, fragment.fragment_id) for holder in fragment.holders[:1])
 
     async def anywhere(self, segment: Segment) -> Location:
         """The present location of a segment's chunk, under any scheme."""

@@ -8,7 +8,7 @@ slow clients, and `api.data.read_notes` for the replicas that a read does not us
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from functools import partial
 from itertools import cycle
 
@@ -146,19 +146,24 @@ class Reader:
                 distrust_row=pages.is_encrypted,
             )
 
-        while (page := await pages.next()) is not None:
-            for number, segment in enumerate(page.segments):
-                reader = await reader_at(await locations.of(page, number), segment)
-                try:
-                    await reader.read(sink)
-                except Unavailable as error:
-                    if error.code != "ObjectGone":
-                        raise
-                    rest = segment._replace(
-                        offset=reader.offset, length=segment.offset + segment.length - reader.offset
-                    )
-                    await sink.ready()
-                    await (await reader_at(await locations.anywhere(rest), rest)).read(sink)
+        async def read(location: Location, segment: Segment) -> None:
+            reader = await reader_at(location, segment)
+            try:
+                await reader.read(sink)
+            except Unavailable as error:
+                if error.code != "ObjectGone":
+                    raise
+                rest = segment._replace(offset=reader.offset, length=segment.offset + segment.length - reader.offset)
+                await sink.ready()
+                await (await reader_at(await locations.anywhere(rest), rest)).read(sink)
+
+        with closing(context.ahead):
+            while (page := await pages.next()) is not None:
+                for number, segment in enumerate(page.segments):
+                    location = await locations.of(page, number)
+                    if buffers[0].size >= PIECE_BYTES:  # so the pool of buffers also limits the open files
+                        context.ahead.expect(locations.fragments_from(page, number))
+                    await read(location, segment)
 
     async def _query[T](self, trace_id: str, query: Query[T]) -> T:
         deadline = trio.current_time() + self._timings.metadata_deadline_s

@@ -12,7 +12,7 @@ Rules:
 """
 
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from math import inf
 from typing import Literal, Protocol
 
@@ -21,6 +21,7 @@ import trio
 from api.data.nodes import Nodes
 from api.data.segments import Segment
 from chunkd.protocol.client import ChunkClient
+from chunkd.protocol.files_ahead import FilesAhead
 from cluster.errors import Corrupt, OutcomeUnknown, Refused, TrilithError, Unavailable
 from cluster.limits import Timings
 from cluster.log import get_logger
@@ -60,6 +61,7 @@ class ReadContext:
     space: int
     trace_id: str
     on_fault: Callable[[bytes, ChunkClient, Fault, str], None]
+    ahead: FilesAhead = field(default_factory=FilesAhead)
 
     def skip(self, chunk_id: bytes, node: ChunkClient, fault: Fault, reason: str) -> str:
         """Note that a holder has failed, and return that in words."""
@@ -167,6 +169,7 @@ class ReplicaReader:
                     trace_id=self._context.trace_id,
                     space=self._context.space,
                     buffer=self._buffer,
+                    ahead=self._context.ahead,
                 ) as pieces:
                     first = True
                     while self.offset < self._end:

@@ -14,6 +14,7 @@ import trio
 
 from chunkd.protocol import messages
 from chunkd.protocol.chunk_format import PIECE_BYTES, cover, invalid
+from chunkd.protocol.files_ahead import FilesAhead
 from chunkd.protocol.hash_lists import HashLists
 from chunkd.protocol.messages import ChunkStat, Method, NodeStatus, ReplicaFile, Verdict
 from chunkd.protocol.pieces import GivenBytes, PassedFile, Pieces, SentBytes, Source, idempotent, piece_buffer
@@ -195,6 +196,7 @@ class ChunkClient:
         trace_id: str = "",
         space: int = 1,
         buffer: memoryview | None = None,
+        ahead: FilesAhead | None = None,
     ) -> AsyncGenerator[Pieces]:
         """Read a range as verified pieces; see `Pieces`.
 
@@ -205,7 +207,7 @@ class ChunkClient:
         if (pieces := await self._get_small(chunk_id, offset, length, deadline, trace_id, space, buffer)) is not None:
             yield pieces
             return
-        async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer) as fetched:
+        async with self._open(chunk_id, offset, length, deadline, trace_id, space, buffer, ahead) as fetched:
             yield fetched.pieces
 
     async def _get_small(
@@ -253,6 +255,7 @@ class ChunkClient:
         trace_id: str,
         space: int,
         own: memoryview | None = None,
+        ahead: FilesAhead | None = None,
     ) -> AsyncGenerator[Fetched]:
         async with AsyncExitStack() as transfer:
 
@@ -267,14 +270,26 @@ class ChunkClient:
 
             known = self._hash_lists.get(chunk_id)
             as_file = READS_CACHE and (length is None or length > AS_FILE_BYTES_MIN)
-            stream, found = await request(messages.GetRequest(chunk_id, offset, length, known is None, as_file))
-            source: Source = SentBytes(stream)
-            if found.as_file:
+            ahead = ahead or FilesAhead()
+            more: tuple[bytes, ...] = ()
+            source: Source
+            if passed := ahead.take((self.disk_id, chunk_id)):
+                found, source = passed[0], PassedFile(passed[1], request_rest)
+            else:
+                more = ahead.wanted(self.disk_id) if self.on_this_host else ()
+                body = messages.GetRequest(chunk_id, offset, length, known is None, as_file, more)
+                stream, found = await request(body)
                 with idempotent():
-                    source = PassedFile(await stream.receive_file(), request_rest)
+                    source = (
+                        PassedFile(await stream.receive_file(), request_rest) if found.as_file else SentBytes(stream)
+                    )
             unread = 0
             try:
-                if found.as_file:
+                if found.as_file and not passed:
+                    with idempotent():
+                        for other, opened in zip(more, found.ahead, strict=False):  # an older daemon passes none
+                            if opened is not None:
+                                ahead.keep((self.disk_id, other), opened, await stream.receive_file())
                     await transfer.aclose()  # others can use the connection
                 until = found.length if length is None else offset + length
                 whole, hashes = self._checked(chunk_id, known, found, offset, until)

@@ -7,7 +7,8 @@ PUT and GET are transfers, on a connection of their own:
   `EAGER_BYTES_MAX` the raw bytes follow the request at once, and the only response is the empty one. If the response
   says `as_file`, the client's shared memory follows in place of the bytes (see `cluster.rpc.shared_memory`).
 * GET: `GetRequest`, then `GetResponse` and the raw bytes of the whole blocks that cover the range; or, if the response
-  says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`).
+  says `as_file`, the open chunk file, from which the reader takes them (see `cluster.rpc.streams`), and then a file for
+  each entry of its `ahead` that is not None.
 
 PUT_SMALL and GET_SMALL do the same for up to `CALL_BYTES_MAX`, as calls with the bytes in their bodies: a transfer
 costs more than so few bytes.
@@ -30,6 +31,9 @@ EAGER_BYTES_MAX = 256 * KIB
 
 CALL_BYTES_MAX = 128 * KIB
 """Bytes of a chunk in one call (chosen: other calls wait behind them)."""
+
+AHEAD_MAX = 32
+"""Open files that a reader holds before it needs them (chosen: 64 MiB of a 4+2 object)."""
 
 IDS_MAX = 10_000
 """Chunk ids in one call: 320 KiB."""
@@ -95,22 +99,24 @@ class PutResponse(msgspec.Struct, frozen=True, array_like=True):
 
 class GetRequest(msgspec.Struct, frozen=True, array_like=True):
     """Read a range of a chunk. `length` None: to its end. `with_hashes`: the reader needs the hash list. `as_file`: it
-    prefers the open file to the bytes."""
+    prefers the open file to the bytes. `ahead`: further chunks whose open files it wants then."""
 
     chunk_id: ChunkId
     offset: Count
     length: Count | None
     with_hashes: bool
     as_file: bool = False
+    ahead: Annotated[tuple[ChunkId, ...], msgspec.Meta(max_length=AHEAD_MAX)] = ()
 
 
 class GetResponse(msgspec.Struct, frozen=True, array_like=True):
     """The length of the whole chunk and, if requested, its hash list; the client verifies both. `as_file`: the open
-    file follows, and no bytes."""
+    file follows, and no bytes. `ahead` has the further chunks, and None for each that is not passed."""
 
     length: Count
     hashes: bytes
     as_file: bool = False
+    ahead: "tuple[GetResponse | None, ...]" = ()
 
 
 class SmallPutRequest(msgspec.Struct, frozen=True, array_like=True):
