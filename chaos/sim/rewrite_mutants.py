@@ -10,6 +10,7 @@ from chaos.sim.simulate_rewrites import simulate
 from metaraft.protocol.model import Assembled
 from metaraft.rows.schema import PartRows
 from metaraft.state import conversion, versions
+from metaraft.state.classes import members
 from metaraft.state.rewriting import drafts
 from metaraft.state.trash import Released
 
@@ -61,6 +62,18 @@ def _(original: Any, counters: Any, space: int, body: Any) -> Any:
 @_rewrite_mutant("overlooks new versions", versions, "convert_version", "rewrites: every version reaches its goal")
 def _(*_: Any) -> None:
     """a version that arrives after the scan of its bucket keeps the form in which it was stored"""
+
+
+@_rewrite_mutant("moves only the name", members, "convert_version", "rewrites: every version reaches its goal")
+def _(*_: Any) -> None:
+    """a transition changes the class of a version, and leaves its data where it is"""
+
+
+@_rewrite_mutant("counts a moved version twice", members, "count_member", "classes: their counts are exact")
+def _(original: Any, counters: Any, stored: Any, sign: int) -> None:
+    """a transition does not take a version out of the counts of its former class"""
+    if sign > 0:
+        original(counters, stored, sign)
 
 
 REWRITE_MUTANTS = [mutant for mutant in MUTANTS if mutant.simulate is simulate]

@@ -1,5 +1,5 @@
-"""Simulates rewrites for one seed: two stewards encrypt and recode versions that clients overwrite, copy and delete,
-while garbage is collected, stewards die or pause, and old commands arrive again."""
+"""Simulates rewrites for one seed: two stewards encrypt, recode and move versions that clients overwrite, copy and
+delete, while garbage is collected, stewards die or pause, and old commands arrive again."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -17,6 +17,7 @@ from api.steward.horizon import Horizon
 from api.steward.jobs import Job, run_jobs
 from api.steward.lease import StewardLease
 from api.steward.orphans import OrphanSweep
+from api.steward.repair.reconciler import Reconciler
 from api.steward.rewriting import version
 from api.steward.rewriting.job import rewriting_job
 from chaos.sim.chunks.client import SimulatedClient
@@ -38,7 +39,7 @@ OPERATIONS = 300
 """Operations of clients in one seed (chosen: some three simulated minutes)."""
 
 CLIENTS = 3
-DISKS = 6
+DISKS = 9
 
 SETTLE_S = 1500
 """How long it may take until all is rewritten and collected (chosen: far more than any backoff)."""
@@ -62,6 +63,7 @@ async def _play(world: World, nursery: trio.Nursery) -> None:
         async with trio.open_nursery() as faults:
             faults.start_soon(cluster.inject)
             faults.start_soon(workload.run_operator)
+            faults.start_soon(workload.run_class_operator)
             async with trio.open_nursery() as clients:
                 for _ in range(CLIENTS):
                     clients.start_soon(workload.run_client)
@@ -77,7 +79,7 @@ async def _play(world: World, nursery: trio.Nursery) -> None:
 
 
 class _Cluster:
-    """Six disks in three zones, the metadata, and two stewards. No fault destroys a file, so repair is left out."""
+    """Nine disks in three zones, the metadata, and two stewards. No fault destroys files: repair only moves them."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -117,13 +119,17 @@ class _Cluster:
                 horizon.note(meta.state_time_ms, (await nodes.space.read(since=trio.current_time())).revision)
                 return 1.0
 
+            orphans = OrphanSweep(meta, nodes, TIMINGS)
+            repair = Reconciler(meta, nodes, TIMINGS, self._world.config.limits.repair_bytes_per_s, orphans.sweep_soon)
+
             def jobs(epoch: int) -> list[Job]:
                 return [
                     Job("horizon", sample, 1.0),
-                    BucketConversion(meta, nodes, TIMINGS, lambda: None).job(epoch),
+                    BucketConversion(meta, nodes, TIMINGS, repair.check_soon).job(epoch),
                     rewriting_job(meta, nodes, content, self._world.config, epoch),
                     GarbageCollector(meta, nodes, horizon, TIMINGS).job(epoch),
-                    OrphanSweep(meta, nodes, TIMINGS).job(),
+                    orphans.job(),
+                    *repair.jobs(epoch),
                 ]
 
             await StewardLease(process.name, meta, TIMINGS).hold(lambda epoch: run_jobs(jobs(epoch), TIMINGS))

@@ -3,7 +3,8 @@
 * A command of a rewrite changes no usage, quota or feed, and of a version only its body and its encryption.
 * A version decrypts to the same content after its swap as before it.
 * No disk deletes a file that a referenced row names there.
-* When all faults have ended, every version reaches its goal, all counts are exact, and nothing else remains.
+* When all faults have ended, every version reaches its goal, each file is on a disk of its class, all counts are exact,
+  and nothing else remains.
 """
 
 from collections.abc import Iterator, Sequence
@@ -24,12 +25,15 @@ from metaraft.protocol.results import Failed, Result
 from metaraft.protocol.rewriting.commands import Rewrite, StagePart
 from metaraft.protocol.rewriting.goals import goal_of
 from metaraft.protocol.rewriting.model import part_sizes
-from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, find_part
+from metaraft.protocol.zones import Zones
+from metaraft.rows.lookups import chunk_schemes, decode_bucket, decode_chunk, disks_of, find_part
 from metaraft.rows.schema import (
     CHUNK_ID_BYTES,
+    SCHEME_BYTES,
     VERSION_HEAD_BYTES,
     Kind,
     chunk_key,
+    parse_scheme,
     prefix,
     space_key,
     successor,
@@ -91,6 +95,11 @@ class CheckedState(State):
                 needed |= {version.body.upload_id + number.to_bytes(2) for number, _ in version.body.parts}
         if leaked := {key[len(space_key(1)) :] for key, _ in self._rows(Kind.PART)} - needed:
             return f"{len(leaked)} parts belong to no version"
+        zones = Zones.of(disks_of(self.rows))
+        for key, row in self._rows(Kind.CHUNK):
+            scheme = parse_scheme(key[-CHUNK_ID_BYTES - SCHEME_BYTES : -CHUNK_ID_BYTES])
+            if not zones.pool(scheme.pool) >= set(decode_chunk(row).holders):
+                return f"a file of {scheme} is on a disk of another class"
         named = {key[-CHUNK_ID_BYTES:] for key, _ in self._rows(Kind.CHUNK)}
         files = sum(len(disk.replicas.keys() - named) for disk in disks)
         return f"the disks have {files} files without a row" if files else None

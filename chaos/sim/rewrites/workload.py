@@ -1,24 +1,31 @@
-"""Clients that store, copy, tag and delete objects, and an operator who keeps changing how buckets store them."""
+"""Clients that store, copy, tag, move and delete objects, and an operator who keeps changing buckets and classes."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from hashlib import sha256
 
 import trio
+from msgspec.structs import replace
 
+from api.operations.lifecycle import stored
+from api.operations.lifecycle.configuration import parse
 from chaos.sim.chunks.metadata import MetadataClient
 from chaos.sim.chunks.world import TIMINGS, World
 from chaos.sim.rewrites.content import SimulatedContent
 from cluster.errors import TrilithError
 from cluster.limits import KIB, MIB
 from metaraft.protocol.base import Command, Query
+from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
+from metaraft.protocol.classes.names import CLASS_NAMES
 from metaraft.protocol.commands.buckets import CreateBucket, SetBucketEncryption, SetScheme, SetVersioning
 from metaraft.protocol.commands.feeds import SwitchFeed
+from metaraft.protocol.commands.lifecycle import Expire, Expiry, SetLifecycle
 from metaraft.protocol.commands.objects import CopyObject, DeleteObject, PutObject, SetTags
 from metaraft.protocol.commands.uploads import CompleteUpload, CreateUpload, PutPart
 from metaraft.protocol.encryption import BucketEncryption
-from metaraft.protocol.model import ChunkRef, Coded, Inline, Part, Parts, Replicated, Which, scheme_for
+from metaraft.protocol.model import ChunkRef, Coded, Inline, Part, Parts, Replicated, Scheme, Which, scheme_for
 from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.chunks import GetSpace
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.protocol.quotas import SetQuota
 from metaraft.protocol.rewriting.commands import EncryptExisting
@@ -26,6 +33,10 @@ from metaraft.protocol.rewriting.commands import EncryptExisting
 BUCKETS = ("plain", "versioned")
 KEYS = tuple("abcdef")
 SCHEMES = (Replicated(2), Replicated(3), Coded(2, 1), Coded(4, 2))
+CLASSES: dict[str, Scheme] = {"STANDARD_IA": Replicated(2), "GLACIER_IR": Coded(2, 1)}
+
+_RULE = {"Filter": {}, "Status": "Enabled", "Transitions": [{"Days": 0, "StorageClass": "STANDARD_IA"}]}
+"""No job scans by it: a transition only needs its bucket to have rules."""
 
 _POOL = tuple(
     ChunkRef(sha256(bytes([number])).digest(), 0, size, size) for number, size in enumerate([MIB] * 20 + [KIB] * 5)
@@ -48,13 +59,14 @@ class Workload:
             await self._commit(CreateBucket(name, "root", Replicated(3)))
             await self._commit(SwitchFeed(name, on=True))
             await self._commit(SetQuota("bucket", name, 1 << 60))
+            await self._commit(SetLifecycle(name, stored.encode(parse({"Rules": [_RULE]}))))
         await self._commit(SetVersioning("versioned", "enabled"))
 
     async def run_client(self) -> None:
         """Do one operation after the other, while the world has some left."""
         operations: list[Callable[[str, str], Awaitable[None]]] = [
             *(self._put, self._put, self._put_inline, self._upload, self._upload),
-            *(self._copy, self._copy, self._tag, self._delete, self._delete),
+            *(self._copy, self._copy, self._tag, self._transition, self._delete, self._delete),
         ]
         while self._world.take_operation():
             await self._world.clock.sleep(3 * self._random.random())
@@ -75,28 +87,48 @@ class Workload:
                     await self._commit(SetBucketEncryption(name, BucketEncryption("s3")))
                     await self._commit(EncryptExisting(name))
 
-    async def _part(self, name: str) -> tuple[int, Part]:
+    async def run_class_operator(self) -> None:
+        """Add a class, change its disks or try to remove it now and then, until cancelled."""
+        while True:
+            name, scheme = self._random.choice([*CLASSES.items()])
+            with suppress(TrilithError):
+                disks = (await self._read(GetSpace())).space.disks
+                zones = sorted({disk.zone for disk in disks}) if self._random.random() < 0.7 else []
+                own = tuple(self._random.choice([one.disk_id for one in disks if one.zone == zone]) for zone in zones)
+                commands = AddClass(name, scheme, own), SetClassDisks(name, own), RemoveClass(name)
+                for command in commands[: 3 if self._random.random() < 0.3 else 2]:
+                    with suppress(TrilithError):
+                        await self._commit(command)
+                        self._world.counts[f"{type(command).__name__} applied"] += 1
+            await self._world.clock.sleep(30 * self._random.random())
+
+    def _class(self) -> str:
+        return self._random.choice(("", "", "", "", *CLASSES))
+
+    async def _part(self, name: str, storage_class: str) -> tuple[int, Part]:
         """The id of a bucket, and a part for it."""
-        bucket = (await self._read(GetBucket(name))).bucket
+        bucket, scheme = (await self._read(GetBucket(name))).bucket, CLASSES.get(storage_class)
+        scheme = bucket.scheme if scheme is None else replace(scheme, pool=CLASS_NAMES.index(storage_class))
         chunks = tuple(self._random.sample(_POOL, self._random.randint(1, 3)))
         size = sum(ref.length for ref in chunks)
-        return bucket.bucket_id, Part(size, self._random.randbytes(16), chunks, scheme_for(bucket.scheme, size))
+        return bucket.bucket_id, Part(size, self._random.randbytes(16), chunks, scheme_for(scheme, size))
 
     async def _put(self, name: str, key: str) -> None:
-        bucket_id, part = await self._part(name)
+        bucket_id, part = await self._part(name, storage_class := self._class())
         async with self._content.stored(part.chunks, part.scheme) as pending:
-            body, chunks = Parts((part,)), pending.for_commit()
-            await self._commit(PutObject(name, bucket_id, key, part.size, part.md5.hex(), "", body, chunks=chunks))
+            command = PutObject(name, bucket_id, key, part.size, part.md5.hex(), "", Parts((part,)))
+            await self._commit(replace(command, chunks=pending.for_commit(), storage_class=storage_class))
 
     async def _put_inline(self, name: str, key: str) -> None:
         bucket_id, data = (await self._read(GetBucket(name))).bucket.bucket_id, self._random.randbytes(20)
         await self._commit(PutObject(name, bucket_id, key, len(data), data.hex(), "", Inline(data)))
 
     async def _upload(self, name: str, key: str) -> None:
-        upload_id = (await self._commit(CreateUpload(name, key, self._random.randbytes(8), ""))).upload.upload_id
+        command = CreateUpload(name, key, self._random.randbytes(8), "", storage_class=self._class())
+        upload_id = (await self._commit(command)).upload.upload_id
         numbers = sorted(self._random.sample(range(1, 6), self._random.randint(1, 3)))
         for number in numbers:
-            bucket_id, part = await self._part(name)
+            bucket_id, part = await self._part(name, command.storage_class)
             async with self._content.stored(part.chunks, part.scheme) as pending:
                 await self._commit(PutPart(name, bucket_id, key, upload_id, number, "", part, pending.for_commit()))
         await self._commit(CompleteUpload(name, key, upload_id, len(numbers), tuple(numbers), ""))
@@ -105,9 +137,16 @@ class Workload:
         source = self._random.choice(BUCKETS), self._random.choice(KEYS)
         version = (await self._read(GetObject(*source))).version
         await self._world.clock.sleep(self._random.random())
-        await self._commit(
-            CopyObject(*source, name, key, source_revision=version.revision, encryption=version.encryption)
-        )
+        command = CopyObject(*source, name, key, source_revision=version.revision, encryption=version.encryption)
+        await self._commit(replace(command, storage_class=self._class()))
+
+    async def _transition(self, name: str, key: str) -> None:
+        """Move a version, as the scan of a lifecycle rule does."""
+        found = await self._read(GetObject(name, key))
+        await self._world.clock.sleep(self._random.random())
+        expiry = Expiry("current", key, 0, found.version.revision, storage_class=self._random.choice([*CLASSES]))
+        done = await self._commit(Expire(name, found.bucket.lifecycle, (expiry,)))
+        self._world.counts["transitions"] += done.moved
 
     async def _tag(self, name: str, key: str) -> None:
         await self._commit(SetTags(name, key, {"tag": str(self._random.random())}))

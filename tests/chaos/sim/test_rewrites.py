@@ -27,6 +27,8 @@ def test_no_object_changes_and_no_space_leaks_in_many_fresh_seeds():
     ended = CliRunner().invoke(main, ["rewrites", "--seeds", f"{first}-{first + 9}"])
     assert ended.exit_code == 0, ended.output
     assert "Rewrite applied" in ended.output
+    assert "transitions" in ended.output
+    assert "SetClassDisks applied" in ended.output
     assert "chunks of resumed drafts" in ended.output
 
 
