@@ -22,23 +22,24 @@ PERMANENT = 10
 CHANGING = 10
 """Objects that are stored before the first fault and stay, and objects of which each new one replaces the oldest."""
 
-_BUCKET = "coded"
 _PAUSE_S = 1.0
 
 
 class CodedObjects:
     """The objects of one site. Each key is written once."""
 
+    bucket = "coded"
+
     def __init__(self, site: Site) -> None:
         self._site = site
         self._connection = Connection(site.roles.access())
-        self._random = Random(f"{site.context.run.seed} coded")
+        self._random = Random(f"{site.context.run.seed} {self.bucket}")
         self._bodies: dict[str, bytes] = {}  # by the target, oldest first
 
     async def store(self) -> None:
         """Create the bucket, and store the objects that stay."""
         deadline = trio.current_time() + RECOVERED_S_MAX
-        await self._site.meta.commit(CreateBucket(_BUCKET, "root", SCHEME), deadline=deadline)
+        await self._site.meta.commit(CreateBucket(self.bucket, "root", SCHEME), deadline=deadline)
         for number in range(PERMANENT):
             await self._put(number)
         assert len(self._bodies) == PERMANENT, "the objects are stored before the first fault"
@@ -66,18 +67,18 @@ class CodedObjects:
                 while await self._read(target) != body:  # noqa: ASYNC110 - the cluster may still be recovering
                     await trio.sleep(_PAUSE_S)
             failure = "trilith check --read did not end"
-            code, output = await self._site.run_command("check", str(self._site.roles.folder), "--read", _BUCKET)
+            code, output = await self._site.run_command("check", str(self._site.roles.folder), "--read", self.bucket)
             failure = f"trilith check --read: {output.decode()}" if code else ""
         self._connection.close_nowait()
         if failure:
             self._site.violation(failure)
 
     async def _put(self, number: int) -> None:
-        target = object_path(Name(_BUCKET, str(number)))
+        target = object_path(Name(self.bucket, str(number)))
         body = self._random.randbytes(self._random.randrange(CODED_BYTES_MIN, 2 * CODED_BYTES_MIN))
         if (await self._connection.request("PUT", target, body=body)).status < 300:
             self._bodies[target] = body
-            self._site.context.run.count("coded writes")
+            self._site.context.run.count(f"{self.bucket} writes")
 
     async def _read_range(self) -> None:
         target, body = self._random.choice([*self._bodies.items()])

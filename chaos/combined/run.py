@@ -24,6 +24,7 @@ from chaos.combined.nodes import change_nodes
 from chaos.combined.notified_objects import NotifiedObjects
 from chaos.combined.permanent_objects import PermanentObjects
 from chaos.combined.replicated_objects import ReplicatedObjects
+from chaos.combined.rewritten_objects import RewrittenObjects
 from chaos.combined.shared_contents import SharedContents
 from chaos.combined.site import Site
 from chaos.combined.watched_objects import WatchedObjects
@@ -91,8 +92,9 @@ async def run(
         await encrypted.store()
         await expiring.set_rule()
         await locked.store()
-        coded = CodedObjects(site)
+        coded, rewritten = CodedObjects(site), RewrittenObjects(site)
         await coded.store()
+        await rewritten.store()
         async with trio.open_nursery() as nursery:
             nursery.start_soon(site.watch)
             notified = NotifiedObjects(site.roles.access(), context.run.seed)
@@ -103,6 +105,7 @@ async def run(
                 loading.start_soon(expiring.run)
                 loading.start_soon(locked.run)
                 loading.start_soon(coded.run)
+                loading.start_soon(rewritten.run)
                 loading.start_soon(encrypted.run)
                 loading.start_soon(notified.write, 0, max(interval_s, NOTIFIED_S))
                 loading.start_soon(watched.run)
@@ -118,7 +121,7 @@ async def run(
             context.say("waiting for recovery")
             await wait_recovered(site)
             await compare_usage(site)
-            for objects in (permanent, shared, expiring, locked, coded, encrypted):
+            for objects in (permanent, shared, expiring, locked, coded, rewritten, encrypted):
                 await objects.check()
             await notified.check(RECOVERED_S_MAX, site.violation)
             await watched.check()

@@ -1,0 +1,79 @@
+"""Objects that are rewritten while a client uses them: their bucket changes between replicas and a coding,
+and a lifecycle rule moves some to another storage class. At the end all rewrites must complete."""
+
+import itertools
+from contextlib import suppress
+
+import msgspec
+import trio
+
+from api.client.paths import bucket_path
+from chaos.combined.checks import RECOVERED_S_MAX
+from chaos.combined.coded_objects import SCHEME, CodedObjects
+from cluster.errors import TrilithError
+from metaraft.protocol.classes.commands import AddClass
+from metaraft.protocol.classes.names import STANDARD, class_name
+from metaraft.protocol.commands.buckets import SetScheme
+from metaraft.protocol.model import CODED_BYTES_MIN, Parts, Replicated
+from metaraft.protocol.queries.objects import GetObject
+from metaraft.protocol.rewriting.goals import goal_of
+
+CLASS = "STANDARD_IA"
+"""It shares the disks of STANDARD, because a site has too few for two pools."""
+
+MOVED_ABOVE = 3 * CODED_BYTES_MIN // 2
+"""The rule moves larger objects, which are half of all."""
+
+CHANGE_S = 15.0
+"""The time between two changes of the scheme (chosen: faults often keep a rewrite from ending in it)."""
+
+_RULE = {
+    "Filter": {"ObjectSizeGreaterThan": MOVED_ABOVE},
+    "Status": "Enabled",
+    "Transitions": [{"Date": "2020-01-01", "StorageClass": CLASS}],
+}
+
+
+class RewrittenObjects(CodedObjects):
+    """The objects of one site."""
+
+    bucket = "rewritten"
+
+    async def store(self) -> None:
+        """Store the objects that stay, and define the class and the rule."""
+        await super().store()
+        await self._site.meta.commit(AddClass(CLASS, SCHEME), deadline=trio.current_time() + RECOVERED_S_MAX)
+        path = f"{bucket_path(self.bucket)}/lifecycle"
+        response = await self._connection.request("PUT", path, body=msgspec.json.encode(_RULE))
+        assert response.status < 300, response.body
+
+    async def run(self) -> None:
+        """Use the objects and change their scheme until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(super().run)
+            for scheme in itertools.cycle((Replicated(3), SCHEME)):
+                with suppress(TrilithError):
+                    deadline = trio.current_time() + CHANGE_S
+                    await self._site.meta.commit(SetScheme(self.bucket, scheme), deadline=deadline)
+                    self._site.context.run.count("changes of a scheme")
+                await trio.sleep(CHANGE_S)
+
+    async def check(self) -> None:
+        """Wait until each object has its class and its scheme, and then read them all."""
+        with trio.move_on_after(RECOVERED_S_MAX) as waited:
+            for target in self._bodies:
+                while not await self._is_settled(target.rpartition("/")[2]):  # noqa: ASYNC110 - the steward
+                    await trio.sleep(1)
+        if waited.cancelled_caught:
+            self._site.violation(f"after {RECOVERED_S_MAX:.0f} s {target} does not have its class or its scheme")
+        await super().check()
+
+    async def _is_settled(self, key: str) -> bool:
+        try:
+            found = await self._site.meta.read(GetObject(self.bucket, key), deadline=trio.current_time() + CHANGE_S)
+        except TrilithError:
+            return False
+        version = found.version
+        assert isinstance(version.body, Parts), "it was stored by one PUT"
+        has_class = class_name(version) == (CLASS if version.size > MOVED_ABOVE else STANDARD)
+        return has_class and all(map(goal_of(found.bucket, version).has, version.body.parts))
