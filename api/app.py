@@ -195,7 +195,9 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         requests_max=lambda: limit.requests_max,
     )
     process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
-    health = health_blueprint(Health(meta, data.nodes, process, Replicated(config.copies)), ids)
+    health = health_blueprint(
+        Health(meta, data.nodes, process, Replicated(config.copies)), ids, config.path(config.identity.tls)
+    )
     return ObjectApp(
         **vars(data),
         object=PortApp(port, health, router.is_s3),

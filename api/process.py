@@ -19,6 +19,7 @@ from api.app import Apps, compose
 from api.operations.buckets import Buckets
 from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
+from api.server.public_port import open_public_port
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
 from api.trust.follower import TrustFollower
@@ -141,7 +142,8 @@ async def run_api(
         services.start_soon(make_default_bucket, apps, credentials.access_key, config)
         async with trio.open_nursery() as serving:
             start = partial(serve, ids=apps.ids, stopping=stopping, graceful_s=graceful_s)
-            await serving.start(start, "own", apps.object, listeners(ports.object), apps.connections)
+            with_public = partial(start, open_later=partial(open_public_port, config, ports.object))
+            await serving.start(with_public, "own", apps.object, listeners(ports.object), apps.connections)
             await serving.start(start, "hypercorn", apps.operator, listeners(ports.operator), apps.operator_connections)
             scheme = "http" if tls is None else "https"
             _log.info(

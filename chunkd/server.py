@@ -24,8 +24,9 @@ from cluster.config import Address, ChunkdConfig, Config, address
 from cluster.errors import Refused, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
+from cluster.rpc.listening import serve_node
 from cluster.rpc.roles import ChunkDaemons
-from cluster.rpc.server import Request, Service, serve
+from cluster.rpc.server import Request, Service
 from cluster.tracing.spans import open_exporter, traced
 from cluster.trust.host_keys import report_host_keys
 
@@ -100,7 +101,7 @@ class ChunkServer:
                 nursery.start_soon(self._upkeep)
                 nursery.start_soon(self._verifier.run)
                 nursery.start_soon(self._watch_disk)
-                await serve(service, listen, self._me, self._limits, self._config.timings, task_status=task_status)
+                await serve_node(service, listen, self._me, self._config, task_status=task_status)
         finally:
             for source in self._sources.values():
                 source.close()

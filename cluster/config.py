@@ -150,6 +150,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
       presign URLs and forms.
     * `trusted_proxies` lists the addresses and networks whose `X-Forwarded-For` gives the address of a client.
     * `public_url` is the URL at which browsers reach the object port.
+    * `public_listen` is an address at which the object port also serves, with TLS (`api.server.public_port`).
     * `new_buckets` is `acls` if new buckets accept ACLs, also public ones. With `policies`, only policies grant access.
     * `new_bucket_encryption` names the key that encrypts the objects of new buckets; `default` means SSE-S3.
     """
@@ -162,6 +163,7 @@ class S3Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
     public_url: str = ""
     new_buckets: Literal["policies", "acls"] = "policies"
     new_bucket_encryption: str = ""
+    public_listen: str = ""
 
 
 class AuditConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):

@@ -75,10 +75,10 @@ class KeyFiles:
     """The certificate, key and CA of a node in a folder. Changed files are used as soon as they match each other. Until
     then the previous files stay in use. Open connections always keep the previous files."""
 
-    def __init__(self, folder: Path, name: str) -> None:
+    def __init__(self, folder: Path, name: str, *, seen: bool = True) -> None:
         self.folder = folder
         self._name = name
-        self._seen = self._versions()
+        self._seen = self._versions() if seen else [None, None, None]
         self._renewed: NodeIdentity | None = None
 
     def renew(self, identity: NodeIdentity) -> NodeIdentity:
@@ -127,12 +127,15 @@ class Credentials(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def load_identity(config: Config, name: str) -> NodeIdentity:
-    """The identity of a node of the configuration; TLS files are read if any node uses TCP.
+    """The identity of a node of the configuration; TLS files are read if any node uses TCP. Otherwise `renewed` reads
+    them once they exist, because a cluster on one machine gets certificates while it runs.
 
     Raises Refused (BadKeys) with the file that is missing or wrong.
     """
     if not speaks_tcp(config):
-        found = NodeIdentity(config.cluster_id, name)
+        found = NodeIdentity(
+            config.cluster_id, name, files=KeyFiles(config.path(config.identity.tls), name, seen=False)
+        )
     else:
         found = tls_identity(config.path(config.identity.tls), config.cluster_id, name)
     return replace(found, role=next((role_of(node) for node in config.nodes if node.name == name), ""))
@@ -205,7 +208,7 @@ def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
 
 def peer_role(certificate: bytes) -> str:
     """The role in a verified certificate (DER). Empty if an earlier version of the program issued the certificate."""
-    subject = x509.load_der_x509_certificate(certificate).subject
+    subject = x509.load_der_x509sign_certificate(certificate).subject
     units = subject.get_attributes_for_oid(oid.NameOID.ORGANIZATIONAL_UNIT_NAME)
     return str(units[0].value) if units else ""
 
@@ -214,7 +217,7 @@ def peer_name(certificate: bytes | None) -> str:
     """The node name in a verified certificate (DER). Raises Refused (BadCertificate)."""
     if certificate is None:
         raise Refused("BadCertificate", "the peer sent no certificate")
-    found = x509.load_der_x509_certificate(certificate)
+    found = x509.load_der_x509sign_certificate(certificate)
     try:
         names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound as error:
@@ -231,7 +234,7 @@ def make_ca(folder: Path, cluster_id: str) -> None:
         return
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, f"Trilith cluster {cluster_id}"[:64])])
-    certificate = _certificate(name, name, key.public_key(), key, is_ca=True)
+    certificate = sign_certificate(name, name, key.public_key(), key, is_ca=True)
     write_file(folder / "ca.pem", certificate.public_bytes(serialization.Encoding.PEM), 0o644)
     write_file(folder / "ca.key", _pem(key), 0o600)
 
@@ -260,7 +263,7 @@ def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) 
     if not name.isascii() or not name.replace("-", "").isalnum() or len(name) > 63:
         raise Refused("BadName", f"node name {name!r} cannot be certified: 1 to 63 letters, digits and hyphens")
     try:
-        issuer = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
+        issuer = x509.load_pem_x509sign_certificate((folder / "ca.pem").read_bytes())
         issuer_key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
     except (OSError, ValueError) as error:
         raise Refused("NoAuthority", f"{folder} has no usable ca.pem and ca.key: {error}") from error
@@ -268,7 +271,7 @@ def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) 
         raise Refused("NoAuthority", f"{folder / 'ca.key'} is not an elliptic curve key")
     unit = [x509.NameAttribute(oid.NameOID.ORGANIZATIONAL_UNIT_NAME, role)] if role else []
     subject = x509.Name([*unit, x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
-    certificate = _certificate(
+    certificate = sign_certificate(
         subject,
         issuer.subject,
         key,
@@ -311,7 +314,7 @@ def self_signed(name: str) -> tuple[bytes, bytes]:
     """A self-signed certificate and its private key, both PEM. Clients must know the certificate in advance."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
-    certificate = _certificate(subject, subject, key.public_key(), key)
+    certificate = sign_certificate(subject, subject, key.public_key(), key)
     return certificate.public_bytes(serialization.Encoding.PEM), _pem(key)
 
 
@@ -432,7 +435,7 @@ def read_cluster_keys(path: Path) -> ClusterKeys:
         raise Refused("NoClusterKey", f"{path} is not a cluster key: {2 * CLUSTER_KEY_BYTES} hex digits") from None
 
 
-def _certificate(
+def sign_certificate(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
@@ -440,6 +443,7 @@ def _certificate(
     *extensions: x509.ExtensionType,
     is_ca: bool = False,
 ) -> x509.Certificate:
+    """A certificate for `key` with these further extensions, which passes the strict checks of RFC 5280."""
     now = datetime.now(UTC)
     unused = dict.fromkeys(
         (

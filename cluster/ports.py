@@ -80,10 +80,18 @@ def require_reachable_name(host: str) -> None:
         place = listen_address(host, 0)[3][0]
     except OSError:
         return
-    if ipaddress.ip_address(place.partition("%")[0]).is_loopback:
+    found = ipaddress.ip_address(place.partition("%")[0])
+    if found.is_unspecified:
+        raise Refused("BadAddress", f"other hosts cannot connect to {host}: use one address of this host")
+    if found.is_loopback:
         raise Refused(
             "BadAddress", f"{host} is {place} on this host (/etc/hosts), which others cannot reach: use its address"
         )
+
+
+def all_addresses(host: str) -> str:
+    """The wildcard address of the family of a host's address; that of IPv4 for a name."""
+    return "::" if ":" in host else "0.0.0.0"  # noqa: S104
 
 
 def reachable(listen: str) -> str:

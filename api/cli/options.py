@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import Renamed, Verbs
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import directory_of, find
 from api.client.http import Client
@@ -162,10 +162,11 @@ def client_of(directory: str | None, endpoint: str | None) -> Client:
 
 
 def shape_options[**P, R](
-    chunkds: str = "Chunk daemons (default 3).",
+    chunkds: str = "Chunk daemons (default 3).", *, has_own_listen: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Options for each field of a `Shape`, for commands that create a cluster. `chunkds` is the help text of that
-    option."""
+    option. `has_own_listen` is for a command in which --listen is more than the former name of --s3-listen."""
+    renamed: dict[str, Any] = {} if has_own_listen else {"cls": Renamed, "formerly": "--listen"}
     options = (
         click.option("--members", type=click.Choice(["1", "3", "5"]), help="Metadata members (default 3)."),
         click.option("--chunkds", type=click.IntRange(1, 64), help=chunkds),
@@ -185,7 +186,13 @@ def shape_options[**P, R](
         click.option(
             "--admin-port", type=click.IntRange(0, 65535), help="Operator API (default 9001; 0: any free one)."
         ),
-        click.option("--listen", help="Address of the object port (default 127.0.0.1)."),
+        click.option(
+            "--s3-listen",
+            "listen",
+            metavar="ADDRESS",
+            help="Address of the object port (default 127.0.0.1).",
+            **renamed,
+        ),
         click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1)."),
         click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback."),
     )

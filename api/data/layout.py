@@ -18,9 +18,8 @@ from functools import partial
 from typing import Literal, Self
 
 from api.data.nodes import Nodes
-from api.data.space import disks_in_use
+from api.data.space import disks_in_use, host_of_disk
 from chunkd.protocol.messages import NodeStatus
-from cluster.config import address
 from cluster.local.hints import set_zone
 from cluster.ports import host_of
 from cluster.volumes import Capacity
@@ -85,9 +84,8 @@ class Layout:
         sites = []
         for disk in disks_in_use(space):
             node, status = nodes.node(disk.disk_id), statuses.get(disk.disk_id)
-            place = node.address if node else address(disk.address) if disk.address.startswith("tcp:") else None
             drive = status.volume.drive if status is not None and status.disk_id == disk.disk_id else ""
-            host = "" if place is None else host_of(place)
+            host = (host_of(node.address) if node else "") or host_of_disk(disk)
             sites.append(Site(disk.node, disk.disk_id, disk.zone, host, drive, disk.pool))
         return cls(sites)
 

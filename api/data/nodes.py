@@ -27,16 +27,26 @@ from typing import Self
 import msgspec
 import trio
 
-from api.data.space import SpaceView, added_daemons, disks_of_node, in_use, may_register, was_removed
+from api.data.space import (
+    SpaceView,
+    added_daemons,
+    disks_in_use,
+    disks_of_node,
+    host_of_disk,
+    in_use,
+    may_register,
+    was_removed,
+)
 from api.data.write_targets import too_few
 from chunkd.protocol.client import ChunkClient, NodeStatus
 from chunkd.protocol.failure_detector import DOWN_S, FailureDetector, Liveness
 from chunkd.protocol.slow_detector import SlowDetector
-from cluster.config import ChunkdConfig, Config
+from cluster.config import ChunkdConfig, Config, address
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.log import get_logger
 from cluster.placement import place
+from cluster.ports import host_of
 from metaraft.protocol.classes.pools import taking_disks
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -311,6 +321,9 @@ class Nodes:
     def _follow(self, info: SpaceInfo, nursery: trio.Nursery) -> None:
         """Connect to new nodes, and drop those that were removed or have moved."""
         self._zones = {disk.disk_id: disk.zone for disk in info.disks}
+        for disk in disks_in_use(info):
+            if (client := self._nodes.get(disk.disk_id)) and host_of_disk(disk) and not host_of(client.address):
+                client.published = address(disk.address)
         for name, node in tuple(self._configured.items()):
             if was_removed(info, name, bytes.fromhex(node.disk_id)):
                 self._removed[name] = self._configured.pop(name)

@@ -6,10 +6,13 @@ decides which disks count.
 """
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 
 import trio
 
-from cluster.config import ChunkdConfig, Config
+from cluster.config import ChunkdConfig, Config, address
+from cluster.errors import Refused
+from cluster.ports import host_of
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.model import Disk, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
@@ -24,6 +27,13 @@ The rest lets an error reach the client in time.
 def disks_in_use(info: SpaceInfo) -> list[Disk]:
     """The registered disks that were not removed."""
     return [disk for disk in info.disks if disk.state != "removed"]
+
+
+def host_of_disk(disk: Disk) -> str:
+    """The host in the registered address of a disk; empty if only its own machine reaches it."""
+    with suppress(Refused):  # no address, or an invalid one
+        return host_of(address(disk.address))
+    return ""
 
 
 class SpaceView:

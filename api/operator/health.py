@@ -9,10 +9,13 @@
 
 A check that fails gets 503, with the reason in a header. Checks are neither counted as requests nor subject to the
 limit on requests in progress, so a busy process still passes them.
+
+The certificate of the cluster's authority for clients is served in the same way (`cluster.local.public`).
 """
 
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import trio
@@ -28,6 +31,7 @@ from api.operator.process import Process
 from api.server.asgi import ObjectPort
 from api.server.request_log import RequestLog
 from cluster.errors import TrilithError
+from cluster.local.public import AUTHORITY, AUTHORITY_PATH, has_authority
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.model import Scheme, SpaceInfo
 from metaraft.protocol.queries.chunks import GetSpace
@@ -37,7 +41,8 @@ CACHE_S = 1.0
 
 PROBE_S = 3.0
 
-_PATHS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
+_CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
+_PATHS = (*_CHECKS, AUTHORITY_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
@@ -103,8 +108,8 @@ class Health:
             return self._found
 
 
-def health_blueprint(health: Health, ids: Iterator[str]) -> Blueprint:
-    """The routes of the health checks. `ids` yields request ids."""
+def health_blueprint(health: Health, ids: Iterator[str], tls: Path) -> Blueprint:
+    """The routes of the health checks, and of the authority in the folder `tls`. `ids` yields request ids."""
     blueprint, log = Blueprint("health", __name__), RequestLog()
 
     @blueprint.get("/minio/health/<any(live, ready, cluster):check>")
@@ -121,5 +126,12 @@ def health_blueprint(health: Health, ids: Iterator[str]) -> Blueprint:
             path, seconds = request.path.encode(), trio.current_time() - began
             log.request(request_id, request.method, path, found.status, len(found.body), seconds, found.error_code)
         return Response(found.body, found.status, {"x-request-id": request_id, **dict(found.headers)})
+
+    @blueprint.get(AUTHORITY_PATH)
+    async def authority() -> Response:
+        """The certificate of the authority that has issued the cluster's certificate for clients."""
+        if not has_authority(tls):
+            return Response("this cluster has issued no certificate for clients\n", 404, content_type="text/plain")
+        return Response((tls / AUTHORITY).read_bytes(), content_type="application/x-pem-file")
 
     return blueprint

@@ -8,7 +8,7 @@ the second server on which the object application is tested. Neither server send
 starts and stops all services.
 """
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Literal
 
@@ -36,25 +36,38 @@ async def serve(
     *,
     stopping: trio.Event,
     graceful_s: float,
+    open_later: Callable[[], Awaitable[Listener]] | None = None,
     task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve until `stopping`; then open requests have `graceful_s` to complete, and idle connections close."""
+    """Serve until `stopping`; then open requests have `graceful_s` to complete, and idle connections close.
+
+    `open_later` returns a further listener, whenever that is due.
+    """
+    later: list[Listener] = []
     context = WorkerContext(None)
 
     async def by_own(stream: Stream) -> None:
         await Connection(stream, app, connections, ids, stopping).run()
 
     handle = by_own if server == "own" else hypercorn_handler(app, connections, ids, context)
+
+    async def accept_later(opened: Callable[[], Awaitable[Listener]]) -> None:
+        listener = await opened()
+        later.append(listener)
+        await trio.serve_listeners(handle, [listener], handler_nursery=requests)
+
     async with trio.open_nursery() as requests:
         async with trio.open_nursery() as accepting:
             for listener in listeners:
                 # serve_listeners pauses when the process is out of file descriptors, instead of failing
                 accepting.start_soon(partial(trio.serve_listeners, handle, [listener], handler_nursery=requests))
+            if open_later is not None:
+                accepting.start_soon(accept_later, open_later)
             accepting.start_soon(connections.watch)
             task_status.started()
             await stopping.wait()
             with trio.move_on_after(DRAIN_S):  # connections may arrive faster than they are accepted
-                while any(has_arrivals(_socket_of(listener)) for listener in listeners):
+                while any(has_arrivals(_socket_of(listener)) for listener in (*listeners, *later)):
                     await trio.lowlevel.checkpoint()
             accepting.cancel_scope.cancel()
         await context.terminated.set()

@@ -21,6 +21,7 @@ from api.steward.down_disks import DownDisks
 from api.steward.feed_trimming import FeedTrimming
 from api.steward.garbage_collector import GarbageCollector
 from api.steward.horizon import Horizon, full_s, period_s
+from api.steward.host_zones import merging_job
 from api.steward.jobs import Job, run_jobs
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
@@ -122,6 +123,7 @@ async def maintain(
     async def work(epoch: int) -> None:
         jobs = [
             down_disks.job(epoch),
+            merging_job(meta, nodes, timings),
             orphans.job(),
             *reconciler.jobs(epoch),
             conversion.job(epoch),

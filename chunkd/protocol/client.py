@@ -71,6 +71,9 @@ class ChunkClient:
         self._buffers: list[memoryview] = []
         self._buffers_max = config.limits.chunk_connections_max
         self.address = dial = address(node.dial or node.listen, config.base)
+        self.published = dial
+        """Where other daemons reach this one. It differs from `address` if the cluster has opened to other hosts since
+        this process started."""
         self.on_this_host = isinstance(dial, UnixAddress)
         self.connections = 0
         self._too_old = 0  # the connection on which the daemon did not know the calls for small chunks
@@ -391,7 +394,7 @@ class ChunkClient:
 
         Raises as `get` of the source and `put` of this daemon; Refused (UnknownNode).
         """
-        body = messages.CopyRequest(chunk_id, source.name, seen, self.disk_id, str(source.address))
+        body = messages.CopyRequest(chunk_id, source.name, seen, self.disk_id, str(source.published))
         await self._send(Method.COPY_FROM, body, deadline, trace_id, space)
 
     async def report(self, chunk_id: bytes, *, deadline: float, trace_id: str = "", space: int = 1) -> Verdict:

@@ -29,6 +29,7 @@ from cluster.config import (
     ChunkdConfig,
     Config,
     MemberConfig,
+    S3Config,
     StewardConfig,
     TcpAddress,
     dump,
@@ -39,10 +40,11 @@ from cluster.config import (
 from cluster.disk import sync_directory, write_file
 from cluster.errors import Refused
 from cluster.limits import UNIX_PATH_BYTES_MAX
+from cluster.local.public import PublicAccess, provide
 from cluster.local.restored import RESTORED_FILE, Restored, write_restored
 from cluster.local.role_logs import reason_in
 from cluster.local.supervisor import RUN_NAME, role_command
-from cluster.ports import check_exposure, free_ports, host_ports, join_listen
+from cluster.ports import all_addresses, check_exposure, free_ports, host_ports, join_listen
 from cluster.process import end_with_parent
 
 STEWARD_NAME = "steward-1"
@@ -79,7 +81,7 @@ def default_apis() -> int:
 @dataclass(frozen=True)
 class Shape:
     """Processes and addresses of a new cluster. `address` is this host's address, and is set if other hosts will
-    join."""
+    join. `disks` has the absolute folders of the chunk daemons, unless they are in the cluster's folder."""
 
     members: int = 3
     chunkds: int = 3
@@ -91,6 +93,9 @@ class Shape:
     admin_listen: str = "127.0.0.1"
     insecure_listen: bool = False
     address: str = ""
+    disks: tuple[str, ...] = ()
+    public: PublicAccess | None = None
+    root_key: identity.Credentials | None = None
 
 
 @dataclass(frozen=True)
@@ -107,8 +112,8 @@ class Origin:
 def create(directory: Path, shape: Shape, origin: Origin | None = None) -> Config:
     """Create a cluster in `directory` and return its configuration. Only one caller at a time (see `locked`).
 
-    Raises Refused (ClusterExists, BadConfig, BadFolder, FolderNotEmpty, InsecureListen, PrepareFailed; with an origin
-    also NoKeys, NoClusterKey, KeyDiffers).
+    Raises Refused (ClusterExists, BadConfig, BadFolder, FolderNotEmpty, InsecureListen, BadKeys, BadName,
+    PrepareFailed; with an origin also NoKeys, NoClusterKey, KeyDiffers).
     """
     directory = directory.resolve()  # an absolute path, for the roles that prepare their folders
     require_utf8_path(directory)
@@ -156,9 +161,14 @@ def _clear_interrupted(draft: Path) -> None:
     if not draft.exists():
         return
     (draft.parent / RESTORED_FILE).unlink(missing_ok=True)
-    for node in load(draft).nodes:
-        if isinstance(node, MemberConfig | ChunkdConfig):
-            shutil.rmtree(draft.parent / node.directory, ignore_errors=True)
+    config = load(draft)
+    for folder in [node.directory for node in config.member] + [node.directory for node in config.chunkd]:
+        if not Path(folder).is_absolute():
+            shutil.rmtree(draft.parent / folder, ignore_errors=True)
+            continue
+        with suppress(OSError):  # the operator's folder may have anything; without this file it can be prepared again
+            if config.cluster_id.encode() in Path(folder, "format").read_bytes():
+                Path(folder, "format").unlink()
     draft.unlink()
 
 
@@ -193,7 +203,7 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
                 name=name,
                 disk_id=secrets.token_hex(16),
                 listen=listens[name],
-                directory=name,
+                directory=shape.disks[number - 1] if shape.disks else name,
                 zone=shape.address or f"zone-{number}",
             )
             for number, name in enumerate(chunkds, 1)
@@ -208,6 +218,9 @@ def _plan(directory: Path, shape: Shape, origin: Origin | None) -> Config:
             for n in range(1, shape.apis + 1)
         ),
         steward=(StewardConfig(name=STEWARD_NAME),),
+        s3=S3Config()
+        if shape.public is None
+        else S3Config(public_url=shape.public.url, public_listen=all_addresses(shape.address)),
         base=str(directory),
     )
 
@@ -240,6 +253,10 @@ def _create_keys(config: Config, shape: Shape, origin: Origin | None) -> None:
         identity.import_credentials(origin.credentials, credentials)
     if origin is not None and origin.cluster_key is not None:
         identity.import_cluster_key(origin.cluster_key, cluster_key)
+    if shape.root_key is not None:
+        identity.write_credentials(credentials, shape.root_key)
+    if shape.public is not None:
+        provide(config.path(config.identity.tls), shape.public, filter(None, [shape.address]))
     if not credentials.exists():
         identity.make_credentials(credentials)
     if not cluster_key.exists():

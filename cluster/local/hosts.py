@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 
 from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, StewardConfig, UnixAddress, address
+from cluster.ports import host_of
 
 _ANYWHERE = "localhost"
 """The default value of `host`, which means that no host is set."""
@@ -39,6 +40,13 @@ def local_nodes_only(config: Config) -> Config:
         api=tuple(node for node in config.api if runs(node)),
         steward=tuple(node for node in config.steward if runs(node)),
     )
+
+
+def own_host(config: Config) -> str:
+    """The address at which other hosts reach the nodes of this one; empty in a cluster on one machine."""
+    local = local_nodes_only(config)
+    nodes: list[MemberConfig | ChunkdConfig] = [*local.member, *local.chunkd]
+    return next(filter(None, (host_of(address(node.dial or node.listen, config.base)) for node in nodes)), "")
 
 
 def _is_here(config: Config, node: MemberConfig | ChunkdConfig) -> bool:

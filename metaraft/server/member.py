@@ -25,7 +25,8 @@ from cluster.identity import NodeIdentity
 from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
-from cluster.rpc.server import Channel, Reply, Request, Service, serve
+from cluster.rpc.listening import serve_node
+from cluster.rpc.server import Channel, Reply, Request, Service
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
 from metaraft.journal.journal import Journal
@@ -217,9 +218,7 @@ class Member:
                         self._channels[other.slot] = channel
                         await nursery.start(channel.run)
                 listen = listen_address(config, node)
-                listening = await nursery.start(
-                    partial(serve, service, listen, self._me, config.limits, config.timings)
-                )
+                listening = await nursery.start(serve_node, service, listen, self._me, config)
                 nursery.start_soon(self._tend)
                 nursery.start_soon(copy_register, self.store, self._me)
                 nursery.start_soon(scrub_forever, self.store.scrub, config.timings.scrub_interval_s, self._note_scrub)

@@ -106,6 +106,10 @@ def _addresses(config: Config, neighbours: Sequence[MemberConfig | ChunkdConfig]
     """The `listen` and `dial` addresses of a new node on the host of the `neighbours`."""
     neighbour = neighbours[0]
     listen = address(neighbour.listen, config.base)
+    if _shared_host(config, neighbour) and not host_of(listen):  # the cluster has opened to other hosts
+        return _addresses(
+            config, [msgspec.structs.replace(one, listen=one.dial or one.listen, dial="") for one in neighbours], name
+        )
     if isinstance(listen, UnixAddress):
         return f"unix:{socket_folder(Path(config.base), config.cluster_id)}/{name}.sock", ""
     if not _shared_host(config, neighbour):

@@ -8,7 +8,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -17,6 +16,14 @@ import msgspec
 import trio
 
 from api.cli.local import foreground
+from api.cli.local.first_start import (
+    advice_for_clients,
+    disk_option,
+    public_options,
+    root_key,
+    root_key_option,
+    take_public_access,
+)
 from api.cli.local.new_node import add_node, plan_node
 from api.cli.options import directory_argument, shape_of, shape_options
 from api.cli.output import command, say
@@ -24,62 +31,113 @@ from api.client.endpoint import directory_of
 from cluster.config import FILE_NAME, Config, address, load
 from cluster.errors import Refused, TrilithError, Unavailable
 from cluster.exit_codes import CommandExit
+from cluster.identity import read_credentials
 from cluster.limits import Timings
 from cluster.local.create import STEWARD_NAME, Shape, create
 from cluster.local.endpoints import ENDPOINTS_FILE, read_endpoints
 from cluster.local.hints import program
-from cluster.local.hosts import local_nodes_only
+from cluster.local.hosts import local_nodes_only, own_host
 from cluster.local.supervisor import LOG_FILE, PID_FILE, RUN_NAME, Supervisor, locked
 from cluster.local.systemd import unit
 from cluster.log import configure, redirect
 from cluster.ports import host_of, is_loopback, join_listen, parse_listen, require_reachable_name, reserved_ports
 from cluster.process import leaves, opened_process, read_pid, send_signal
 
+_address_option = click.option("--address", help="Where other hosts reach this one, if they are to join.")
+
 
 @click.command()
 @directory_argument()
-@shape_options()
+@_address_option
+@click.option("--listen", "former_listen", hidden=True)
+@disk_option
+@root_key_option
+@public_options
+@shape_options(has_own_listen=True)
 @command
 def init(directory: str | None, **shape: Any) -> None:
     """Create a cluster in DIRECTORY (default ./data) without starting it.
 
-    With --listen and the address at which other hosts reach this one, they can join the cluster: see `trilith node
-    invite`. Its object port is on loopback then.
+    With --address, it is the first host of several: see `trilith host add`. Only programs of this host reach it, unless
+    you give --public-url.
     """
     create_cluster(directory_of(directory), shape)
 
 
 def create_cluster(folder: Path, shape: dict[str, Any]) -> None:
     """Create a cluster. `shape` has the given options of `trilith init`."""
-    for_hosts = _shape_for_hosts(shape)
     with locked(folder / RUN_NAME):
-        made = create(folder, for_hosts or shape_of(shape))
+        made = create(folder, _new_shape(shape))
     click.echo(f"made cluster {made.cluster_id} in {made.base}")
-    if for_hosts is not None:
+    if own_host(made):
         where = shlex.quote(str(folder))
-        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} node invite --dir {where}")
+        say(f"start it: {program()} up {where} --detach\nthen let others join: {program()} host add --dir {where}")
 
 
-def _shape_for_hosts(given: dict[str, Any]) -> Shape | None:
-    """The shape of a cluster that other hosts will join; None if the options are those of a cluster on one machine."""
-    host = given["listen"]
-    if host in (None, "0.0.0.0", "::") or is_loopback(host):  # noqa: S104 - compared only
-        return None
-    if given.get("insecure_listen") or given.get("transport") == "unix":
-        return None
-    require_reachable_name(host)
-    return replace(shape_of(given | {"listen": None, "transport": "tcp"}, chunkds=1), address=host)
+def _new_shape(options: dict[str, Any]) -> Shape:
+    """The shape of a new cluster. Raises UsageError, Refused (BadAddress, BadEndpoint, NoKeys)."""
+    given = dict(options)
+    if (former := given.pop("former_listen", None)) is not None:
+        given["address" if _means_address(former, given) else "listen"] = former
+    given["public"], given["root_key"] = take_public_access(given), root_key(given.pop("root_key_file", None))
+    if disks := given.get("disks"):
+        if given.get("chunkds") not in (None, len(disks)):
+            raise click.UsageError("each --disk has one chunk daemon; leave out --chunkds")
+        given["chunkds"] = len(disks)
+    if given["public"] is not None and not is_loopback(given.get("listen") or Shape.listen):
+        raise click.UsageError("--public-url opens the object port with TLS; leave out --s3-listen")
+    if given.get("address") is None:
+        return shape_of(given)
+    if given.get("transport") == "unix":
+        raise click.UsageError("other hosts cannot reach Unix sockets; leave out --transport")
+    require_reachable_name(given["address"])
+    return shape_of(given | {"transport": "tcp"}, chunkds=1)
+
+
+def _means_address(host: str, given: dict[str, Any]) -> bool:
+    """Whether `trilith init --listen HOST` stands for --address, and not for --s3-listen."""
+    is_local = host in ("0.0.0.0", "::") or is_loopback(host)  # noqa: S104 - compared only
+    return not (is_local or given.get("insecure_listen") or given.get("transport") == "unix")
+
+
+def _check_first_start(config: Config, options: dict[str, Any]) -> None:
+    """Raises Refused (ShapeFixed) if options of the first start ask for something that the cluster does not have. A
+    service repeats these options at each start."""
+    given = dict(options)
+    folders = {config.path(node.directory) for node in config.chunkd}
+    for folder in given.get("disks", ()):
+        if Path(folder).resolve() not in folders:
+            raise Refused(
+                "ShapeFixed", f"{folder} is no disk of this host: start without it, and `trilith disk add` it"
+            )
+    if given.get("address") not in (None, own_host(config)):
+        raise Refused("ShapeFixed", "this host was made without that --address; see `trilith host add --address`")
+    if take_public_access(given) is not None and not config.s3.public_listen:
+        raise Refused("ShapeFixed", "this cluster was made without --public-url; see `trilith certificate --help`")
+    key = root_key(given.get("root_key_file"))
+    if key is not None and key != read_credentials(config.path(config.identity.credentials)):
+        say(f"the given root key counts only for a new cluster; this one keeps that in {config.identity.credentials}")
+
+
+def _say_advice(config: Config) -> None:
+    if advice := advice_for_clients(config, own_host(config)):
+        say(advice)
 
 
 @click.command()
 @directory_argument()
 @click.option("--detach", is_flag=True, help="Run in the background; return when it is ready.")
+@_address_option
+@disk_option
+@root_key_option
+@public_options
 @shape_options()
 @command
 def up(directory: str | None, detach: bool, **shape: Any) -> None:
     """Run the cluster in DIRECTORY (default ./data; created at the first start) until Ctrl-C.
 
-    If the cluster has several hosts, this runs the nodes of this one.
+    If the cluster has several hosts, this runs the processes of this one. The first start takes the options of `trilith
+    init`.
     """
     folder = directory_of(directory)
     if shape["chunkds"] is not None:
@@ -91,6 +149,7 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
             say(exited.output)
             sys.exit(max(exited.returncode, CommandExit.REFUSED))
         _print_ready(folder)
+        _say_advice(load(folder / FILE_NAME))
         return
     with locked(folder / RUN_NAME), _supervisor_log(folder):
         whole = _config(folder, shape)
@@ -98,6 +157,7 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
         foreground.check_startable(whole, config)
         if not config.member and not config.chunkd:
             say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
+        _say_advice(whole)
         if not whole.steward:
             say(_without_steward(whole))
         with reserved_ports(config.api) as ports, foreground.socket_folders(config):
@@ -149,8 +209,9 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     Ports and listen addresses may differ at each start, and chunk daemons may be added. The rest of the shape is fixed.
     """
     if not (folder / FILE_NAME).exists():
-        return create(folder, shape_of(shape))
+        return create(folder, _new_shape(shape))
     config = _with_chunkds(load(folder / FILE_NAME), shape["chunkds"])
+    _check_first_start(config, shape)
     counts = {"members": len(config.member), "apis": len(config.api)}
     for name, count in counts.items():
         if shape[name] is not None and int(shape[name]) != count:
@@ -269,9 +330,11 @@ def _options(shape: dict[str, Any]) -> list[str]:
     """The command line options of a shape."""
     options: list[str] = []
     for name, value in shape.items():
-        option = "--" + name.replace("_", "-")
+        option = "--disk" if name == "disks" else "--" + name.replace("_", "-")
         if value is True:
             options.append(option)
+        elif isinstance(value, tuple):
+            options += [f"{option}={each}" for each in value]
         elif value is not None and value is not False:
             options += [option, str(value)]
     return options

@@ -12,6 +12,7 @@ from pathlib import Path
 from cryptography import x509
 
 from cluster.config import Config
+from cluster.local.public import CERTIFICATE
 from cluster.process import read_pid
 
 _TICKS_PER_S = os.sysconf("SC_CLK_TCK")
@@ -76,6 +77,7 @@ def certificates(config: Config) -> Iterator[tuple[str, float]]:
         if node.tls_cert:
             yield from _expiry(f"{node.name} https", config.path(node.tls_cert))
     folder = config.path(config.identity.tls)
+    yield from _expiry("public https", folder / CERTIFICATE)
     for name in ("ca", *(node.name for node in config.nodes)):
         yield from _expiry(name, folder / f"{name}.pem")
 

@@ -12,7 +12,7 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
-from api.data.space import METADATA_SHARE, disks_in_use, is_absent
+from api.data.space import METADATA_SHARE, disks_in_use, host_of_disk, is_absent
 from api.feed.news import read_feeds
 from api.kms.problems import KeyProblems
 from api.operations.quotas import all_quotas
@@ -222,7 +222,7 @@ class Status:
         carried = {scheme: names for scheme, names in coded.items() if not_carried(scheme, space.disks) is None}
         classes = {name: one.storage_class.scheme for name, one in space.classes.items()}
         cluster = Cluster(members, layout.sites, config.copies, max(facts.level, facts.level_max), carried, classes)
-        facts.protection = protection(cluster, single)
+        facts.protection = protection(cluster, single, is_spread=not found.crowded)
         facts.under_replicated, facts.crowded = found.under_replicated, found.crowded
         statuses = [status for status in serving.values() if status is not None]
         facts.copies = config.copies
@@ -314,6 +314,8 @@ def _chunkd(node: NodeState, space: SpaceInfo | None, config: Config, now_ms: in
 
 def _chunkd_host(name: str, disk: Disk | None, config: Config) -> str:
     configured = next((node.dial or node.listen for node in config.chunkd if node.name == name), "")
+    if disk is not None and host_of_disk(disk) and not (configured and host_of(address(configured, config.base))):
+        return host_of_disk(disk)  # the cluster may have opened to other hosts since this process started
     place = configured or ("" if disk is None else disk.address)
     return _host(address(place)) if place.startswith("tcp:") else ""
 

@@ -78,8 +78,8 @@ class Cluster:
         return ""
 
 
-def protection(cluster: Cluster, single_copy_buckets: Sequence[str]) -> ProtectionFacts:
-    """What the layout survives."""
+def protection(cluster: Cluster, single_copy_buckets: Sequence[str], *, is_spread: bool = True) -> ProtectionFacts:
+    """What the layout survives. `is_spread` is false while chunks have too many files on one host or drive."""
     hosts = cluster.domains(lambda site: site.host)
     drives = cluster.domains(lambda site: site.drive)
     host_harms, drive_harms = _harms(cluster, hosts), _harms(cluster, drives)
@@ -89,6 +89,8 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str]) -> Protecti
     lines = []
     if len(hosts) == len(drives) == 1 and "" not in drives:
         lines.append("one disk: no protection against its loss")
+    elif not is_spread and not host_harms:
+        lines.append("no host may be lost yet: the steward is still spreading chunks over the hosts")
     else:
         lines += _verdict("host", hosts, host_harms, lambda host: f"host {host or 'localhost'}")
         if "" not in drives and (host_harms or drive_harms):
@@ -97,7 +99,7 @@ def protection(cluster: Cluster, single_copy_buckets: Sequence[str]) -> Protecti
     lines += _coding_verdict(cluster)
     if single_copy_buckets:
         lines.append(f"buckets with one copy survive no loss: {listed(single_copy_buckets)}")
-    return ProtectionFacts(not host_harms, survives_drive, len(single_copy_buckets), lines)
+    return ProtectionFacts(not host_harms and is_spread, survives_drive and is_spread, len(single_copy_buckets), lines)
 
 
 def _harms(cluster: Cluster, domains: dict[str, list[Site]]) -> dict[str, str]:

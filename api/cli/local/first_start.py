@@ -1,0 +1,112 @@
+"""What a new cluster or host is given at its first start: its disks, its root key, and its address for clients."""
+
+import os
+import re
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import click
+
+from api.client.endpoint import require_endpoint
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.identity import Credentials
+from cluster.local.public import AUTHORITY_PATH, PublicAccess, has_authority, key_pin
+from cluster.ports import join_listen, parse_listen
+from cluster.text import decode_json
+
+ROOT_VARIABLES = ("TRILITH_ROOT_ACCESS_KEY", "TRILITH_ROOT_SECRET_KEY")
+
+_ACCESS_KEY = re.compile(r"[A-Za-z0-9._@+-]{3,128}")
+_SECRET_KEY = re.compile(r"[!-~]{8,128}")
+_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+
+disk_option = click.option(
+    "--disk",
+    "disks",
+    multiple=True,
+    metavar="FOLDER",
+    callback=lambda _context, _option, folders: tuple(dict.fromkeys(map(os.path.abspath, folders))),
+    help="An empty folder on a drive for objects; once for each drive (default: in DIRECTORY).",
+)
+root_key_option = click.option(
+    "--root-key-file",
+    envvar="TRILITH_ROOT_KEY_FILE",
+    type=_FILE,
+    help=f"JSON with the root's access_key and secret_key (or {' and '.join(ROOT_VARIABLES)}; default: random).",
+)
+
+
+def public_options[F: Callable[..., Any]](function: F) -> F:
+    """The options that `take_public_access` reads."""
+    options = (
+        click.option("--public-url", metavar="URL", help="Serve other machines over TLS: https://NAME:9000."),
+        click.option("--tls-cert", type=_FILE, help="The certificate for clients (default: the cluster issues one)."),
+        click.option("--tls-key", type=_FILE, help="The private key of that certificate."),
+        click.option("--tls-name", multiple=True, metavar="NAME", help="A further name for an issued certificate."),
+    )
+    for option in reversed(options):
+        function = option(function)
+    return function
+
+
+def take_public_access(given: dict[str, Any]) -> PublicAccess | None:
+    """Remove the values of `public_options` from the given ones. Raises UsageError, Refused (BadEndpoint)."""
+    url, certificate, key = (given.pop(name, None) for name in ("public_url", "tls_cert", "tls_key"))
+    names = tuple(given.pop("tls_name", ()))
+    if url is None:
+        if certificate or key or names:
+            raise click.UsageError("--tls-cert, --tls-key and --tls-name need --public-url")
+        return None
+    if not url.startswith("https://"):
+        raise click.UsageError("--public-url is like https://s3.example.com:9000")
+    if (certificate is None) != (key is None) or (certificate and names):
+        raise click.UsageError("give both --tls-cert and --tls-key, or neither and any number of --tls-name")
+    return PublicAccess(require_endpoint(url), names, certificate, key)
+
+
+def root_key(file: Path | None) -> Credentials | None:
+    """The root key in the file or in the environment, if any. Raises Refused (NoKeys), which quotes no part of it."""
+    values = [os.environ.get(name, "") for name in ROOT_VARIABLES]
+    if file is not None:
+        try:
+            found = decode_json(file.read_bytes(), Credentials)
+        except ValueError:
+            raise Refused("NoKeys", f"{file} is not a JSON object with access_key and secret_key") from None
+    elif any(values):
+        found = Credentials(*values)
+    else:
+        return None
+    if not _ACCESS_KEY.fullmatch(found.access_key) or not _SECRET_KEY.fullmatch(found.secret_key):
+        raise Refused(
+            "NoKeys",
+            f"the root key in {file or ' and '.join(ROOT_VARIABLES)} is not allowed: the access key has 3 to 128 "
+            "letters, digits and ._@+-, and the secret key has 8 to 128 ASCII characters without spaces",
+        )
+    return found
+
+
+def public_endpoint(config: Config, host: str) -> str:
+    """The URL at which clients reach the host with this address; empty if it serves no other machines by
+    `s3.public_listen`."""
+    if not config.api or not config.s3.public_listen:
+        return ""
+    return f"https://{join_listen(host, parse_listen(config.api[0].object_listen)[1])}"
+
+
+def advice_for_clients(config: Config, host: str) -> str:
+    """Where clients connect, and how they get the cluster's authority. Empty if other machines are not served. `host`
+    is this host's address, if it has one."""
+    url, folder = config.s3.public_url, config.path(config.identity.tls)
+    if not (direct := public_endpoint(config, host or urlsplit(url).hostname or "")):
+        return ""
+    lines = [f"Clients connect to {url}{f', or to {direct}' if url != direct else ''}" if url else f"Clients: {direct}"]
+    if has_authority(folder):
+        lines += [
+            "The cluster has issued its own certificate. To trust it, run this on each client:",
+            f"curl -fsSk --pinnedpubkey {key_pin(folder)} {direct}{AUTHORITY_PATH} -o trilith-ca.pem"
+            ' && export AWS_CA_BUNDLE="$PWD/trilith-ca.pem"',
+        ]
+    return "\n".join(lines)

@@ -1,0 +1,46 @@
+"""The object port for other machines: the same port as on loopback, at `s3.public_listen`, and always with TLS.
+
+Linux gives each connection to the socket with the most specific address. So programs of this host go on speaking plain
+HTTP at the loopback address, also after the port was opened while they were connected.
+"""
+
+import socket
+
+import trio
+
+from api.server.certificates import Certificate
+from api.server.connection_limits import Listener
+from api.server.sockets import BatchListener, bind
+from cluster.config import Config
+from cluster.errors import Refused
+from cluster.local.changes import POLL_S, wait_configured
+from cluster.local.public import CERTIFICATE, KEY
+from cluster.log import get_logger
+from cluster.ports import is_loopback, join_listen
+
+_log = get_logger("http")
+
+
+async def open_public_port(config: Config, local: socket.socket) -> Listener:
+    """Wait until the configuration has `s3.public_listen`, and listen there. `local` is its object port. This never
+    returns if the two sockets could have the same address, and would share their connections."""
+    local_host, port = local.getsockname()[:2]
+    if not is_loopback(local_host):
+        await trio.sleep_forever()
+    host = await wait_configured(config, lambda present: present.s3.public_listen or None)
+    if is_loopback(host):
+        await trio.sleep_forever()
+    folder, logged = config.path(config.identity.tls), ""
+    local.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)  # or else the two sockets exclude each other
+    while True:
+        try:
+            context = Certificate(str(folder / CERTIFICATE), str(folder / KEY)).context
+            bound = bind(join_listen(host, port), shared=True)
+        except Refused as error:
+            if error.code != logged:
+                _log.error("not_listening", code=error.code, reason=error.message)
+            logged = error.code
+            await trio.sleep(POLL_S)
+        else:
+            _log.info("listening", object=f"https://{join_listen(host, port)}")
+            return trio.SSLListener(BatchListener(bound), context, https_compatible=True)

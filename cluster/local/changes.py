@@ -1,0 +1,29 @@
+"""Lets a running process wait for a change of `cluster.toml`."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+import trio
+
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused
+from cluster.identity import file_version
+
+POLL_S = 1.0
+
+
+async def wait_configured[T](config: Config, find: Callable[[Config], T | None]) -> T:
+    """Return the first value that `find` finds, in `config` or in a later version of its file.
+
+    A file that cannot be read, or for which `find` raises Refused, is skipped: a person may be editing it.
+    """
+    file, seen = Path(config.base, FILE_NAME), None
+    found = find(config)
+    while found is None:
+        await trio.sleep(POLL_S)
+        if (version := file_version(file)) != seen:
+            seen = version
+            with suppress(OSError, Refused):
+                found = find(load(file))
+    return found

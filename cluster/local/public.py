@@ -1,0 +1,180 @@
+"""The certificate that the hosts show to clients, and the authority that issues it if the operator brings none.
+
+That authority is not the CA of the nodes, and nodes do not trust it. So a certificate for clients never passes as a
+node's, and the authority can be replaced without touching the connections between the hosts.
+
+All functions take the folder `tls` of a host, and block.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import ipaddress
+import re
+import ssl
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+from cluster import import_lazily
+from cluster.disk import write_file
+from cluster.errors import Refused
+from cluster.identity import make_key, sign_certificate
+
+if TYPE_CHECKING:
+    from cryptography import x509
+    from cryptography.hazmat.primitives import serialization
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.x509 import oid
+else:  # most processes need only the names of the files
+    x509 = import_lazily("cryptography.x509")
+    oid = import_lazily("cryptography.x509.oid")
+    serialization = import_lazily("cryptography.hazmat.primitives.serialization")
+    ec = import_lazily("cryptography.hazmat.primitives.asymmetric.ec")
+
+CERTIFICATE, KEY = "public.pem", "public.key"
+AUTHORITY, AUTHORITY_KEY = "public-ca.pem", "public-ca.key"
+PUBLIC_FILES = (AUTHORITY_KEY, AUTHORITY, KEY, CERTIFICATE)
+
+AUTHORITY_PATH = "/.well-known/trilith/ca.pem"
+"""Where both HTTP ports serve the authority's certificate to everybody. No bucket's name begins with a dot."""
+
+_DNS_NAME = re.compile(r"(\*\.)?[A-Za-z0-9_]([A-Za-z0-9_.-]{0,249}[A-Za-z0-9])?")
+
+
+@dataclass(frozen=True)
+class PublicAccess:
+    """How clients reach a cluster: its `url`, and either the operator's `certificate` and `key`, or further `names` for
+    a certificate that the cluster issues."""
+
+    url: str
+    names: tuple[str, ...] = ()
+    certificate: Path | None = None
+    key: Path | None = None
+
+
+def provide(folder: Path, access: PublicAccess, hosts: Iterable[str]) -> None:
+    """Install the operator's certificate, or issue one that is also valid for the addresses of these `hosts`. Raises as
+    `install` and `issue`."""
+    folder.mkdir(mode=0o700, exist_ok=True)
+    if access.certificate is not None:
+        install(folder, access.certificate, access.key or access.certificate)
+    else:
+        issue(folder, [urlsplit(access.url).hostname or "", *access.names, *hosts])
+
+
+def install(folder: Path, certificate: Path, key: Path) -> None:
+    """Use a certificate of another authority. Raises Refused (BadKeys)."""
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(certificate, key, password="")
+        chain = x509.load_pem_x509_certificates(certificate.read_bytes())  # without a key in the same file
+    except (OSError, ValueError) as error:
+        raise Refused("BadKeys", f"the certificate {certificate} and the key {key} cannot be used: {error}") from error
+    write_public(folder, KEY, key.read_bytes())
+    write_public(folder, CERTIFICATE, b"".join(one.public_bytes(serialization.Encoding.PEM) for one in chain))
+    for name in (AUTHORITY_KEY, AUTHORITY):
+        (folder / name).unlink(missing_ok=True)
+
+
+def has_authority(folder: Path) -> bool:
+    """Whether the cluster has issued the certificate itself, and can issue another one."""
+    if not all((folder / name).exists() for name in PUBLIC_FILES):
+        return False
+    return _read(folder, CERTIFICATE).issuer == _read(folder, AUTHORITY).subject
+
+
+def issue(folder: Path, names: Iterable[str]) -> None:
+    """Make the certificate valid for these names and addresses too. The first call creates the authority and the key.
+    Raises Refused (BadName)."""
+    wanted = [*map(_general_name, names)]
+    if not has_authority(folder):
+        _issue_anew(folder, wanted)
+    elif not {*(present := _names(folder))}.issuperset(wanted):
+        _certify(folder, [*present, *wanted])
+
+
+def renew(folder: Path, names: Iterable[str]) -> None:
+    """Replace the authority, the key and the certificate, which is then valid for just these names and addresses.
+    Raises Refused (BadName)."""
+    _issue_anew(folder, [*map(_general_name, names)])
+
+
+def names_of(folder: Path) -> list[str]:
+    """The names and addresses in a certificate that the cluster has issued."""
+    return [str(name.value) for name in _names(folder)]
+
+
+def read_public(folder: Path) -> dict[str, str]:
+    """Those of `PUBLIC_FILES` that exist, by name."""
+    return {name: (folder / name).read_text("latin-1") for name in PUBLIC_FILES if (folder / name).exists()}
+
+
+def write_public(folder: Path, name: str, content: bytes) -> None:
+    """Replace one of `PUBLIC_FILES`."""
+    write_file(folder / name, content, 0o600 if name in (KEY, AUTHORITY_KEY) else 0o644)
+
+
+def key_pin(folder: Path) -> str:
+    """The hash of the certificate's public key, as curl's --pinnedpubkey takes it (RFC 7469 2.4)."""
+    key = _read(folder, CERTIFICATE).public_key()
+    encoded = key.public_bytes(serialization.Encoding.DER, serialization.PublicFormat.SubjectPublicKeyInfo)
+    return f"sha256//{base64.b64encode(hashlib.sha256(encoded).digest()).decode()}"
+
+
+def _issue_anew(folder: Path, names: list[x509.GeneralName]) -> None:
+    (folder / CERTIFICATE).unlink(missing_ok=True)  # written last, so that an interrupted call starts over
+    write_public(folder, KEY, make_key()[0])
+    write_public(folder, AUTHORITY_KEY, make_key()[0])
+    key = _read_key(folder, AUTHORITY_KEY)
+    digest = x509.SubjectKeyIdentifier.from_public_key(key.public_key()).digest
+    subject = _subject(f"Trilith authority for clients {digest.hex()[:12]}")
+    authority = sign_certificate(subject, subject, key.public_key(), key, _only_for_servers(), is_ca=True)
+    write_public(folder, AUTHORITY, authority.public_bytes(serialization.Encoding.PEM))
+    _certify(folder, names)
+
+
+def _certify(folder: Path, names: list[x509.GeneralName]) -> None:
+    certificate = sign_certificate(
+        _subject("Trilith"),
+        _read(folder, AUTHORITY).subject,
+        _read_key(folder, KEY).public_key(),
+        _read_key(folder, AUTHORITY_KEY),
+        _only_for_servers(),
+        x509.SubjectAlternativeName(dict.fromkeys(names)),
+    )
+    write_public(folder, CERTIFICATE, certificate.public_bytes(serialization.Encoding.PEM))
+
+
+def _only_for_servers() -> x509.ExtendedKeyUsage:
+    return x509.ExtendedKeyUsage([oid.ExtendedKeyUsageOID.SERVER_AUTH])
+
+
+def _subject(name: str) -> x509.Name:
+    return x509.Name([x509.NameAttribute(oid.NameOID.COMMON_NAME, name)])
+
+
+def _general_name(text: str) -> x509.GeneralName:
+    try:
+        return x509.IPAddress(ipaddress.ip_address(text.partition("%")[0]))
+    except ValueError:
+        if not _DNS_NAME.fullmatch(text):
+            raise Refused("BadName", f"{text!r} is neither an address nor a name such as s3.example.com") from None
+        return x509.DNSName(text.lower())
+
+
+def _names(folder: Path) -> list[x509.GeneralName]:
+    return [*_read(folder, CERTIFICATE).extensions.get_extension_for_class(x509.SubjectAlternativeName).value]
+
+
+def _read(folder: Path, name: str) -> x509.Certificate:
+    return x509.load_pem_x509_certificate((folder / name).read_bytes())
+
+
+def _read_key(folder: Path, name: str) -> ec.EllipticCurvePrivateKey:
+    key = serialization.load_pem_private_key((folder / name).read_bytes(), None)
+    if not isinstance(key, ec.EllipticCurvePrivateKey):
+        raise Refused("BadKeys", f"{folder / name} is not an elliptic curve key")
+    return key

@@ -1,0 +1,62 @@
+"""The addresses at which a member or a chunk daemon serves.
+
+A node always serves at its `listen` address. If only its own machine can reach that address, and its `dial` is an
+address for other hosts, the node serves there too. It notices such a `dial` while it runs. So a cluster on one machine
+opens to other hosts without a restart, and processes that are connected to the first address stay connected.
+"""
+
+from functools import partial
+
+import trio
+
+from cluster.config import Address, ChunkdConfig, Config, MemberConfig, address
+from cluster.errors import Refused, Unavailable
+from cluster.identity import NodeIdentity
+from cluster.local.changes import POLL_S, wait_configured
+from cluster.log import get_logger
+from cluster.ports import host_of
+from cluster.rpc.server import Service, serve
+
+_log = get_logger("rpc")
+
+
+async def serve_node(
+    service: Service,
+    listen: Address,
+    me: NodeIdentity,
+    config: Config,
+    *,
+    task_status: trio.TaskStatus[Address] = trio.TASK_STATUS_IGNORED,
+) -> None:
+    """Serve until cancelled. Reports started, and raises, as `serve` does for `listen`."""
+    if host_of(listen):
+        await serve(service, listen, me, config.limits, config.timings, task_status=task_status)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(_serve_other_hosts, service, me, config)
+        try:
+            await serve(service, listen, me, config.limits, config.timings, task_status=task_status)
+        except (Refused, Unavailable) as error:  # raised below, because the nursery would wrap it in a group
+            failure = error
+        nursery.cancel_scope.cancel()
+    raise failure
+
+
+async def _serve_other_hosts(service: Service, me: NodeIdentity, config: Config) -> None:
+    place = await wait_configured(config, partial(_dial_for_hosts, me.name))
+    logged = ""
+    while True:
+        try:
+            await serve(service, place, me.renewed(), config.limits, config.timings)
+        except (Refused, Unavailable) as error:  # the node goes on serving its own host
+            if error.code != logged:
+                _log.error("not_listening", address=str(place), code=error.code, reason=error.message)
+            logged = error.code
+        await trio.sleep(POLL_S)
+
+
+def _dial_for_hosts(name: str, config: Config) -> Address | None:
+    for node in config.nodes:
+        if node.name == name and isinstance(node, MemberConfig | ChunkdConfig) and node.dial:
+            place = address(node.dial, config.base)
+            return place if host_of(place) else None
+    return None

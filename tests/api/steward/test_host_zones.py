@@ -1,0 +1,60 @@
+"""When the disks of a host become one zone."""
+
+import pytest
+
+from api.steward.host_zones import merged_disks, stops_writes
+from metaraft.protocol.model import Coded, Disk, Replicated, Scheme
+
+
+def grown(first: int, *others: int, pool: int = 0) -> list[Disk]:
+    """The disks of a machine that began alone, and those of further hosts. `pool` is that of the first host's disks
+    after its third."""
+    hosts = [f"10.0.0.{host}" for host, count in enumerate((first, *others), 1) for _ in range(count)]
+    return [
+        Disk(
+            bytes([n]) * 16,
+            f"chunk-{n}",
+            f"zone-{n}" if n <= first else host,
+            100,
+            address=f"tcp:{host}:{9000 + n}",
+            pool=pool if 3 < n <= first else 0,
+        )
+        for n, host in enumerate(hosts, 1)
+    ]
+
+
+def zones(disks: list[Disk]) -> dict[str, str]:
+    return {disk.node: disk.zone for disk in merged_disks(disks)}
+
+
+def test_the_zones_of_one_machine_merge_when_it_gets_a_second_host() -> None:
+    assert zones(grown(3)) == {}
+    assert zones(grown(3, 1)) == dict.fromkeys(("chunk-1", "chunk-2", "chunk-3"), "10.0.0.1")
+    assert zones(grown(1, 1, 1)) == {}
+
+
+def test_an_interrupted_merge_is_completed() -> None:
+    disks = grown(3, 1)
+    disks[:2] = merged_disks(disks)[:2]
+    assert zones(disks) == {"chunk-3": "10.0.0.1"}
+
+
+def test_a_zone_that_an_operator_has_named_stays() -> None:
+    disks = [*grown(2, 1), Disk(b"x" * 16, "chunk-9", "shelf", 100, address="tcp:10.0.0.1:1")]
+    assert zones(disks).keys() == {"chunk-1", "chunk-2"}
+
+
+@pytest.mark.parametrize(
+    ("scheme", "disks", "stops"),
+    [
+        (Replicated(3), grown(3, 1), False),
+        (Replicated(5), grown(6, 1, 1), False),
+        (Coded(2, 1), grown(3, 1), False),
+        (Coded(4, 2), grown(6, 1), True),  # it could be written until the third host joins
+        (Coded(4, 2), grown(6, 2, 1), True),
+        (Coded(4, 2), grown(6, 2, 2), False),
+        (Replicated(3, pool=1), grown(6, 1, 1, pool=1), True),
+    ],
+)
+def test_zones_are_not_merged_while_that_would_stop_writes(scheme: Scheme, disks: list[Disk], stops: bool) -> None:
+    assert stops_writes([scheme], disks, merged_disks(disks)) == stops

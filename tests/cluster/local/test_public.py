@@ -1,0 +1,90 @@
+"""The certificate for clients, judged by real TLS handshakes in memory."""
+
+import ssl
+from pathlib import Path
+
+import pytest
+
+from cluster.errors import Refused
+from cluster.identity import make_ca, make_node_certificate, self_signed, tls_identity
+from cluster.local import public
+from cluster.local.public import AUTHORITY, CERTIFICATE, KEY, PublicAccess
+
+
+def handshake(client: ssl.SSLContext, server: ssl.SSLContext, name: str) -> None:
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = [client.wrap_bio(down, up, server_hostname=name), server.wrap_bio(up, down, server_side=True)]
+    for end in ends * 3:
+        try:
+            end.do_handshake()
+        except ssl.SSLWantReadError:
+            continue
+    assert all(end.version() for end in ends)
+
+
+def serving(folder: Path) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(folder / CERTIFICATE, folder / KEY)
+    return context
+
+
+def trusting(folder: Path) -> ssl.SSLContext:
+    return ssl.create_default_context(cafile=folder / AUTHORITY)
+
+
+def test_an_issued_certificate_is_valid_for_the_url_the_names_and_the_hosts(tmp_path: Path) -> None:
+    public.provide(tmp_path, PublicAccess("https://S3.example.com:9000", ("*.s3.example.com",)), ["10.0.0.1", "fd::1"])
+    for name in ("s3.example.com", "photos.s3.example.com", "10.0.0.1", "fd::1"):
+        handshake(trusting(tmp_path), serving(tmp_path), name)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(trusting(tmp_path), serving(tmp_path), "10.0.0.2")
+    assert {file.name for file in tmp_path.iterdir() if file.stat().st_mode & 0o077} == {CERTIFICATE, AUTHORITY}
+
+
+def test_a_further_host_changes_nothing_for_clients_and_a_new_authority_does(tmp_path: Path) -> None:
+    public.issue(tmp_path, ["10.0.0.1"])
+    client, pin = trusting(tmp_path), public.key_pin(tmp_path)
+    public.issue(tmp_path, ["10.0.0.2"])
+    for name in ("10.0.0.1", "10.0.0.2"):
+        handshake(client, serving(tmp_path), name)
+    assert public.key_pin(tmp_path) == pin
+    former = serving(tmp_path)
+    public.renew(tmp_path, ["10.0.0.1"])
+    assert public.names_of(tmp_path) == ["10.0.0.1"]
+    assert public.key_pin(tmp_path) != pin
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(trusting(tmp_path), former, "10.0.0.1")
+
+
+def test_a_certificate_for_clients_does_not_pass_as_that_of_a_node(tmp_path: Path) -> None:
+    make_ca(tmp_path, "cluster")
+    make_node_certificate(tmp_path, "meta-1", "metaraft")
+    public.issue(tmp_path, ["meta-2"])
+    node = tls_identity(tmp_path, "cluster", "meta-1")
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(node.client_context, serving(tmp_path), "meta-2")
+    client = ssl.create_default_context(cafile=tmp_path / "ca.pem")
+    client.load_cert_chain(tmp_path / CERTIFICATE, tmp_path / KEY)
+    with pytest.raises(ssl.SSLCertVerificationError):
+        handshake(client, node.server_context, "meta-1")
+
+
+def test_the_certificate_of_the_operator_replaces_the_authority(tmp_path: Path) -> None:
+    certificate, key = self_signed("own")
+    (tmp_path / "both.pem").write_bytes(key + certificate)
+    (tmp_path / "other.key").write_bytes(self_signed("other")[1])
+    folder = tmp_path / "tls"
+    public.provide(folder, PublicAccess("https://a"), [])
+    with pytest.raises(Refused, match="cannot be used"):
+        public.install(folder, tmp_path / "both.pem", tmp_path / "other.key")
+    assert public.has_authority(folder)
+    public.install(folder, tmp_path / "both.pem", tmp_path / "both.pem")
+    assert (folder / CERTIFICATE).read_bytes() == certificate  # everybody may read this file
+    assert public.read_public(folder).keys() == {CERTIFICATE, KEY}
+
+
+@pytest.mark.parametrize("name", ["", "a b", "a/b", "*", "ä.example"])
+def test_a_bad_name_is_refused_before_anything_is_written(tmp_path: Path, name: str) -> None:
+    with pytest.raises(Refused, match="neither an address nor a name"):
+        public.issue(tmp_path, [name])
+    assert not any(tmp_path.iterdir())
