@@ -1,6 +1,6 @@
 """Seals the shared files for the hosts of the register, and opens them on a host.
 
-Each host has an X25519 key, `tls/recipient.secret`, which never leaves it. Each revision of the files is encrypted with
+Each host has an X25519 key, `recipient.secret`, which never leaves it. Each revision of the files is encrypted with
 a new random key (AES-256-GCM). That key is wrapped for each recipient, under a key that HKDF-SHA256 derives from an
 exchange with an ephemeral key. So nothing that a host had before it was withdrawn helps it to open a later revision,
 and the log and backups open with no file but a host's own key.

@@ -5,13 +5,14 @@ the item changes again, and the status reports the difference.
 """
 
 import fcntl
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
 
-from api.trust.envelope import Recipient, seal
+from api.trust.envelope import KEY_FILE, Recipient, seal
 from api.trust.items import AUTHORITY, SETTING, files_of, has_item, write_items
 from api.trust.registration import ATTEMPTS, Trust, deadline, read_trust
 from api.trust.restarts import needs_restart
@@ -39,9 +40,15 @@ def _locked(config: Config) -> Iterator[None]:
 
 
 def own_recipient(config: Config) -> Recipient:
-    """The key with which this host opens the shared files. Blocking. Raises OSError, Refused (BadKeys)."""
+    """The key with which this host opens the shared files. Blocking. Raises OSError, Refused (BadKeys).
+
+    It lies beside the cluster key if it can. With the members' database it yields that key, which an operator may keep
+    off the drives of the data.
+    """
+    beside = config.path(config.identity.cluster_key).parent
     with _locked(config):
-        return Recipient(config.path(config.identity.tls))
+        is_usable = (beside / KEY_FILE).exists() or os.access(beside, os.W_OK)
+        return Recipient(beside if is_usable else config.path(config.identity.tls))
 
 
 def opened(trust: Trust, recipient: Recipient) -> dict[str, bytes] | None:
