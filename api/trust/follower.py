@@ -4,6 +4,7 @@ while another process takes the same one."""
 from pathlib import Path
 
 import trio
+from msgspec.structs import replace
 
 from api.trust.envelope import Recipient
 from api.trust.items import AUTHORITY, read_item
@@ -15,6 +16,7 @@ from cluster.errors import TrilithError
 from cluster.identity import NodeIdentity, file_version, has_authority, speaks_tcp
 from cluster.local.key_files import apis_with_other_keys
 from cluster.log import get_logger
+from cluster.trust.gate import stored_key
 from cluster.trust.host_keys import HostKeys, host_keys, reloaded
 from cluster.trust.register import RECIPIENT, NodeKey, Register, with_keys_in_use
 from metaraft.protocol.client import MetaClient
@@ -114,8 +116,17 @@ class TrustFollower:
         elif items and files.wrapped.keys() != {entry.key.public for entry in trust.register.recipients}:
             files = await share(config, meta, recipient, {})
         state = await trio.to_thread.run_sync(apply_shared, config, files, recipient)
+        state = replace(state, foreign_keys=await trio.to_thread.run_sync(_foreign_keys, config, trust, recipient))
         if state in trust.hosts:
             self._reported = state
         elif state != self._reported and not await trio.to_thread.run_sync(apis_with_other_keys, config):
             await meta.commit(SetHostState(state), deadline=deadline(config))
             self._reported = state  # not sent again, in case another process of this host sees it differently
+
+
+def _foreign_keys(config: Config, trust: Trust, recipient: Recipient) -> tuple[str, ...]:
+    """The nodes of other hosts whose private keys are here. With those, this host could not be locked out."""
+    folder = config.path(config.identity.tls)
+    own = {entry.host for entry in trust.register.recipients if entry.key.public == recipient.public}
+    others = [entry.key for entry in trust.register.active if entry.host not in own]
+    return tuple(sorted({key.name for key in others if key == stored_key(folder, key.name)}))

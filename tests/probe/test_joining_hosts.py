@@ -166,10 +166,11 @@ def test_a_stopped_api_or_steward_is_shown_on_the_other_hosts(hosts: Hosts) -> N
     hosts.wait_ok(1)
 
 
-def test_the_cluster_key_is_not_replaced_before_the_other_hosts_have_the_new_one(hosts: Hosts) -> None:
-    for host, others in ((1, (2, 3)), (2, (1, 3))):
-        refused = trilith(host, "cluster-key", "rotate", "--dir", str(hosts.folders[host]), check=False)
-        assert f"OtherHosts: other hosts ({', '.join(map(address_of, others))})" in refused.stderr
+def test_the_cluster_key_is_replaced_on_all_hosts_by_one_command(hosts: Hosts) -> None:
+    before = (hosts.folders[1] / "cluster.key").read_text()
+    hosts.run(2, "cluster-key", "rotate")
+    block_until(lambda: len({(hosts.folders[host] / "cluster.key").read_text() for host in (1, 2, 3)} - {before}) == 1)
+    block_until(lambda: all((hosts.folders[host] / "cluster.key").read_text() != before for host in (1, 2, 3)))
 
 
 @pytest.mark.guarantee

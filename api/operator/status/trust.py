@@ -31,6 +31,9 @@ def trust_notes(trust: Trust | None, nodes: Collection[str]) -> list[str]:
                 f"{host} differs from the other hosts in the {', '.join(state.differing)}; to undo its own change, "
                 f"delete {APPLIED_FILE} in its cluster folder"
             )
+        if state is not None and state.foreign_keys:
+            names = ", ".join(state.foreign_keys)
+            notes.append(f"{host} has the private keys of {names}, and could use them after its removal; delete them")
         if state is not None and state.needs_restart:
             notes.append(f"{host} needs a restart to use the present settings: `trilith down`, then `trilith up`")
     return notes

@@ -30,6 +30,7 @@ class HostState(msgspec.Struct, frozen=True, array_like=True):
 
     `versions` are those that it has applied. `differing` names the items that were changed on the host afterwards.
     `problem` says why it cannot apply an item. `needs_restart`: some of its processes use earlier settings.
+    `foreign_keys` names the nodes of other hosts whose private keys it has.
     """
 
     recipient: bytes
@@ -37,6 +38,7 @@ class HostState(msgspec.Struct, frozen=True, array_like=True):
     differing: tuple[str, ...] = ()
     problem: str = ""
     needs_restart: bool = False
+    foreign_keys: tuple[str, ...] = ()
 
 
 class SetRegister(Command[Done], frozen=True, tag="set_register"):

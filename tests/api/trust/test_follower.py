@@ -142,6 +142,8 @@ async def test_the_register_starts_at_level_3_and_waits_for_a_host_that_is_down(
         make_node_certificate(third.folder / "tls", "n2", "chunkd")
         await register_keys(third.config, third.meta, "h4", [(third.folder / "tls/n2.pem").read_bytes()])
         assert "h4" in {entry.host for entry in (await read_trust(first.config, first.meta)).register.active}
+        await third.follow()
+        assert (await first.notes())[0].startswith("api-3 has the private keys of n2")
 
 
 async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no_file_in_clear(tmp_path):
@@ -150,7 +152,9 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
         before = (await read_trust(first.config, first.meta)).files
         assert await withdraw_host(second.config, second.meta, ["api-3"], [])
         with pytest.raises(Refused, match="have just been changed"):  # still sealed for the third host
-            await second.meta.commit(SetSharedFiles(replace(before, revision=before.revision + 1)), deadline=deadline(first.config))
+            await second.meta.commit(
+                SetSharedFiles(replace(before, revision=before.revision + 1)), deadline=deadline(first.config)
+            )
 
         files = await second.replace_root()
         await second.follow()
@@ -171,7 +175,10 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
         revived = tuple(replace(entry, withdrawn=False) for entry in register.entries)
         for change in ({"entries": revived}, {"enforced": False}):
             with pytest.raises(Refused) as refused:
-                await second.meta.commit(SetRegister(replace(register, revision=register.revision + 1, **change)), deadline=deadline(first.config))
+                await second.meta.commit(
+                    SetRegister(replace(register, revision=register.revision + 1, **change)),
+                    deadline=deadline(first.config),
+                )
             assert refused.value.code == "InvalidArgument"
         with pytest.raises(Refused, match="have just been changed"):
             await second.meta.commit(SetRegister(Register(revision=register.revision)), deadline=deadline(first.config))
@@ -199,7 +206,9 @@ async def test_an_edit_on_one_host_stays_and_is_reported_and_concurrent_changes_
         file.write_text(file.read_text().replace("eu-1", "us-1"))
         await third.follow()
         assert load(file).s3.region == "us-1"
-        assert any("api-3 differs from the other hosts in the setting s3.region" in note for note in await first.notes())
+        assert any(
+            "api-3 differs from the other hosts in the setting s3.region" in note for note in await first.notes()
+        )
         (third.folder / APPLIED_FILE).unlink()
         await third.follow()
         assert load(file).s3.region == "eu-1"

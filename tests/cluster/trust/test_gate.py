@@ -47,7 +47,9 @@ class Node:
         self.service = RecordingService()
         async with trio.open_nursery() as self.nursery:
             listen = TcpAddress("127.0.0.1", 0)
-            self.address = await self.nursery.start(partial(serve, self.service.service, listen, self.me, Limits(), Timings()))
+            self.address = await self.nursery.start(
+                partial(serve, self.service.service, listen, self.me, Limits(), Timings())
+            )
             yield
             self.nursery.cancel_scope.cancel()
 

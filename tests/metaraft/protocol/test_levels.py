@@ -202,7 +202,7 @@ FIELDS_OF_3 = {
     "SetSharedFiles": ["files"],
     "SharedFiles": ["revision", "versions", "sealed", "wrapped"],
     "SetHostState": ["state"],
-    "HostState": ["recipient", "versions", "differing", "problem", "needs_restart"],
+    "HostState": ["recipient", "versions", "differing", "problem", "needs_restart", "foreign_keys"],
     "SetReplication": ["bucket", "rules", "replaces"],
     "Rules": ["document", "targets", "routes"],
     "Route": [*Route.__struct_fields__],

@@ -33,7 +33,10 @@ def run(file, *arguments):
         ("coded=4+2", 'coded = "4+2"'),
         ("copies=2", "copies = 2"),
         ("timings.trash_s=60", "timings.trash_s = 60.0"),
-        ('oidc=[{issuer="https://id.example", audiences=["a"]}]', 'oidc = [{issuer = "https://id.example", audiences = ["a"]}]'),
+        (
+            'oidc=[{issuer="https://id.example", audiences=["a"]}]',
+            'oidc = [{issuer = "https://id.example", audiences = ["a"]}]',
+        ),
     ],
 )
 def test_a_setting_is_set_listed_and_removed_and_other_lines_keep_their_comments(file, assignment, listed):
