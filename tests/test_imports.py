@@ -62,7 +62,7 @@ api.client, api.iam, api.operator, api.server < api.console
 api.console, api.s3 < api
 api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli.shell < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
-api.cli < api.cli.shared
+api.cli.local < api.cli.shared
 api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
 api.cli.local < api.cli.nodes
 api.cli.check < api.cli.metadata < api.cli.hosts

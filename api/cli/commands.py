@@ -107,6 +107,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     "Maintenance": {
         "backup": _backup,
         "settings": Lazy(".shared.settings:settings", "Show and change the settings of all hosts."),
+        "certificate": Lazy(".shared.certificate:certificate", "Replace the TLS certificate that clients see."),
         "check": Lazy(".check.command:check", "Verify that the disks have all objects, and repair them."),
         "import": Lazy(".importing.command:main", "Copy buckets and users from another S3 store."),
         "metrics": Lazy(".monitoring.commands:metrics", "Print the configuration for Prometheus and Grafana."),

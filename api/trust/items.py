@@ -16,6 +16,7 @@ from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import read_cluster_keys
 from cluster.local.key_files import accepted_file
+from cluster.local.public import PUBLIC_FILES
 from cluster.local.settings import change_settings, setting_value, use_certificate
 from cluster.sealing import ClusterKeys, key_id
 
@@ -39,7 +40,7 @@ def files_of(config: Config, name: str) -> tuple[Path, ...]:
     return {
         ROOT_KEY: (accepted_file(config), config.path(config.identity.credentials)),
         CLUSTER_KEY: (config.path(config.identity.cluster_key),),
-        CERTIFICATE: tuple(tls / file for file in ("public-ca.key", "public-ca.pem", "public.key", "public.pem")),
+        CERTIFICATE: tuple(tls / file for file in PUBLIC_FILES),
         AUTHORITY: (tls / "ca.key",),
     }.get(name, ())
 

@@ -17,6 +17,7 @@ from cluster.config import FILE_NAME, Config, checked, dump, load
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.limits import RENAMED
+from cluster.local.public import CERTIFICATE, KEY
 from cluster.local.sections import LOCK_FILE, locked_for_change
 from cluster.text import decode_text
 
@@ -74,7 +75,7 @@ def use_certificate(config: Config) -> Config:
     file = Path(config.base, FILE_NAME).resolve()
     with locked_for_change(file.with_name(LOCK_FILE)):
         text = decode_text(file.read_bytes())
-        for key, name in (("tls_cert", "public.pem"), ("tls_key", "public.key")):
+        for key, name in (("tls_cert", CERTIFICATE), ("tls_key", KEY)):
             line = f"{key} = {toml_value(f'{config.identity.tls}/{name}')}".replace("\\", r"\\")
             text = re.sub(rf"""(?m)^[ \t]*{key}[ \t]*=[ \t]*("[^"\n]+"|'[^'\n]+')""", line, text)
         _write(file, text)
