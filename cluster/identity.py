@@ -208,7 +208,7 @@ def tls_identity(folder: Path, cluster_id: str, name: str) -> NodeIdentity:
 
 def peer_role(certificate: bytes) -> str:
     """The role in a verified certificate (DER). Empty if an earlier version of the program issued the certificate."""
-    subject = x509.load_der_x509sign_certificate(certificate).subject
+    subject = x509.load_der_x509_certificate(certificate).subject
     units = subject.get_attributes_for_oid(oid.NameOID.ORGANIZATIONAL_UNIT_NAME)
     return str(units[0].value) if units else ""
 
@@ -217,7 +217,7 @@ def peer_name(certificate: bytes | None) -> str:
     """The node name in a verified certificate (DER). Raises Refused (BadCertificate)."""
     if certificate is None:
         raise Refused("BadCertificate", "the peer sent no certificate")
-    found = x509.load_der_x509sign_certificate(certificate)
+    found = x509.load_der_x509_certificate(certificate)
     try:
         names = found.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound as error:
@@ -263,7 +263,7 @@ def certify(folder: Path, name: str, role: str, key: ec.EllipticCurvePublicKey) 
     if not name.isascii() or not name.replace("-", "").isalnum() or len(name) > 63:
         raise Refused("BadName", f"node name {name!r} cannot be certified: 1 to 63 letters, digits and hyphens")
     try:
-        issuer = x509.load_pem_x509sign_certificate((folder / "ca.pem").read_bytes())
+        issuer = x509.load_pem_x509_certificate((folder / "ca.pem").read_bytes())
         issuer_key = serialization.load_pem_private_key((folder / "ca.key").read_bytes(), None)
     except (OSError, ValueError) as error:
         raise Refused("NoAuthority", f"{folder} has no usable ca.pem and ca.key: {error}") from error
