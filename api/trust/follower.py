@@ -44,6 +44,7 @@ class TrustFollower:
         self._config_version: tuple[int, int] | None = None
         self._own: tuple[object, HostKeys, Recipient] | None = None
         self._survey_at = -SURVEY_S
+        self._registered: object = None
         self._reported: HostState | None = None
 
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
@@ -81,7 +82,7 @@ class TrustFollower:
         if (items := opened(trust, recipient)) is not None:
             await self._follow_files(trust, recipient, items)
         if not trust.register.enforced and trio.current_time() >= self._survey_at:
-            await survey(config, meta, self._me, own_sponsor(config, self._me.name))
+            await survey(config, meta, self._me, own_sponsor(config))
             self._survey_at = trio.current_time() + SURVEY_S
 
     async def _own_keys(self) -> tuple[HostKeys, Recipient]:
@@ -103,8 +104,11 @@ class TrustFollower:
             return False
         host = own.address or (clients[0].name if known is None else known.host)
         keys = [*(own.keys if register.enforced else clients), NodeKey(clients[0].name, RECIPIENT, recipient.public)]
-        sponsor = own_sponsor(self._config, self._me.name)
+        if (register.signature, keys, host) == self._registered:
+            return False
+        sponsor = own_sponsor(self._config)
         if with_keys_in_use(register, host, keys, sponsor) == register:
+            self._registered = (register.signature, keys, host)
             return False
         await change_register(self._config, self._meta, lambda before: with_keys_in_use(before, host, keys, sponsor))
         return True

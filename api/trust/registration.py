@@ -8,10 +8,10 @@ from dataclasses import dataclass
 import trio
 from msgspec.structs import replace
 
-from cluster.config import Config
+from cluster.config import CHUNK_DAEMON, Config
 from cluster.errors import Refused
 from cluster.identity import operator_name, speaks_tcp
-from cluster.trust.gate import Gate, encode_register, gate_in
+from cluster.trust.gate import Gate, encode_register, gate_in, stored_key
 from cluster.trust.register import Register, Sponsor, key_in, with_keys, without_hosts
 from metaraft.protocol.client import Metadata
 from metaraft.protocol.trust.messages import TRUST_LEVEL, GetTrust, HostState, SetRegister, SharedFiles
@@ -40,9 +40,12 @@ def own_gate(config: Config) -> Gate:
     return gate_in(config.path(config.identity.tls), config.cluster_id)
 
 
-def own_sponsor(config: Config, name: str = "") -> Sponsor:
-    """The sponsor with the key of a node, by default of the node that commands use. Raises Refused (BadKeys)."""
-    file = config.path(config.identity.tls) / f"{name or operator_name(config)}.key"
+def own_sponsor(config: Config) -> Sponsor:
+    """A sponsor of this host; if possible one that the other hosts know. Raises Refused (BadKeys)."""
+    folder = config.path(config.identity.tls)
+    keys = [entry.key for entry in own_gate(config).current().active if entry.key.role != CHUNK_DAEMON]
+    name = next((key.name for key in keys if key == stored_key(folder, key.name)), None)
+    file = folder / f"{name or operator_name(config)}.key"
     try:
         return Sponsor(file.read_bytes())
     except OSError as error:
@@ -57,7 +60,7 @@ async def read_trust(config: Config, meta: Metadata) -> Trust | None:
     gate = own_gate(config)
     known = gate.current()
     try:
-        found = await meta.read(GetTrust(known.revision or -1), deadline=deadline(config))
+        found = await meta.read(GetTrust(known.signature), deadline=deadline(config))
     except Refused as error:
         if error.code != "BadQuery":  # the leader runs an earlier release
             raise
@@ -65,7 +68,8 @@ async def read_trust(config: Config, meta: Metadata) -> Trust | None:
     if found.level < TRUST_LEVEL:
         return None
     register = known if found.register is None else replace(found.register, cluster_id=config.cluster_id)
-    await gate.adopt(register)
+    # The read began after this host had `known`. So if the log's revision is not higher, the two must be equal.
+    await gate.adopt(register, forged=known if known != register and known.revision >= register.revision > 0 else None)
     return Trust(register, found.files, found.hosts)
 
 
@@ -76,7 +80,7 @@ async def change_register(config: Config, meta: Metadata, change: Callable[[Regi
         changed = change(trust.register)
         if changed == trust.register:
             return changed
-        changed = replace(changed, revision=changed.revision + 1)
+        changed = own_sponsor(config).next_revision(changed)
         try:
             await meta.commit(SetRegister(changed), deadline=deadline(config))
         except Refused as error:

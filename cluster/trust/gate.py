@@ -5,7 +5,7 @@ register from their database, and API processes and stewards from the leader. Be
 connection compare their revisions (`cluster.rpc.handshake`), which is how chunk daemons and returning hosts get it.
 
 Rules:
-* The copy only advances to a higher revision.
+* The copy only advances to a higher revision, unless the leader shows that the log never had it.
 * A connection is closed as soon as the copy stops admitting its peer.
 * A process of this machine whose key and certificate are in the same folder counts, unless its key is withdrawn. So a
   host starts with a node that was added while the cluster was stopped, and registers its key afterwards.
@@ -59,6 +59,7 @@ class Gate:
         self._folder = folder
         self._file = folder / FILE_NAME
         self._register = Register(cluster_id)
+        self._is_stored = True
         self._version: tuple[int, int] | None = None
         self._links = WeakKeyDictionary[Link, NodeKey]()
 
@@ -67,16 +68,20 @@ class Gate:
         if (version := file_version(self._file)) != self._version:
             self._version = version
             stored = self._stored()
-            if stored.revision > self._register.revision or not self._register.revision:
+            is_replaced = self._is_stored and stored.revision > 0
+            if is_replaced or stored.revision >= self._register.revision:
                 self._use(stored)
         return self._register
 
-    async def adopt(self, register: Register) -> None:
-        """Use a register and store it for the other processes, if it is newer than the present one."""
-        if register.revision > self.current().revision:
+    async def adopt(self, register: Register, *, forged: Register | None = None) -> None:
+        """Use a register and store it for the other processes, if it is newer than the present one, or if the present
+        one is `forged`."""
+        if register.revision > self.current().revision or self._register == forged:
             self._use(register)
+            self._is_stored = False
             try:
-                await trio.to_thread.run_sync(self._store, register)
+                await trio.to_thread.run_sync(self._store, register, forged)
+                self._is_stored = self._register is register
             except OSError as error:
                 _log.warning("register_not_stored", file=str(self._file), reason=str(error))
 
@@ -118,10 +123,10 @@ class Gate:
             return Register(empty.cluster_id, enforced=True)
         return found if found.cluster_id == empty.cluster_id else empty  # a restored cluster may reuse the folder
 
-    def _store(self, register: Register) -> None:
+    def _store(self, register: Register, forged: Register | None) -> None:
         with open(self._folder / f"{FILE_NAME}.lock", "a") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX)
-            if self._stored().revision < register.revision:
+            if (stored := self._stored()).revision < register.revision or stored == forged:
                 write_file(self._file, encode_register(register), 0o644)
 
 

@@ -7,9 +7,11 @@ Rules:
 * A withdrawn key never counts again.
 * Until the register is `enforced`, every other key counts. A cluster of an earlier release first has to collect the
   keys of all its hosts.
-* Each entry is signed by its sponsor, the node that has registered it. A host that was down follows these signatures
-  from the keys that it knows to those that were registered meanwhile.
-* A chunk daemon is no sponsor, and nobody takes a register from it.
+* Each revision and each entry is signed by its sponsor, the node that has committed it. A host takes a revision from a
+  peer only if it trusts that sponsor. So a withdrawn host cannot pass a register of its own on through a host that has
+  not heard of the withdrawal.
+* A host that was down follows the entries' signatures from the keys that it knows to the sponsor.
+* A chunk daemon is no sponsor.
 """
 
 from collections.abc import Collection, Iterable
@@ -65,12 +67,15 @@ class KeyEntry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Register(msgspec.Struct, frozen=True, array_like=True):
-    """The entries in the order of their registration. `revision` rises by one with each change."""
+    """The entries in the order of their registration. `revision` rises by one with each change. `signature`
+    is by the public key `sponsor`, and covers all other fields."""
 
     cluster_id: str = ""
     revision: int = 0
     enforced: bool = False
     entries: tuple[KeyEntry, ...] = ()
+    sponsor: bytes = b""
+    signature: bytes = b""
 
     @property
     def active(self) -> list[KeyEntry]:
@@ -96,7 +101,7 @@ class Register(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Sponsor:
-    """A node's private key (PEM), which signs entries. It is parsed when it is first needed."""
+    """A node's private key (PEM), which signs entries and revisions. It is parsed when it is first needed."""
 
     def __init__(self, private: bytes) -> None:
         self._private = private
@@ -113,6 +118,11 @@ class Sponsor:
         revision = register.revision + 1
         signature = self._key.sign(_signed(register, key, revision), ec.ECDSA(hashes.SHA256()))
         return KeyEntry(key, host, revision, public_bytes(self._key.public_key()), signature)
+
+    def next_revision(self, register: Register) -> Register:
+        """A changed register as its next revision. Raises Refused (BadKeys)."""
+        register = replace(register, revision=register.revision + 1, sponsor=public_bytes(self._key.public_key()))
+        return replace(register, signature=self._key.sign(_signed_whole(register), ec.ECDSA(hashes.SHA256())))
 
 
 def key_in(certificate: bytes) -> NodeKey:
@@ -181,18 +191,19 @@ def without_hosts(register: Register, hosts: Collection[str], chunkds: Collectio
 
 def may_replace(known: Register, offered: Register, sender: NodeKey) -> bool:
     """Whether a host takes the register that a peer offers, in place of the one that it knows."""
-    if offered.cluster_id != known.cluster_id or offered.revision <= known.revision or sender.role == CHUNK_DAEMON:
+    if offered.cluster_id != known.cluster_id or offered.revision <= known.revision:
         return False
-    if known.admits(sender):
-        return True
+    if not known.enforced:  # the host may know no sponsor yet
+        return known.admits(sender) and sender.role != CHUNK_DAEMON
     sponsors = {entry.key.public for entry in known.active if entry.key.role != CHUNK_DAEMON}
     for entry in offered.entries:
-        is_new = entry.revision > known.revision and not known.is_withdrawn(entry.key)
-        if is_new and entry.key.role != CHUNK_DAEMON and entry.sponsor in sponsors and _is_signed(known, entry):
-            if entry.key == sender:
-                return True
+        if offered.sponsor in sponsors:
+            break
+        is_new = entry.revision > known.revision and entry.key.role != CHUNK_DAEMON
+        is_sponsored = is_new and entry.sponsor in sponsors and not known.is_withdrawn(entry.key)
+        if is_sponsored and _is_signed(entry.sponsor, entry.signature, _signed(known, entry.key, entry.revision)):
             sponsors.add(entry.key.public)
-    return False
+    return offered.sponsor in sponsors and _is_signed(offered.sponsor, offered.signature, _signed_whole(offered))
 
 
 def _is_unplaced(entry: KeyEntry) -> bool:
@@ -203,12 +214,17 @@ def _signed(register: Register, key: NodeKey, revision: int) -> bytes:
     return msgspec.msgpack.encode(("trilith 1 node key", register.cluster_id, key, revision))
 
 
-def _is_signed(register: Register, entry: KeyEntry) -> bool:
+def _signed_whole(register: Register) -> bytes:
+    head = (register.cluster_id, register.revision, register.enforced)
+    return msgspec.msgpack.encode(("trilith 1 register", *head, register.entries))
+
+
+def _is_signed(sponsor: bytes, signature: bytes, signed: bytes) -> bool:
     try:
-        sponsor = serialization.load_der_public_key(entry.sponsor)
-        if not isinstance(sponsor, ec.EllipticCurvePublicKey):
+        key = serialization.load_der_public_key(sponsor)
+        if not isinstance(key, ec.EllipticCurvePublicKey):
             return False
-        sponsor.verify(entry.signature, _signed(register, entry.key, entry.revision), ec.ECDSA(hashes.SHA256()))
+        key.verify(signature, signed, ec.ECDSA(hashes.SHA256()))
     except (ValueError, exceptions.InvalidSignature):
         return False
     return True

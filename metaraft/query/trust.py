@@ -13,7 +13,7 @@ def get_trust(rows: Reader, _space: int, query: GetTrust, _rows_max: int) -> Tru
     state, register = rows.get(STATE_KEY), read_register(rows)
     return TrustFound(
         1 if state is None else _decode_state(state).level,
-        None if register.revision == query.known_revision else register,
+        None if query.known and register.signature == query.known else register,
         read_shared(rows),
         host_states(rows),
     )

@@ -72,7 +72,7 @@ class SetHostState(Command[Done], frozen=True, tag="set_host_state"):
 
 
 class TrustFound(msgspec.Struct, frozen=True, tag="trust_found"):
-    """`level` is the cluster's feature level. `register` is None if it has the revision that the client knows."""
+    """`level` is the cluster's feature level. `register` is None if the client knows it."""
 
     level: int
     register: Register | None
@@ -81,9 +81,9 @@ class TrustFound(msgspec.Struct, frozen=True, tag="trust_found"):
 
 
 class GetTrust(Query[TrustFound], frozen=True, tag="get_trust"):
-    """The register, the shared files and the states of the hosts."""
+    """The register, the shared files and the states of the hosts. `known` is the signature of the client's register."""
 
-    known_revision: int = -1
+    known: bytes = b""
 
 
 type TrustCommand = SetRegister | SetSharedFiles | SetHostState

@@ -172,6 +172,9 @@ async def test_s32_a_change_reaches_a_returning_host_but_no_withdrawn_one_and_no
             assert authority not in content
 
         register = own_gate(second.config).current()
+        await own_gate(second.config).adopt(replace(register, revision=1000, signature=b"forged"))
+        await second.follow()
+        assert own_gate(second.config).current() == register
         revived = tuple(replace(entry, withdrawn=False) for entry in register.entries)
         for change in ({"entries": revived}, {"enforced": False}):
             with pytest.raises(Refused) as refused:

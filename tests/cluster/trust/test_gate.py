@@ -78,11 +78,11 @@ class Node:
 def added(register, sponsor, *nodes):
     for node in nodes:
         register = with_keys(register, node.host, [node.key], sponsor.sponsor)
-    return replace(register, revision=register.revision + 1)
+    return sponsor.sponsor.next_revision(register)
 
 
-def removed(register, node):
-    return replace(without_hosts(register, [node.host], []), revision=register.revision + 1)
+def removed(register, sponsor, node):
+    return sponsor.sponsor.next_revision(without_hosts(register, [node.host], []))
 
 
 async def three_hosts(root):
@@ -110,7 +110,7 @@ async def test_s31_a_withdrawn_key_loses_its_open_connections_in_both_directions
     async with daemon.serving(), member.serving():
         kept = await api.channel_to(daemon)
         inward, outward = await member.channel_to(daemon), await api.channel_to(member)
-        await api.gate.adopt(removed(register, member))  # the daemon gets it from the API process
+        await api.gate.adopt(removed(register, api, member))  # the daemon gets it from the API process
         await until(lambda: not inward.connected and not outward.connected)
         assert await member.calls(daemon) == await api.calls(member) == "LockedOut"
         assert kept.connected
@@ -121,7 +121,7 @@ async def test_a_process_knows_the_register_from_its_start_and_follows_other_pro
     register, api, _, member = await three_hosts(tmp_path)
     restarted = Gate(api.folder, CLUSTER)
     assert restarted.current() == register
-    await api.gate.adopt(removed(register, member))
+    await api.gate.adopt(removed(register, api, member))
     assert not restarted.current().admits(member.key)
     await Gate(api.folder, CLUSTER).adopt(register)
     assert Gate(api.folder, CLUSTER).current().revision == register.revision + 1
@@ -131,7 +131,7 @@ async def test_a_process_knows_the_register_from_its_start_and_follows_other_pro
 async def test_a_host_that_was_down_catches_up_from_a_host_that_it_never_knew(tmp_path, returning_dials):
     register, api, _, member = await three_hosts(tmp_path)
     fourth, fifth = Node(tmp_path, "d", "api-4"), Node(tmp_path, "e", "api-5")
-    register = removed(removed(added(added(register, api, fourth), fourth, fifth), api), fourth)
+    register = removed(removed(added(added(register, api, fourth), fourth, fifth), fifth, api), fifth, fourth)
     await fifth.gate.adopt(register)
     async with member.serving(), fifth.serving():
         assert await (member.calls(fifth) if returning_dials else fifth.calls(member)) == ""
@@ -141,13 +141,18 @@ async def test_a_host_that_was_down_catches_up_from_a_host_that_it_never_knew(tm
 
 async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_register(tmp_path):
     register, api, daemon, member = await three_hosts(tmp_path)
-    present = removed(register, member)
+    present = removed(register, api, member)
     await daemon.gate.adopt(present)
     minted = Node(tmp_path, "other", "api-9")
     own = added(replace(register, revision=100), member, minted)
     claimed = replace(own.entries[-1], sponsor=api.key.public)
     async with daemon.serving():
-        for offered in (own, replace(own, revision=200, entries=(*own.entries[:-1], claimed))):
+        for offered in (
+            own,
+            minted.sponsor.next_revision(own),
+            minted.sponsor.next_revision(replace(own, revision=200, entries=(*own.entries[:-1], claimed))),
+            replace(own, revision=300, sponsor=api.key.public),
+        ):
             for node in (member, minted):
                 await node.gate.adopt(offered)
                 assert await node.calls(daemon) != ""
@@ -155,9 +160,24 @@ async def test_s31_a_withdrawn_host_cannot_sponsor_keys_or_offer_a_register(tmp_
     assert daemon.service.peers == []
 
 
-async def test_nobody_takes_a_register_from_a_chunk_daemon(tmp_path):
+async def test_s31_a_host_that_missed_a_withdrawal_does_not_pass_the_withdrawn_hosts_register_on(tmp_path):
     register, api, daemon, member = await three_hosts(tmp_path)
-    await daemon.gate.adopt(removed(register, member))
+    present = removed(register, api, member)
+    await daemon.gate.adopt(present)
+    forged = added(replace(register, revision=100), member, Node(tmp_path, "other", "api-9"))
+    await member.gate.adopt(forged)
+    async with api.serving(), daemon.serving():
+        assert await member.calls(api) == await api.calls(daemon) == ""
+        assert (api.gate.current(), daemon.gate.current()) == (forged, present)
+        sibling = Gate(api.folder, CLUSTER)
+        assert sibling.current() == forged
+        await api.gate.adopt(present, forged=forged)
+        assert sibling.current() == present
+
+
+async def test_nobody_takes_a_register_that_a_chunk_daemon_has_signed(tmp_path):
+    register, api, daemon, member = await three_hosts(tmp_path)
+    await daemon.gate.adopt(removed(register, daemon, member))
     async with daemon.serving():
         assert await api.calls(daemon) == ""
     assert api.gate.current() == register
@@ -165,7 +185,7 @@ async def test_nobody_takes_a_register_from_a_chunk_daemon(tmp_path):
 
 async def test_a_register_that_is_not_enforced_refuses_only_withdrawn_keys(tmp_path):
     api, gone, unknown = (Node(tmp_path, host, f"api-{host}") for host in "abc")
-    await api.gate.adopt(removed(added(Register(CLUSTER), api, api, gone), gone))
+    await api.gate.adopt(removed(added(Register(CLUSTER), api, api, gone), api, gone))
     async with api.serving():
         assert (await unknown.calls(api), await gone.calls(api)) == ("", "LockedOut")
 

@@ -196,7 +196,7 @@ FIELDS_OF_3 = {
     "SetTarget": ["target"],
     "RemoveTarget": ["name"],
     "SetRegister": ["register"],
-    "Register": ["cluster_id", "revision", "enforced", "entries"],
+    "Register": ["cluster_id", "revision", "enforced", "entries", "sponsor", "signature"],
     "KeyEntry": ["key", "host", "revision", "sponsor", "signature", "withdrawn"],
     "NodeKey": ["name", "role", "public"],
     "SetSharedFiles": ["files"],
