@@ -11,8 +11,8 @@ import click
 import msgspec
 
 from api.cli.grammar import Verbs
-from api.cli.options import config_of, dir_option
-from api.cli.output import command, json_option, print_json, say
+from api.cli.options import config_of, dir_option, json_option
+from api.cli.output import command, print_json, say
 from api.cli.sharing import Sharing
 from api.trust.items import SETTING
 from cluster.config import Config
