@@ -18,6 +18,7 @@ from chaos.sim import (
     simulate_feeds,
     simulate_lifecycle,
     simulate_rewrites,
+    simulate_voters,
 )
 from chaos.sim.cluster.transcript import Transcript
 from chaos.sim.simulate import Outcome
@@ -138,6 +139,17 @@ def rewrites(seeds: str, as_json: bool) -> None:
     _run_seeds(seeds, lambda seed, lines: simulate_rewrites.simulate(seed, transcript=lines), as_json=as_json)
 
 
+@click.command()
+@click.option("--seeds", default="0-49", show_default=True, metavar="A-B", help="The seeds.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON instead of a report.")
+def voters(seeds: str, as_json: bool) -> None:
+    """Simulate the metadata under faults while members are added and removed.
+
+    A seed always produces the same history. Exits with 1 on a violation.
+    """
+    _run_seeds(seeds, lambda seed, lines: simulate_voters.simulate(seed, transcript=lines), as_json=as_json)
+
+
 def _run_seeds(seeds: str, simulate_one: Callable[[int, Transcript], Outcome], *, as_json: bool) -> None:
     first, last = first_and_last(seeds)
     tally = campaign.run_each(range(first, last + 1), simulate_one, echo=functools.partial(click.echo, err=True))
@@ -169,4 +181,4 @@ bare = copy.copy(unguarded)
 """The name of the command in earlier releases."""
 bare.name, bare.hidden = "bare", True
 
-COMMANDS = (chunks, feeds, lifecycle, mutants, rewrites, unguarded, bare)
+COMMANDS = (chunks, feeds, lifecycle, mutants, rewrites, unguarded, voters, bare)

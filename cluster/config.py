@@ -68,7 +68,8 @@ type Address = UnixAddress | TcpAddress
 
 
 class MemberConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """One metadata member. `slot` is its place in the quorum, from 1; `incarnation` has 32 hex digits."""
+    """One metadata member. `slot` is its place in the quorum, from 1. `incarnation` has 32 hex digits if the cluster
+    was created with this member, and is empty otherwise."""
 
     name: str
     slot: int
@@ -116,10 +117,11 @@ class StewardConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
 
 type NodeConfig = MemberConfig | ChunkdConfig | ApiConfig | StewardConfig
 
+MEMBER = "metaraft"
 CHUNK_DAEMON = "chunkd"
 STEWARD = "api.steward"
 
-_ROLES = {MemberConfig: "metaraft", ChunkdConfig: CHUNK_DAEMON, ApiConfig: "api", StewardConfig: STEWARD}
+_ROLES = {MemberConfig: MEMBER, ChunkdConfig: CHUNK_DAEMON, ApiConfig: "api", StewardConfig: STEWARD}
 
 
 def role_of(node: NodeConfig) -> str:
@@ -204,6 +206,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     founding_level: int = 1
     """Feature level at which the metadata log begins. A member that replays the log from the first entry starts at this
     level. The default is the level of clusters that are older than this key. The current level is in the log."""
+    founders: tuple[str, ...] = ()
+    """The incarnations that the cluster was created with, from slot 1 on. A member that replays the log from the first
+    entry starts with them. The key is needed once the sections `member` are not those of the creation."""
     copies: int = 3
     coded: str = ""
     """The coding of new buckets, like `4+2` or `auto`. If it is empty, they get `copies`."""
@@ -225,6 +230,11 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     def path(self, text: str) -> Path:
         """A path from the file as an absolute path."""
         return Path(self.base, text).resolve()
+
+    @property
+    def first_incarnations(self) -> dict[int, str]:
+        """The incarnations that the cluster was created with, by slot."""
+        return dict(enumerate(self.founders, 1)) or {member.slot: member.incarnation for member in self.member}
 
     def issuers(self) -> tuple[OidcConfig, ...]:
         """The sections `oidc`, with complete paths. Links are not resolved: Kubernetes replaces a file by its link."""
@@ -299,16 +309,13 @@ def invalid(config: Config) -> str | None:
     """Why no cluster can run with this configuration, or None."""
     reason = (
         _invalid_names([node.name for node in config.nodes])
+        or _invalid_members(config)
         or _invalid_s3(config.s3)
         or _invalid_oidc(config.oidc)
         or _invalid_audit(config.audit)
     )
     if reason is not None:
         return reason
-    if len(config.member) not in (1, 3, 5):
-        return f"there are {len(config.member)} members; a quorum has 1, 3 or 5 slots"
-    if sorted(member.slot for member in config.member) != list(range(1, len(config.member) + 1)):
-        return f"member slots must be 1 to {len(config.member)}, each once"
     if config.founding_level < 1:
         return f"founding_level is {config.founding_level}; the first level is 1"
     if config.coded and not CODING.fullmatch(config.coded):
@@ -325,6 +332,15 @@ def invalid(config: Config) -> str | None:
     if reason is not None:
         return f"timings: {reason}"
     return _invalid_addresses(config)
+
+
+def _invalid_members(config: Config) -> str | None:
+    slots, first = sorted(member.slot for member in config.member), len(config.founders or config.member)
+    if first not in (1, 3, 5):
+        return f"there are {first} members; a quorum has 1, 3 or 5 slots"
+    if not config.founders and slots != list(range(1, first + 1)):
+        return f"member slots must be 1 to {first}, each once"
+    return None if slots and slots == sorted(set(slots)) else "there must be a member, and each slot only once"
 
 
 def _invalid_addresses(config: Config) -> str | None:
@@ -447,14 +463,15 @@ def dump(config: Config) -> str:
     omit values that equal their defaults."""
     values = msgspec.to_builtins(config)
     del values["base"]
-    if not config.coded:  # earlier releases refuse the key
-        del values["coded"]
+    for key in ("coded", "founders"):
+        if not values[key]:  # earlier releases refuse the key
+            del values[key]
     lines = ["# Bootstrap configuration of a Trilith cluster, created by `trilith init`.", ""]
     tables: list[str] = []
     for name, value in values.items():
         if isinstance(value, dict):
             tables += [f"[{name}]", *map(_toml_line, value.items()), ""] if value else []
-        elif isinstance(value, list | tuple):
+        elif isinstance(value, list | tuple) and name != "founders":
             for item in value:
                 tables += _toml_table(name, item)
         else:
@@ -462,9 +479,9 @@ def dump(config: Config) -> str:
     return "\n".join([*lines, "", *tables])
 
 
-def dump_chunkd(node: ChunkdConfig) -> str:
-    """The section of a chunk daemon as TOML."""
-    return "\n".join(_toml_table("chunkd", msgspec.to_builtins(node)))
+def dump_section(node: ChunkdConfig | MemberConfig) -> str:
+    """The section of a chunk daemon or a member as TOML."""
+    return "\n".join(_toml_table("member" if isinstance(node, MemberConfig) else "chunkd", msgspec.to_builtins(node)))
 
 
 def _toml_table(name: str, item: dict[str, Any]) -> list[str]:

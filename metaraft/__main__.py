@@ -24,7 +24,7 @@ from cluster.process import leaves, notify_ready, start_role
 from metaraft.raft.log import LostEntries
 from metaraft.server.crash_marker import check_last_crash, note_crash
 from metaraft.server.member import Member
-from metaraft.server.membership_sync import SlotLost
+from metaraft.server.membership_sync import SlotLost, SlotRemoved
 from metaraft.snapshot.install import RestartToInstall
 from metaraft.snapshot.restore import prepare_from
 from metaraft.state.machine import UnknownMeaning
@@ -152,7 +152,9 @@ def _explain(error: Exception, name: str) -> int:
         return any(isinstance(one, kind) for one in errors)
 
     if has(SlotLost):
-        _log.critical("retired", reason=f"{reason}. If {name} is to come back: {replace}")
+        remove = f"`trilith member remove {name}` on this host takes it out of cluster.toml"
+        advice = remove if has(SlotRemoved) else f"If {name} is to come back: {replace}"
+        _log.critical("retired", reason=f"{reason}. {advice}")
         return RoleExit.CONFIG
     for kind, event in ((StateDiverged, "member_differs"), (LostEntries, "entries_lost")):
         if has(kind):

@@ -64,7 +64,7 @@ api.client, api.iam, api.operator.metrics, api.s3.formats, api.steward < api.cli
 api.cli < api.cli.local, api.cli.metadata, api.cli.monitoring, api.cli.objects, api.cli.users
 api.cli.local < api.cli.shared
 api.cli < api.cli.check < api.cli.nodes < api.cli.hosts
-api.cli.local < api.cli.nodes
+api.cli.local < api.cli.metadata, api.cli.nodes
 api.cli.check < api.cli.metadata < api.cli.hosts
 api.cli.users < api.cli.events, api.cli.importing
 chaos.harness < chaos.load < chaos.faults
@@ -189,6 +189,8 @@ def folder(root: Path, module: str) -> str:
         return module
     if within(module, ("metaraft.protocol.commands", "metaraft.protocol.queries", "metaraft.protocol.replication")):
         return "metaraft.protocol"  # they import its model, and its client imports them
+    if within(module, ("metaraft.protocol.members",)):
+        return "metaraft.protocol"
     if within(module, ("metaraft.protocol.rewriting", "metaraft.protocol.classes", "metaraft.protocol.trust")):
         return "metaraft.protocol"
     if within(

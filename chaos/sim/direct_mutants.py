@@ -47,9 +47,9 @@ def _(*_: Any) -> tuple[str, ...]:
 
 
 @mutant("reads directly without a majority", notices, "confirmed_leader", "direct reads, condition 1")
-def _(original: Any, found: Any, key: str, _majority: int, not_before: float) -> Any:
+def _(original: Any, found: Any, key: str, not_before: float) -> Any:
     """the notice of a leader counts without those of a majority"""
-    return original(found, key, 1, not_before)
+    return original([notice and notice._replace(majority=1) for notice in found], key, not_before)
 
 
 @mutant("offers a database that lags", NoticeWriter, "encode", "direct reads, the notice")

@@ -156,7 +156,7 @@ def _(original: Any, self: Peer, answer: AppendResponse, log: Log, now: float) -
 def _(_: Any, self: Member) -> None:
     """a leader commits entries of earlier terms by counting their replicas"""
     matches = sorted([self.log.last_index, *(peer.match for peer in self._voters.values())], reverse=True)
-    index = matches[self._majority - 1]
+    index = matches[self.majority - 1]
     if index > self.commit:
         self._SyncObj__raftCommitIndex = index
 

@@ -17,6 +17,7 @@ from chaos.sim import (  # noqa: F401 - they register their mutants
     lock_mutants,
     rewrite_mutants,
     stripe_mutants,
+    voter_mutants,
 )
 from chaos.sim.mutants import MUTANTS, Mutant
 

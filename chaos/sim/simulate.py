@@ -33,9 +33,12 @@ def simulate(
     seed: int, size: int | None = None, *, seconds: float = FAULTS_S, transcript: Transcript | None = None
 ) -> Outcome:
     """Run one seed. A violation is part of the outcome, not an exception."""
-    world = World(seed, transcript or Transcript())
-    cluster = Cluster(world, size)
-    faults = Faults(cluster)
+    return run_with_faults(Cluster(World(seed, transcript or Transcript()), size), seconds)
+
+
+def run_with_faults(cluster: Cluster, seconds: float) -> Outcome:
+    """Run a new cluster: without faults, then with faults for `seconds`, then until it has recovered."""
+    world, faults = cluster.world, Faults(cluster)
     broken = ""
     try:
         with capture_logs():  # the product's log lines have the real time in them
@@ -48,4 +51,4 @@ def simulate(
         broken = str(violation)
         world.trace("!!", "{}", broken)
     counts = dict(sorted(cluster.checker.counts.items()))
-    return Outcome(seed, len(cluster.slots), world.now - START_S, world.events, counts, broken)
+    return Outcome(world.seed, len(cluster.slots), world.now - START_S, world.events, counts, broken)

@@ -1,5 +1,5 @@
-"""Adds chunk daemons to `cluster.toml`, removes them, and changes the address of a member, without changing anything
-else that a person wrote there.
+"""Adds chunk daemons and members to `cluster.toml`, removes them, and changes the address of a member, without changing
+anything else that a person wrote there.
 
 The file is replaced atomically. A change is made only if the new text parses to exactly the intended configuration.
 """
@@ -14,7 +14,7 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, dump_chunkd, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config, TcpAddress, dump_section, load
 from cluster.disk import lock_file, write_file
 from cluster.errors import Refused, Unavailable
 from cluster.text import decode_text
@@ -22,6 +22,7 @@ from cluster.text import decode_text
 LOCK_FILE = "cluster.toml.lock"
 
 _HEADER = re.compile(r"\s*\[")
+_FORMAT = re.compile(r"^[ \t]*format\s*=.*\n", re.MULTILINE)
 _CHUNKD = re.compile(r"\s*\[\[\s*chunkd\s*\]\]")
 _MEMBER = re.compile(r"\s*\[\[\s*member\s*\]\]")
 
@@ -31,7 +32,7 @@ def add_section(folder: str, node: ChunkdConfig) -> Config:
 
     Raises Refused (BadConfig), Unavailable (ConfigInUse).
     """
-    section = dump_chunkd(node)
+    section = dump_section(node)
 
     def change(text: str) -> str:
         return f"{text.rstrip()}\n\n{section}"
@@ -51,7 +52,32 @@ def remove_section(folder: str, name: str) -> Config:
     def expect(document: dict[str, Any]) -> None:
         document["chunkd"] = [section for section in document["chunkd"] if section.get("name") != name]
 
-    return _edit(folder, lambda text: _without(text, name), expect, f"remove the section of {name}")
+    return _edit(folder, lambda text: _without(text, _CHUNKD, name), expect, f"remove the section of {name}")
+
+
+def write_members(folder: str, wanted: Config) -> Config:
+    """Add and remove sections, so that the file has the members of `wanted`, and its `founders`; returns the new
+    configuration. Raises as `add_section`."""
+    config = load(Path(folder, FILE_NAME))
+    present = {member.name for member in config.member}
+    gone = present - {member.name for member in wanted.member}
+    new = [dump_section(member) for member in wanted.member if member.name not in present]
+    if not gone and not new:
+        return config
+    founders = "" if config.founders else f"founders = {json.dumps(wanted.founders)}\n"
+
+    def change(text: str) -> str:
+        for name in gone:
+            text = _without(text, _MEMBER, name)
+        text = _FORMAT.sub(lambda line: line[0] + founders, text, count=1)
+        return "\n".join([f"{text.rstrip()}\n", *new])
+
+    def expect(document: dict[str, Any]) -> None:
+        kept = [section for section in document["member"] if section["name"] not in gone]
+        document |= tomllib.loads(founders) | {"member": kept + [tomllib.loads(one)["member"][0] for one in new]}
+
+    by_hand = f"remove the sections of {', '.join(sorted(gone)) or 'no member'}, and add:\n{founders}{''.join(new)}"
+    return _edit(folder, change, expect, by_hand)
 
 
 def move_member(folder: str, name: str, place: TcpAddress) -> Config:
@@ -83,11 +109,11 @@ def _changed(text: str, name: str, changes: dict[str, str]) -> str:
     return "".join(lines)
 
 
-def _without(text: str, name: str) -> str:
+def _without(text: str, header: re.Pattern[str], name: str) -> str:
     lines = text.splitlines(keepends=True)
     starts = [number for number, line in enumerate(lines) if _HEADER.match(line)] + [len(lines)]
     for start, following in pairwise(starts):
-        if _CHUNKD.match(lines[start]) and _name_of("".join(lines[start:following])) == name:
+        if header.match(lines[start]) and _name_of("".join(lines[start:following])) == name:
             stop = following
             while _is_comment(lines[stop - 1]) or not lines[stop - 1].strip():
                 stop -= 1

@@ -10,8 +10,8 @@ Rules:
   such an exit also counts, unless the process becomes ready after the request.
 * A request to start an unknown node makes the supervisor read the configuration again and add the node. This works only
   for chunk daemons, and for members that have moved to this host.
-* A request to end a chunk daemon (`ask_to_end`: NAME.end) ends its process and forgets the node. A start request that
-  arrives meanwhile is fulfilled after the process has ended.
+* A request to end a chunk daemon or a member (`ask_to_end`: NAME.end) ends its process and forgets the node. A start
+  request that arrives meanwhile is fulfilled after the process has ended.
 * A request to stop a node (`ask_to_stop`: NAME.stop) ends its process. The node stays down until a start request or the
   next supervisor.
 * Other programs read a node's state from files: NAME.stopped means stopped on request, and NAME.ready means ready.
@@ -141,7 +141,7 @@ def ask_to_stop(run: Path, name: str) -> bool:
 
 
 def ask_to_end(run: Path, name: str) -> bool:
-    """Request the end of a chunk daemon that leaves the configuration. False: no supervisor runs here."""
+    """Request the end of a chunk daemon or member that leaves the configuration. False: no supervisor runs here."""
     (run / (name + START_SUFFIX)).unlink(missing_ok=True)
     return _ask(run, name + END_SUFFIX)
 
@@ -292,7 +292,7 @@ class Supervisor:
         children = {child.name: child for child in self.children}
         for name in self._requests(END_SUFFIX):
             child = children.get(name)
-            if child is None or not isinstance(child.node, ChunkdConfig):
+            if child is None or not isinstance(child.node, ChunkdConfig | MemberConfig):
                 continue
             child.returns = False
             if not child.stopping.is_set():
@@ -334,7 +334,7 @@ class Supervisor:
                 nursery.start_soon(self._supervise, child)
 
     async def _remove(self, child: Child, nursery: trio.Nursery) -> None:
-        """End a chunk daemon that is `stopping`, and forget it."""
+        """End a node that is `stopping`, and forget it."""
         await self._end(child)
         await child.ended.wait()
         self.children.remove(child)

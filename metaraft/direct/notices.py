@@ -3,10 +3,10 @@
 A member updates its notice in each step, before it sends any message. So while the member's process runs, the notice
 has the highest term in which the member has sent a message.
 
-Suppose that, after a read has arrived, the leader of a term and a majority of the members show that term. Then no later
-leader had been elected when the read arrived. So every committed write is from an earlier term, or was proposed by this
-leader. The leader's notice has the keys of the writes that its database still lacks, as a set of hashes. None of this
-depends on a clock.
+Suppose that, after a read has arrived, the leader of a term and a majority of its membership show that term and that
+membership. Then no later leader had been elected when the read arrived. So every committed write is from an earlier
+term, or was proposed by this leader. The leader's notice has the keys of the writes that its database still lacks, as a
+set of hashes. None of this depends on a clock.
 """
 
 import struct
@@ -26,7 +26,7 @@ _KEY_BYTES = 128  # a transaction has some dozen writes
 
 ALL_KEYS = (1 << 8 * _KEY_BYTES) - 1
 
-_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}s")
+_NOTICE = struct.Struct(f"<Qq?d{_KEY_BYTES}sB")
 _CHECKSUM = struct.Struct("<I")
 _RESIDUE = 0x2144DF1C  # the CRC32 of any bytes that end with their own
 
@@ -38,7 +38,7 @@ class Notice(NamedTuple):
 
     `membership` is the log index of the membership in force, or `NO_VOTE`. `readable` is True if the member leads and
     its database has all entries of earlier terms. `at` is the time of the notice by `time.monotonic`. `lacking` has the
-    keys whose writes the database may lack, encoded by `encode_keys`.
+    keys whose writes the database may lack, encoded by `encode_keys`. `majority` is that of the membership.
     """
 
     term: int
@@ -46,6 +46,7 @@ class Notice(NamedTuple):
     readable: bool
     at: float
     lacking: bytes
+    majority: int
 
 
 class Offer(msgspec.Struct, frozen=True, array_like=True):
@@ -64,18 +65,22 @@ class NoticeWriter:
     def __init__(self, slot: int, incarnation: str) -> None:
         self._slot = slot
         self._incarnation = incarnation
+        self._membership: object = None
+        self._majority = 0  # of that membership; a notice is made in each step
         self._led_term = 0
         self._inherited = 0  # covers the entries of all terms before that one
 
     def encode(self, status: "CoreStatus", applied: int, unapplied_keys: int, now: float, *, offered: bool) -> bytes:
         """The notice for this state. Unless the database is `offered`, the notice only confirms another leader."""
         membership = status.membership
+        if membership is not self._membership:
+            self._membership, self._majority = membership, membership.majority
         votes = membership.index <= status.commit and membership.votes(self._slot, self._incarnation)
         if status.may_read and status.term != self._led_term:
             self._led_term, self._inherited = status.term, status.commit
         readable = status.may_read and applied >= self._inherited and offered
         index = membership.index if votes else NO_VOTE
-        return encode_notice(Notice(status.term, index, readable, now, encode_keys(unapplied_keys)))
+        return encode_notice(Notice(status.term, index, readable, now, encode_keys(unapplied_keys), self._majority))
 
 
 def key_bit(key: str) -> int:
@@ -107,7 +112,7 @@ def decode_notice(data: Buffer) -> Notice | None:
     return Notice(*_NOTICE.unpack_from(data)) if zlib.crc32(data) == _RESIDUE else None
 
 
-def confirmed_leader(notices: Sequence[Notice | None], key: str, majority: int, not_before: float) -> int | None:
+def confirmed_leader(notices: Sequence[Notice | None], key: str, not_before: float) -> int | None:
     """The position in `notices` of the member whose database has all committed writes to `key`, or None.
 
     Each notice must come from a different slot. Notices older than `not_before` do not count, so that a member that
@@ -120,6 +125,6 @@ def confirmed_leader(notices: Sequence[Notice | None], key: str, majority: int, 
     }
     views = [(notice.term, notice.membership) for notice in voters.values()]
     for position, notice in voters.items():
-        if notice.readable and views.count((notice.term, notice.membership)) >= majority:
+        if notice.readable and views.count((notice.term, notice.membership)) >= notice.majority:
             return None if _may_lack(notice, key) else position
     return None

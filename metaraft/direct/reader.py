@@ -65,7 +65,6 @@ class DirectReader:
         self._config = config
         self._me = me
         self._clock = clock
-        self._majority = len(config.member) // 2 + 1
         self._age_s_max = HEARTBEATS_MAX * config.timings.heartbeat_s
         self._paused_until = -inf
         self._members: list[_Member] = []
@@ -75,10 +74,10 @@ class DirectReader:
         """The encoded result, the access revision and what has changed after the revision `known`, read linearizably;
         or None if the leader must be asked."""
         members, now = self._members, self._clock()
-        if len(members) < self._majority or now < self._paused_until:
+        if not members or now < self._paused_until:
             return None
         notices = [decode_notice(member.notice[:]) for member in members]
-        leader = confirmed_leader(notices, query.key, self._majority, now - self._age_s_max)
+        leader = confirmed_leader(notices, query.key, now - self._age_s_max)
         if leader is None or self._connections.poll(0):
             return None
         try:

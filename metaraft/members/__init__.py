@@ -1,1 +1,1 @@
-"""Changes of the members: replacing one, and moving the leadership."""
+"""Changes of the members: adding, replacing and removing one, and moving the leadership."""

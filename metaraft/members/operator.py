@@ -30,8 +30,8 @@ PAUSE_S = 0.1
 
 
 class Member(msgspec.Struct, frozen=True):
-    """One slot as `trilith member list` shows it. `state`: voter, learner (no vote yet), or stranger (the slot is
-    assigned to another incarnation than the one that responds)."""
+    """One slot as `trilith member list` shows it. `state`: voter, learner (no vote yet), joining (added, and not
+    counted yet), or stranger (the slot is assigned to another incarnation than the one that responds)."""
 
     name: str
     slot: int
@@ -48,18 +48,19 @@ class Member(msgspec.Struct, frozen=True):
 class Operator:
     """A connected operator."""
 
-    def __init__(self, config: Config, client: MetaClient) -> None:
-        self.config = config
+    def __init__(self, client: MetaClient) -> None:
         self.client = client
 
-    def node(self, slot: int) -> MemberConfig:
-        return next(member for member in self.config.member if member.slot == slot)
+    @property
+    def config(self) -> Config:
+        """The configuration with the members that the cluster has."""
+        return self.client.config
 
     async def view_of(self, slot: int) -> MembersResponse | None:
         """The membership as one member knows it. None if the member does not respond, or its response is invalid."""
         try:
             deadline = trio.current_time() + ANSWER_S
-            return decode_members(await self.client.channel(slot).call(Method.MEMBERS, b"", deadline=deadline))
+            return decode_members(await self._call(slot, Method.MEMBERS, b"", deadline))
         except (TrilithError, *UNDECODABLE):
             return None
 
@@ -74,6 +75,8 @@ class Operator:
         async with trio.open_nursery() as nursery:
             for member in self.config.member:
                 nursery.start_soon(ask, member.slot)
+        for answer in found.values():
+            await self.client.learn(answer.in_force if answer.committed else answer.applied)
         return found
 
     async def leader(self, patience_s: float = LEADER_S) -> MembersResponse:
@@ -85,7 +88,7 @@ class Operator:
                 if answer.leader == slot:
                     return answer
             if trio.current_time() >= deadline:
-                there = ", ".join(self.node(slot).name for slot in sorted(found)) or "none"
+                there = ", ".join(member.name for member in self.config.member if member.slot in found) or "none"
                 raise Unavailable(
                     "NoQuorum",
                     f"no leader in {patience_s:.0f} s; of {len(self.config.member)} members these respond: {there}. "
@@ -105,8 +108,20 @@ class Operator:
         if leader.slot != slot:
             await self._ask_leader(leader.slot, Method.MOVE_LEADER, encode(MoveLeader(slot)))
 
+    async def move_away(self, leader: MembersResponse) -> None:
+        """Transfer leadership to the voter with the smallest replication lag. Raises as `move`."""
+        lags = {slot: lacks for slot, lacks in leader.lacking.items() if slot in leader.in_force.voters}
+        if not lags:
+            raise Refused("CostsQuorum", f"slot {leader.slot} leads, and no other voter responds to it")
+        await self.move(min(lags, key=lambda slot: lags[slot]))
+
     async def _ask_leader(self, slot: int, method: Method, body: bytes) -> None:
-        await self.client.channel(slot).call(method, body, deadline=trio.current_time() + CHANGE_S)
+        await self._call(slot, method, body, trio.current_time() + CHANGE_S)
+
+    async def _call(self, slot: int, method: Method, body: bytes, deadline: float) -> bytes:
+        if all(member.slot != slot for member in self.config.member):
+            raise Unavailable("NotConnected", f"the member in slot {slot} is not known yet, or was removed")
+        return await self.client.channel(slot).call(method, body, deadline=deadline)
 
     async def members(self) -> list[Member]:
         """All slots, by the newest assignments that any member has."""
@@ -116,15 +131,16 @@ class Operator:
         return [
             self._member(member, stati[member.slot], views.get(member.slot), newest)
             for member in sorted(self.config.member, key=lambda member: member.slot)
+            if member.slot in stati
         ]
 
     def _member(
         self, node: MemberConfig, status: MemberStatus, there: MembersResponse | None, newest: MembersResponse | None
     ) -> Member:
-        assigned = None if newest is None else newest.in_force.assignments[node.slot]
+        assigned = None if newest is None else newest.in_force.assignments.get(node.slot)
         known, state = assigned or there, "unknown"
         if assigned is not None:
-            state = "voter" if assigned.voter else "learner"
+            state = "voter" if assigned.voter else "joining" if assigned.joining else "learner"
             if there is not None and there.incarnation != assigned.incarnation:
                 state = "stranger"
         return Member(
@@ -147,11 +163,8 @@ async def connected(config: Config, me: NodeIdentity) -> AsyncIterator[Operator]
     client = MetaClient(config, me)
     async with trio.open_nursery() as nursery:
         await nursery.start(client.run)
-        with trio.move_on_after(config.timings.connect_s):
-            async with trio.open_nursery() as waiting:
-                for member in config.member:
-                    waiting.start_soon(client.channel(member.slot).wait_connected)
-        yield Operator(config, client)
+        await client.refresh()
+        yield Operator(client)
         nursery.cancel_scope.cancel()
 
 

@@ -7,6 +7,8 @@
   created in its place, atomically.
 * A successor is created only once. If its folder is lost afterwards, so are its votes and the log entries that it
   acknowledged. It is then replaced by a new successor, like any other member.
+* A member that is added takes the same steps, in a slot that has no predecessor. Its promotion is left to
+  `metaraft.members.resize`.
 * Nothing is deleted. The caller holds the lock `replacement_state.sole_command`, and has read the plan under that lock.
 """
 
@@ -18,12 +20,13 @@ import trio
 
 from cluster.config import FILE_NAME, MemberConfig
 from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.local.sections import write_members
 from cluster.local.supervisor import RUN_NAME, ask_to_start
 from metaraft.members.folders import incarnation_of, lock_journal, prepare_successor, set_aside
 from metaraft.members.operator import PAUSE_S, Operator, may_be_done
 from metaraft.members.replacement_state import Plan, forget_note, make_note, was_made
 from metaraft.protocol.messages import MembersResponse
-from metaraft.raft.membership import PromoteLearner, ReplaceVoter, SlotAssignment
+from metaraft.raft.membership import LAG_MAX, AddLearner, PromoteLearner, ReplaceVoter, SlotAssignment
 
 RETIRE_S = 5.0
 """How long the replacement of the voter is retried: a new leader needs responses from the others first."""
@@ -60,9 +63,11 @@ class Replacement:
             await self._wait_for_response(assigned)
             await self._wait_for_promotion()
         forget_note(self._config, self._node, self._plan)
-        self._report(
-            f"{self._node.name} is replaced: incarnation {self._plan.successor} votes in slot {self._plan.slot}"
-        )
+        name, plan = self._node.name, self._plan
+        if assigned.joining:
+            self._report(f"{name} has a copy of the metadata")
+        else:
+            self._report(f"{name} is replaced: incarnation {plan.successor} votes in slot {plan.slot}")
 
     async def _assigned(self) -> SlotAssignment:
         """Assign the slot to the successor, and wait until that is committed."""
@@ -70,15 +75,15 @@ class Replacement:
         deadline = trio.current_time() + RETIRE_S
         while True:
             leader = await self._operator.leader()
-            assigned = leader.in_force.assignments[plan.slot]
-            if assigned.incarnation == plan.successor:
+            assigned = leader.in_force.assignments.get(plan.slot)
+            if assigned is not None and assigned.incarnation == plan.successor:
                 if leader.committed:
-                    if requested:
+                    if requested and assigned.retired:
                         self._report(f"slot {plan.slot} belongs to the successor: the old disk is excluded from now on")
                     return assigned
-            elif plan.successor in assigned.retired:
+            elif leader.in_force.excludes(plan.slot, plan.successor):
                 forget_note(self._config, self._node, plan)
-                raise Refused("ReplacedAgain", f"{self._node.name} was replaced again meanwhile; start over")
+                raise Refused("ReplacedAgain", f"{self._node.name} was replaced again or removed meanwhile; start over")
             else:
                 requested = True
                 await self._replace_voter(leader, last=trio.current_time() > deadline)
@@ -88,20 +93,13 @@ class Replacement:
         plan = self._plan
         try:
             if leader.slot == plan.slot:
-                await self._operator.move(self._other_voter(leader))
+                await self._operator.move_away(leader)
                 self._report(f"{self._node.name} no longer leads")
-            await self._operator.change(ReplaceVoter(plan.slot, plan.successor, plan.address))
+            kind = ReplaceVoter if plan.slot in leader.in_force.assignments else AddLearner
+            await self._operator.change(kind(plan.slot, plan.successor, plan.address))
         except TrilithError as error:
             if last or not may_be_done(error):
                 raise
-
-    def _other_voter(self, leader: MembersResponse) -> int:
-        """The voter with the smallest replication lag."""
-        voters = leader.in_force.voters - {leader.slot}
-        known = {slot: lacks for slot, lacks in leader.lacking.items() if slot in voters}
-        if not known:
-            raise Refused("CostsQuorum", f"{self._node.name} leads, and no other voter responds to it")
-        return min(known, key=lambda slot: known[slot])
 
     def _lost(self, assigned: SlotAssignment) -> bool:
         """Whether the successor was created, and its folder is not here."""
@@ -114,6 +112,7 @@ class Replacement:
         self._report(f"the folder of successor {lost.successor} is lost: it is replaced by {self._plan.successor}")
 
     async def _start(self, assigned: SlotAssignment) -> None:
+        write_members(self._config.base, self._operator.config)
         if incarnation_of(self._folder) != self._plan.successor:
             with await self._ended():
                 if incarnation_of(self._folder) != self._plan.successor:  # the wait may have been long
@@ -129,7 +128,7 @@ class Replacement:
     def _report_commands_for_new_host(self) -> None:
         plan, name = self._plan, self._node.name
         self._report(
-            f"on the new host: trilith member prepare {name} {plan.successor} --listen {plan.address}, "
+            f"on the new host: trilith member prepare {name} {plan.successor} --socket {plan.address}, "
             f"then start it: python -P -m metaraft --config {FILE_NAME} --node {name}"
         )
 
@@ -164,7 +163,7 @@ class Replacement:
         return Unavailable(
             "NotStarted",
             f"{name} does not respond at {where} as incarnation {plan.successor}: make sure that it runs, and repeat "
-            "this. If it cannot run there, or its disk is bad, repeat this with --new-successor (and --address, if "
+            "this. If it cannot run there, or its disk is bad, repeat this with --new-successor (and --socket, if "
             "that was wrong) to choose another successor",
         )
 
@@ -176,26 +175,29 @@ class Replacement:
             await trio.sleep(PAUSE_S)
 
     async def _wait_for_promotion(self) -> None:
-        """Wait until the successor votes, as long as it responds while it catches up."""
+        """Wait until the successor votes, as long as it responds while it catches up. In a joining slot it only has to
+        catch up."""
         reported: int | None = None
         deadline = trio.current_time() + START_S
         while True:
             leader = await self._operator.leader()
-            assigned = leader.in_force.assignments[self._plan.slot]
-            if assigned.incarnation != self._plan.successor:
+            assigned, lacks = leader.in_force.assignments.get(self._plan.slot), leader.lacking.get(self._plan.slot)
+            if assigned is None or assigned.incarnation != self._plan.successor:
                 raise Unavailable("ReplacedAgain", f"slot {self._plan.slot} has another successor by now; repeat this")
             if assigned.voter and leader.committed:
+                return
+            if assigned.joining and lacks is not None and lacks <= LAG_MAX:
                 return
             if await self._answers():
                 deadline = trio.current_time() + START_S
             elif trio.current_time() > deadline:
                 raise self._silent(assigned)
             try:
-                await self._operator.change(PromoteLearner(self._plan.slot, self._plan.successor))
+                if not assigned.joining:
+                    await self._operator.change(PromoteLearner(self._plan.slot, self._plan.successor))
             except TrilithError as error:
                 if not may_be_done(error):
                     raise
-            lacks = leader.lacking.get(self._plan.slot)
             if lacks is not None and lacks != reported:
                 reported = lacks
                 self._report(f"{self._node.name} lacks {lacks} entries")

@@ -11,11 +11,12 @@ Rules:
   daemon expose its chunks but not the metadata.
 """
 
-from cluster.config import STEWARD, Config, UnixAddress
+from cluster.config import MEMBER, STEWARD, Config, UnixAddress
 from cluster.errors import Refused
 from cluster.identity import OPERATOR_NAME
 from cluster.rpc.roles import ChunkDaemons
 from cluster.rpc.server import Peer, Request
+from metaraft.protocol.addresses import added_slot
 
 
 class PeerAuthorizer:
@@ -26,8 +27,11 @@ class PeerAuthorizer:
         self._chunk_daemons = ChunkDaemons(config)
 
     def member(self, peer: Peer) -> int | None:
-        """The slot of a member; None for any other peer."""
-        return self._slots.get(peer.name)
+        """The slot of a member, also of one that was added after the configuration was read; None for other peers."""
+        if peer.name in self._slots or peer.role != MEMBER:
+            return self._slots.get(peer.name)
+        slot = added_slot(peer.name)
+        return None if slot in self._slots.values() else slot
 
     def slot(self, request: Request) -> int:
         """The slot of the member that sent the request. Raises Refused (NotAMember)."""

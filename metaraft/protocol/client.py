@@ -7,22 +7,23 @@ import itertools
 import math
 import os
 from collections.abc import Iterable, Mapping
-from functools import partial
+from contextlib import suppress
 from random import Random
 from typing import Protocol, cast
 
 import trio
 
-from cluster.config import Config, MemberConfig, address
+from cluster.config import Config
 from cluster.errors import UNDECODABLE, TrilithError, Unavailable
 from cluster.identity import NodeIdentity
 from cluster.rpc.server import Channel
-from metaraft.protocol.addresses import dial_address
+from metaraft.protocol.addresses import dial_address, remember, remembered, with_members
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.envelope import Objects
 from metaraft.protocol.feed import Origin
 from metaraft.protocol.iam.changes import EVERY_SUBJECT, AccessChanges, Subjects
-from metaraft.protocol.messages import SERVICE, MemberStatus, Method, decode_members, decode_status
+from metaraft.protocol.members.channels import MemberChannels
+from metaraft.protocol.messages import MemberStatus, Method, decode_members, decode_status
 from metaraft.protocol.model import DEFAULT_SPACE
 from metaraft.protocol.queries.feeds import AwaitNews
 from metaraft.protocol.queries.objects import GetObject
@@ -37,9 +38,10 @@ from metaraft.protocol.retry import (
     majority_leader,
     too_busy,
 )
+from metaraft.raft.membership import Membership
 
 MEMBERSHIP_POLL_S = 1.0
-"""How often the membership is fetched while a member is unreachable."""
+"""How often the membership is fetched."""
 
 STATUS_TIMEOUT_S = 1.0
 """Timeout of a status call."""
@@ -112,26 +114,29 @@ class MetaClient:
     def __init__(
         self, config: Config, me: NodeIdentity, *, random: Random | None = None, direct: Direct | None = None
     ) -> None:
-        self._config = config
+        self._configured = config
         self._direct = direct
-        self._members: dict[int, MemberConfig] = {member.slot: member for member in config.member}
         spread = random or Random(os.urandom(8))  # noqa: S311 - spreads retries, no secret
-        self._known = Members(tuple(self._members), spread)
+        self._known = Members((), spread)
         self._level = 0  # the highest that a member has reported
         self._called = trio.Event()  # set at each call, to wake `_follow_leader`
         self._urgent = 0  # calls in flight, without those that the leader may hold back
-        self._channels = {
-            slot: Channel(
-                address(member.dial or member.listen, config.base),
-                member.name,
-                SERVICE,
-                me,
-                config.limits,
-                config.timings,
-                on_change=partial(self._known.changed, slot),
-            )
-            for slot, member in self._members.items()
-        }
+        self._connections = MemberChannels(config, me, self._known.changed, None if direct is None else direct.follow)
+        self._channels = self._connections.by_slot
+        self._use(remembered(config))
+
+    def _use(self, membership: Membership) -> None:
+        self.membership = membership
+        """The newest committed membership that is known. It has no slots if no change is known."""
+        self.config = with_members(self._configured, membership)
+        """The configuration with the members of that membership."""
+        slots = [member.slot for member in self.config.member]
+        self._majority = len(membership.counted or slots) // 2 + 1
+        self._known.set_slots(slots)
+        for slot in self._channels.keys() - slots:
+            self._connections.close(slot)
+        for member in self.config.member:
+            self._connections.connect(member.slot, member.name, dial_address(self.config, member, membership))
 
     @property
     def leader(self) -> int | None:
@@ -165,7 +170,7 @@ class MetaClient:
         if self._level < level:
             levels = [status.level for status in await self.status() if status.role != "unreachable"]
             self._level = max([self._level, *levels])
-            if self._level < level and 2 * len(levels) <= len(self._members):
+            if self._level < level and len(levels) < self._majority:
                 if self._known.has_quorum(trio.current_time()):
                     raise too_busy()
                 raise Unavailable("NoQuorum", "no quorum: too few members report the feature level")
@@ -175,32 +180,49 @@ class MetaClient:
     async def run(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Maintain the connections until cancelled. The task reports itself started before any connection is open."""
         async with trio.open_nursery() as nursery:
-            for channel in self._channels.values():
-                nursery.start_soon(channel.run)
-                if self._direct is not None:
-                    nursery.start_soon(self._direct.follow, channel)
+            await nursery.start(self._connections.run)
             nursery.start_soon(self._follow_membership)
             nursery.start_soon(self._follow_leader)
             task_status.started()
 
+    async def refresh(self) -> None:
+        """Learn of the members that were added, removed or moved, and wait briefly for the connections to all."""
+        while True:
+            known = self.membership
+            with trio.move_on_after(self.config.timings.connect_s):
+                async with trio.open_nursery() as nursery:
+                    for slot in self._channels:
+                        nursery.start_soon(self._fetch_when_connected, slot, nursery.cancel_scope)
+            if self.membership is known:
+                return
+
+    async def _fetch_when_connected(self, slot: int, waiting: trio.CancelScope) -> None:
+        known = self.membership
+        if (channel := self._channels.get(slot)) is not None:
+            await channel.wait_connected()
+            await self._fetch_membership(slot)
+        if self.membership is not known:  # the members that are still awaited may be gone
+            waiting.cancel()
+
+    async def learn(self, membership: Membership) -> None:
+        """Use a committed membership, if it is newer than the known one."""
+        if membership.index > self.membership.index:
+            self._use(membership)
+            with trio.CancelScope(shield=True), suppress(OSError):  # the folder may be read-only or full
+                await trio.to_thread.run_sync(remember, self.config, membership)
+
+    async def _fetch_membership(self, slot: int) -> None:
+        if (channel := self._channels.get(slot)) is not None:
+            with suppress(TrilithError, *UNDECODABLE):  # another member is asked later
+                body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + STATUS_TIMEOUT_S)
+                await self.learn(decode_members(body).applied)
+
     async def _follow_membership(self) -> None:
-        """While a member is unreachable, ask the other members in turn whether its address has changed."""
-        known = 0
+        """Ask the members in turn for the membership."""
         for number in itertools.count():
             await trio.sleep(MEMBERSHIP_POLL_S)
-            up = [channel for _, channel in sorted(self._channels.items()) if channel.connected]
-            if not up or len(up) == len(self._channels):
-                continue
-            try:
-                deadline = trio.current_time() + STATUS_TIMEOUT_S
-                body = await up[number % len(up)].call(Method.MEMBERS, b"", deadline=deadline)
-                membership = decode_members(body).applied
-            except (TrilithError, *UNDECODABLE):  # try the next one
-                continue
-            if membership.index >= known:
-                known = membership.index
-                for slot, member in self._members.items():
-                    self._channels[slot].redial(dial_address(self._config, member, membership))
+            if up := [slot for slot, channel in sorted(self._channels.items()) if channel.connected]:
+                await self._fetch_membership(up[number % len(up)])
 
     async def _follow_leader(self) -> None:
         """Move calls away from a silent leader once a majority follows another leader.
@@ -213,11 +235,11 @@ class MetaClient:
             self._called = trio.Event()
             while (slot := self._known.leader) is not None and self._urgent and self._channels[slot].has_calls:
                 await trio.sleep(LEADER_CHECK_S)
-                if self._channels[slot].idle_s() < LEADER_SILENT_S:
+                if self._known.leader != slot or self._channels[slot].idle_s() < LEADER_SILENT_S:
                     continue
-                statuses = await self._statuses(self._members.keys() - {slot}, LEADER_CHECK_S)
-                leader = majority_leader(statuses, len(self._members))
-                if leader not in (None, slot) and self._known.leader == slot:
+                statuses = await self._statuses(self._channels.keys() - {slot}, LEADER_CHECK_S)
+                leader = majority_leader(statuses, 2 * self._majority - 1)
+                if leader in self._channels.keys() - {slot} and self._known.leader == slot:
                     self._known.leader = leader
                     self._channels[slot].expire_calls()
 
@@ -298,7 +320,12 @@ class MetaClient:
 
     async def status(self) -> list[MemberStatus]:
         """The status of every member, including unreachable members, sorted by slot. Not linearizable."""
-        statuses = await self._statuses(self._members)
+        statuses = await self._statuses(self._channels)
+        if any(status.membership_index > self.membership.index for status in statuses):
+            with trio.move_on_after(STATUS_TIMEOUT_S):
+                await self.refresh()
+            statuses = await self._statuses(self._channels)
+        statuses = [status for status in statuses if status.slot in self._channels]
         for status in statuses:
             if status.role == "leader":
                 self.leads(status.slot)
@@ -314,7 +341,9 @@ class MetaClient:
         return list(found.values())
 
     async def _fetch_status(self, slot: int, found: dict[int, MemberStatus]) -> None:
-        channel, name = self._channels[slot], self._members[slot].name
+        if (channel := self._channels.get(slot)) is None:
+            return
+        name = channel.peer
         try:
             deadline = trio.current_time() + STATUS_TIMEOUT_S
             status = decode_status(await channel.call(Method.STATUS, b"", deadline=deadline))
@@ -326,7 +355,8 @@ class MetaClient:
 
     def leads(self, slot: int) -> None:
         """Note that a member has reported itself as leader."""
-        self._known.leader = slot
+        if slot in self._channels:
+            self._known.leader = slot
 
     def channel(self, slot: int) -> Channel:
         return self._channels[slot]

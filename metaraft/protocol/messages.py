@@ -47,7 +47,7 @@ class Dispute(msgspec.Struct, frozen=True, array_like=True):
 class Method(enum.IntEnum):
     """Methods of the service. `metaraft.protocol.authorization` checks who may call them.
 
-    Only members call RAFT, NOTE and REPORT, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
+    Only members call RAFT, NOTE, REPORT and INTRODUCE, which have no response, and SNAPSHOT_OFFER, SNAPSHOT_READ and
     SNAPSHOT_DONE. Only operators call CHANGE, MOVE_LEADER and BACKUP. Chunk daemons may not call COMMIT, READ, INDEX,
     DIRECT and HOST_KEYS.
 
@@ -71,6 +71,7 @@ class Method(enum.IntEnum):
     BACKUP = 16
     DIRECT = 17
     HOST_KEYS = 20
+    INTRODUCE = 21
 
 
 type Role = Literal["leader", "follower", "candidate", "unreachable"]
@@ -180,6 +181,13 @@ class MembersResponse(msgspec.Struct, frozen=True, array_like=True):
     lacking: dict[int, int] = {}
 
 
+class Introduction(msgspec.Struct, frozen=True, array_like=True):
+    """Body of INTRODUCE: the address of the sender by its membership, and the index of that membership."""
+
+    address: str
+    index: int
+
+
 class MoveLeader(msgspec.Struct, frozen=True, array_like=True):
     """Body of MOVE_LEADER, whose response is empty and is sent once the leader is a follower."""
 
@@ -228,6 +236,8 @@ class MemberStatus(msgspec.Struct, frozen=True, array_like=True):
     """The drive that holds the member's folder (`cluster.volumes`); empty: not known."""
     is_learner: bool = False
     """By its own log, the member has no vote."""
+    membership_index: int = 0
+    """The index of the membership that the member has applied."""
 
 
 encode = msgspec.msgpack.Encoder().encode
@@ -241,5 +251,6 @@ decode_snapshot_request = msgspec.msgpack.Decoder(SnapshotRequest).decode
 decode_snapshot_piece = msgspec.msgpack.Decoder(SnapshotPiece).decode
 decode_members = msgspec.msgpack.Decoder(MembersResponse).decode
 decode_change = msgspec.msgpack.Decoder[Change](Change).decode
+decode_introduction = msgspec.msgpack.Decoder(Introduction).decode
 decode_move = msgspec.msgpack.Decoder(MoveLeader).decode
 decode_status = msgspec.msgpack.Decoder(MemberStatus).decode

@@ -112,8 +112,15 @@ class Members:
         self._seen_ms = 0
         self._seen_at = 0.0
 
+    def set_slots(self, slots: Sequence[int]) -> None:
+        """Members were added or removed."""
+        self._connected = {slot: self._connected.get(slot, False) for slot in slots}
+        if self.leader not in self._connected:
+            self.leader = None
+
     def changed(self, slot: int, connected: bool) -> None:
-        self._connected[slot] = connected
+        if slot in self._connected:
+            self._connected[slot] = connected
         if not connected and self.leader == slot:
             self.leader = None
 

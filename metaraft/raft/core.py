@@ -91,7 +91,7 @@ class Ready(msgspec.Struct, frozen=True):
 
 
 class Core:
-    """One member: this process's incarnation, in one of a fixed set of slots."""
+    """One member: this process's incarnation, in its slot."""
 
     def __init__(
         self,
@@ -106,13 +106,12 @@ class Core:
         timings: Timings,
         limits: Limits,
     ) -> None:
-        """`applied` is the index of the state machine, and the initial commit index. `membership` is as of that index.
-        Raises ValueError for slots or timings that cannot work; Corrupt: JournalBehindState, StateBehindJournal."""
+        """`applied` is the index of the state machine, and the initial commit index. `membership` is as of that index,
+        and lacks the slot of a member that is added later. Raises ValueError for timings that cannot work; Corrupt:
+        JournalBehindState, StateBehindJournal."""
         reason = invalid_timings(timings)
         if reason is not None:
             raise ValueError(reason)
-        if slot not in membership.assignments or len(membership.assignments) % 2 == 0:
-            raise ValueError(f"slot {slot} is not one of an odd number of slots: {sorted(membership.assignments)}")
         if applied > journal.last_index:
             raise Corrupt(
                 "JournalBehindState",
@@ -125,7 +124,6 @@ class Core:
             )
         clock.now = now
         self._member = Member(slot, incarnation, membership, journal, applied, random, timings, limits)
-        self._single = len(membership.assignments) == 1
         self._log = journal
         self._reads = ReadRounds()
         self._safe_cut = 0
@@ -165,8 +163,11 @@ class Core:
     def next_wakeup(self, now: float) -> float:
         """When to step at the latest if nothing arrives: `now` if at once, infinity if never."""
         member = self._member
-        if self._single and member.state == LEADER:
-            return now if member.commit < self._log.last_index else math.inf
+        if member.majority == 1 and member.state == LEADER:
+            if member.commit < self._log.last_index:
+                return now
+            if not member.peers:
+                return math.inf
         return max(now, member.next_timer())
 
     def refusal(self, change: Change, now: float) -> TrilithError | None:
@@ -189,9 +190,13 @@ class Core:
         """The highest sequence number of an append that this member has sent."""
         return self._member.sequence
 
-    def majority_responded_without(self, slot: int, sequence: int) -> bool:
-        """Whether a majority without that slot has responded to appends of this leader numbered above `sequence`."""
-        return self._member.confirmed_since(sequence, without=slot)
+    def majority_responded_after(self, change: Change, sequence: int) -> bool:
+        """Whether the voters that have responded to this leader's appends numbered above `sequence` would be a majority
+        after the change."""
+        member = self._member
+        after = member.membership.changed(change, 0)
+        responded = {member.slot, *(slot for slot, peer in member.peers.items() if peer.confirmed > sequence)}
+        return len(after.voters & responded) >= after.majority
 
     def replication_lag(self, now: float) -> dict[int, int]:
         """Replication lag in entries of each other slot that responded to this leader recently."""
@@ -226,10 +231,11 @@ class Core:
         confirmed: list[ReadRound] = []
         messages, member.outbox.messages = member.outbox.messages, []
         if leads:
-            if member.peers and member.term != term:
+            if member.term == term:
+                member.send_appends(for_reads=self._advance_reads(confirmed))
+            elif member.majority > 1:  # the only voter elects itself in one step, and sends appends from the next on
                 raise BrokenInvariant(f"slot {member.slot} leads term {member.term}, which no disk has yet")
-            member.send_appends(for_reads=self._advance_reads(confirmed))
-            if self._single:
+            if member.majority == 1:
                 self._advance_reads(confirmed)
         appends, member.outbox.messages = member.outbox.messages, []
         return Ready(

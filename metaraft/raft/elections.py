@@ -5,6 +5,7 @@ PySyncObj keeps the states, terms and votes, the campaign and the count. Replace
 * It counts votes per message, from any sender: only voters count, once each, by the incarnation assigned to the slot.
 * It follows any newer term: a member with a live leader ignores it, unless that leader transfers leadership.
 * It does not respond when it refuses a vote: the candidate must learn the newest term.
+* It needs a majority of all its nodes: its nodes are the counted slots of the membership in force.
 * A leader that steps down would campaign at once: its election timer is reset.
 
 Source: pysyncobj 0.3.17, `syncobj.py`; Ongaro and Ousterhout (2014); Ongaro's dissertation, 3.10, 4.2.3 and 9.6.
@@ -47,11 +48,10 @@ class Elector(syncobj.SyncObj):
         self.slot = slot
         self.log = log
         self.outbox = Outbox()
-        self.peers = {other: Peer(other) for other in sorted(membership.assignments) if other != slot}
+        self.peers: dict[int, Peer] = {}
         self.history = MembershipHistory(membership, log, applied)
         self._incarnation = incarnation
-        self._majority = membership.majority
-        self._nodes = {other: Node(other) for other in self.peers}
+        self._connected: set[int] = set()  # also slots that the membership lacks so far
         self._random = random
         self._timings = timings
         self._limits = limits
@@ -62,7 +62,7 @@ class Elector(syncobj.SyncObj):
         self._request_votes_at = 0.0
         self._transferred = False
         journal = LibraryJournal(log, applied)
-        super().__init__(Node(slot), list(self._nodes.values()), configuration(journal, timings), transport=self.outbox)
+        super().__init__(Node(slot), [], configuration(journal, timings), transport=self.outbox)
         self._membership_changed()
 
     # ---- state
@@ -102,15 +102,24 @@ class Elector(syncobj.SyncObj):
 
     def _membership_changed(self) -> None:
         """Apply the membership in force. The progress of a slot's former incarnation is reset."""
-        assignments = self.membership.assignments
-        self._is_member = self.membership.is_assigned(self.slot, self._incarnation)
-        self._is_voter = self.membership.votes(self.slot, self._incarnation)
+        membership, assignments = self.membership, self.membership.assignments
+        self._is_member = membership.is_assigned(self.slot, self._incarnation)
+        self._is_voter = membership.votes(self.slot, self._incarnation)
+        self.majority = membership.majority
+        self.peers = {slot: self.peers.get(slot) or Peer(slot) for slot in sorted(assignments) if slot != self.slot}
         self._voters = {slot: peer for slot, peer in self.peers.items() if assignments[slot].voter}
+        responded_at = self._SyncObj__lastResponseTime
         for slot, peer in self.peers.items():
+            peer.connected = slot in self._connected
             if peer.incarnation != assignments[slot].incarnation:
                 peer.incarnation = assignments[slot].incarnation
                 peer.reset(self.log.last_index)
-                self._SyncObj__lastResponseTime[self._nodes[slot]] = -math.inf
+                responded_at[Node(slot)] = -math.inf
+        counted = {Node(slot) for slot in membership.counted - {self.slot}}
+        for node in counted - self._SyncObj__otherNodes:
+            self._SyncObj__raftMatchIndex[node] = 0
+            responded_at[node] = self.peers[node.id].responded_at
+        self._SyncObj__otherNodes = counted
 
     # ---- campaigning
 
@@ -127,7 +136,7 @@ class Elector(syncobj.SyncObj):
         self._count_pre_votes()
 
     def _count_pre_votes(self) -> None:
-        if self._pre_votes is not None and len(self._pre_votes) >= self._majority:
+        if self._pre_votes is not None and len(self._pre_votes) >= self.majority:
             self._campaign(transferred=False)
 
     def _campaign(self, *, transferred: bool) -> None:
@@ -235,7 +244,7 @@ class Elector(syncobj.SyncObj):
         return self._random.uniform(self._timings.election_timeout_min_s, self._timings.election_timeout_max_s)
 
     def _SyncObj__connectedToAnyone(self) -> bool:  # noqa: N802
-        return not self.peers or any(peer.connected for peer in self.peers.values())
+        return self.majority == 1 or any(peer.connected for peer in self.peers.values())
 
     def _SyncObj__getCurrentLogIndex(self) -> int:  # noqa: N802
         return self.log.last_index

@@ -59,11 +59,9 @@ class Member(Elector):
         """Whether this leader has committed an entry of its own term, and so knows all earlier commits."""
         return self.state == LEADER and self.commit >= self._noop_index
 
-    def confirmed_since(self, sequence: int, *, without: int | None = None) -> bool:
-        """Whether a majority, this leader included, has responded to appends numbered above `sequence`; `without`: a
-        slot that does not count."""
-        answered = [slot for slot, peer in self._voters.items() if peer.confirmed > sequence and slot != without]
-        return 1 + len(answered) >= self._majority
+    def confirmed_since(self, sequence: int) -> bool:
+        """Whether a majority, this leader included, has responded to appends numbered above `sequence`."""
+        return 1 + sum([peer.confirmed > sequence for peer in self._voters.values()]) >= self.majority
 
     def follower_progress(self) -> LeaderProgress:
         """What membership changes and transfers are decided on."""
@@ -80,7 +78,10 @@ class Member(Elector):
         return self._SyncObj__raftElectionDeadline
 
     def connected(self, slot: int, connected: bool) -> None:
-        peer = self.peers[slot]
+        self._connected = self._connected | {slot} if connected else self._connected - {slot}
+        peer = self.peers.get(slot)
+        if peer is None:
+            return
         peer.connected = connected
         if connected:
             peer.reconnected(self.log.last_index)
@@ -89,14 +90,14 @@ class Member(Elector):
     # ---- one step, in its order
 
     def receive(self, slot: int, incarnation: str, message: Message) -> None:
-        """Process one message. Ignored are those from an unknown slot or a retired incarnation, and responses that are
+        """Process one message. Ignored are those from a removed slot or a retired incarnation, and responses that are
         for another incarnation, or not from the one assigned to the slot."""
-        node, requester = self._nodes.get(slot), requester_of(message)
-        if node is None or incarnation in self.history.committed(self.commit).assignments[slot].retired:
+        requester = requester_of(message)
+        if slot == self.slot or self.history.committed(self.commit).excludes(slot, incarnation):
             return
         if requester is None or (requester == self._incarnation and self.membership.is_assigned(slot, incarnation)):
             self.outbox.requester = incarnation
-            self._SyncObj__onMessageReceived(node, message)
+            self._SyncObj__onMessageReceived(Node(slot), message)
 
     def tick(self) -> None:
         """Timers, campaign, commit index, and step-down."""
@@ -171,7 +172,7 @@ class Member(Elector):
     def _choose_majority(self) -> bool:
         """Mark the fastest voters that make a majority for an append. False if one of them is busy or may be down. One
         that fails from now on delays reads until the next heartbeat."""
-        fastest = sorted(self._voters.values(), key=_ROUND_TRIP)[: self._majority - 1]
+        fastest = sorted(self._voters.values(), key=_ROUND_TRIP)[: self.majority - 1]
         for peer in fastest:
             if not peer.is_idle:
                 return False
@@ -265,7 +266,7 @@ class Member(Elector):
         if self.commit == self.log.last_index:
             return
         matches = sorted([self.log.last_index, *(peer.match for peer in self._voters.values())], reverse=True)
-        index = matches[self._majority - 1] if len(matches) >= self._majority else 0
+        index = matches[self.majority - 1] if len(matches) >= self.majority else 0
         if index >= self._noop_index and index > self.commit:
             self._SyncObj__raftCommitIndex = index
 

@@ -1,23 +1,27 @@
 """Cluster membership: which incarnation is assigned to each slot, and changes to it, which are log entries. Pure.
 
 Rules:
-* The slots are fixed when the cluster is created: 1, 3 or 5. A majority is more than half of all slots, and only
-  voters count towards it, so two majorities always share a slot, whatever changed between them.
+* A majority is more than half of the **counted** slots, and only voters belong to one. A change adds or removes at most
+  one counted slot, so the majorities before and after the change share a voter.
+* `AddLearner` adds a slot that is **joining**: it gets the log, and is not counted until `PromoteLearner`. `RemoveSlot`
+  removes a slot. The number of a removed slot is never used again.
 * A slot is assigned to an **incarnation**: one life of a member's disk. `ReplaceVoter` assigns it to a successor, a
   learner: it gets the log and has no vote. `PromoteLearner` gives it the vote. So nothing depends on what a lost disk
   had acknowledged.
 * A change is in force from when it is appended until it is truncated. A leader appends one at a time, after the
-  previous one and an entry of its own term are committed; it replaces neither itself nor a voter that the quorum needs.
+  previous one and an entry of its own term are committed; it neither replaces nor removes itself, or a voter that
+  the quorum needs.
 * A vote or an acknowledgement counts if it comes from the incarnation assigned to the slot. Requests of every
-  incarnation get a response, unless its replacement is committed: the receiver may learn of the newest membership later
-  than the sender (Ongaro, 4.1), or have a change in its log that never gets committed. For the same reason a learner
-  responds to vote requests, as in etcd's raft: it may have been promoted without knowing it yet.
+  incarnation get a response, unless its replacement or removal is committed: the receiver may learn of the newest
+  membership later than the sender (Ongaro, 4.1), or have a change in its log that never gets committed. For the same
+  reason a learner responds to vote requests, as in etcd's raft: it may have been promoted without knowing it yet.
 
 Source: Ongaro's dissertation, 4.1 to 4.2; his 'bug in single-server membership changes' (raft-dev, 2015) for the entry
 of the leader's own term.
 """
 
 from collections.abc import Mapping
+from typing import ClassVar
 
 import msgspec
 
@@ -36,6 +40,15 @@ RETIRED_KEPT = 16
 
 INCARNATION_DIGITS = 32
 
+SLOTS_MAX = 5
+"""The most slots that a cluster has at one time."""
+
+SLOT_NUMBER_MAX = 999
+"""The highest number of a slot. It bounds the list of removed slots (chosen)."""
+
+RESIZE_LEVEL = 3
+"""The feature level that introduced `AddLearner`, `RemoveSlot` and `ChangeAddress`."""
+
 _SCAN_BYTES = 4 << 20
 
 
@@ -46,12 +59,15 @@ def is_incarnation(text: str) -> bool:
 
 class SlotAssignment(msgspec.Struct, frozen=True, array_like=True):
     """The incarnation assigned to a slot. `address`: where to connect to it, if not as configured. `retired`: earlier
-    incarnations."""
+    incarnations. `joining`: the slot was added, and has not had a voter yet."""
+
+    added: ClassVar = {"joining": RESIZE_LEVEL}
 
     incarnation: str
     voter: bool = True
     address: str = ""
     retired: tuple[str, ...] = ()
+    joining: bool = False
 
 
 class ReplaceVoter(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -69,18 +85,49 @@ class PromoteLearner(msgspec.Struct, frozen=True, array_like=True, tag=2):
     incarnation: str
 
 
-type Change = ReplaceVoter | PromoteLearner
+class AddLearner(msgspec.Struct, frozen=True, array_like=True, tag=3):
+    """Add a joining slot, and assign it to the incarnation at `address`."""
+
+    slot: int
+    incarnation: str
+    address: str
+
+
+class RemoveSlot(msgspec.Struct, frozen=True, array_like=True, tag=4):
+    """Remove the slot for good."""
+
+    slot: int
+
+
+class ChangeAddress(msgspec.Struct, frozen=True, array_like=True, tag=5):
+    """Set the address of the incarnation in the slot."""
+
+    slot: int
+    incarnation: str
+    address: str
+
+
+type Change = ReplaceVoter | PromoteLearner | AddLearner | RemoveSlot | ChangeAddress
 
 
 class Membership(msgspec.Struct, frozen=True, array_like=True):
-    """The assignments of all slots. `index`: the entry that changed them last; 0: as created."""
+    """The assignments of all slots. `index`: the entry that changed them last; 0: as created. `removed`: former
+    slots."""
+
+    added: ClassVar = {"removed": RESIZE_LEVEL}
 
     assignments: dict[int, SlotAssignment]
     index: int = 0
+    removed: tuple[int, ...] = ()
+
+    @property
+    def counted(self) -> frozenset[int]:
+        """The slots of which a majority is needed: all that are not joining."""
+        return frozenset(slot for slot, assignment in self.assignments.items() if not assignment.joining)
 
     @property
     def majority(self) -> int:
-        return len(self.assignments) // 2 + 1
+        return len(self.counted) // 2 + 1
 
     @property
     def voters(self) -> frozenset[int]:
@@ -88,26 +135,38 @@ class Membership(msgspec.Struct, frozen=True, array_like=True):
 
     def is_assigned(self, slot: int, incarnation: str) -> bool:
         """Whether the slot is assigned to this incarnation, with or without a vote."""
-        return self.assignments[slot].incarnation == incarnation
+        return slot in self.assignments and self.assignments[slot].incarnation == incarnation
 
     def votes(self, slot: int, incarnation: str) -> bool:
         """Whether the slot is assigned to this incarnation, with a vote."""
         return self.is_assigned(slot, incarnation) and self.assignments[slot].voter
 
+    def excludes(self, slot: int, incarnation: str) -> bool:
+        """Whether this incarnation was replaced, or its slot was removed."""
+        if slot in self.assignments:
+            return incarnation in self.assignments[slot].retired
+        return slot in self.removed
+
     def changed(self, change: Change, index: int) -> "Membership":
         """The membership from the entry `index` on. A change that does not fit changes no assignment."""
-        assignment = self.assignments.get(change.slot)
+        slot, assignments = change.slot, self.assignments
+        old = assignments.get(slot)
         match change:
-            case ReplaceVoter(slot, successor, address) if (
-                assignment is not None and successor != assignment.incarnation
-            ):
-                retired = (*assignment.retired, assignment.incarnation)[-RETIRED_KEPT:]
-                new = SlotAssignment(successor, False, address or assignment.address, retired)
-            case PromoteLearner(slot, incarnation) if assignment is not None and incarnation == assignment.incarnation:
-                new = msgspec.structs.replace(assignment, voter=True)
+            case AddLearner(_, incarnation, address) if old is None and slot not in self.removed:
+                new = SlotAssignment(incarnation, False, address, joining=True)
+            case ReplaceVoter(_, successor, address) if old is not None and successor != old.incarnation:
+                retired = (*old.retired, old.incarnation)[-RETIRED_KEPT:]
+                new = SlotAssignment(successor, False, address or old.address, retired, old.joining)
+            case PromoteLearner(_, incarnation) if old is not None and incarnation == old.incarnation:
+                new = msgspec.structs.replace(old, voter=True, joining=False)
+            case ChangeAddress(_, incarnation, address) if old is not None and incarnation == old.incarnation:
+                new = msgspec.structs.replace(old, address=address)
+            case RemoveSlot() if old is not None:
+                left = {other: assignment for other, assignment in assignments.items() if other != slot}
+                return Membership(left, index, (*self.removed, slot))
             case _:
-                return Membership(self.assignments, index)
-        return Membership(self.assignments | {slot: new}, index)
+                return Membership(assignments, index, self.removed)
+        return Membership(assignments | {slot: new}, index, self.removed)
 
 
 NO_MEMBERS = Membership({})
@@ -184,34 +243,54 @@ class LeaderProgress(msgspec.Struct, frozen=True):
 
 def refusal(membership: Membership, change: Change, progress: LeaderProgress) -> TrilithError | None:
     """Why a leader must not append this change now, or None."""
-    slot, assignment = change.slot, membership.assignments.get(change.slot)
-    if assignment is None:
+    slot = change.slot
+    if slot not in membership.assignments and not isinstance(change, AddLearner):
         return Refused("NoSuchSlot", f"there is no slot {slot}; the slots are {sorted(membership.assignments)}")
     if not progress.own_term_committed or membership.index > progress.commit:
         return Unavailable("ChangeUnderWay", "an earlier change, or this leader's first entry, is not committed yet")
-    if isinstance(change, PromoteLearner):
-        if not membership.is_assigned(slot, change.incarnation):
-            return Refused(
-                "NotSeated", f"slot {slot} is of incarnation {assignment.incarnation}, not {change.incarnation}"
-            )
-        if progress.matches.get(slot, 0) < membership.index:
+    match change:
+        case AddLearner():
+            return _addition_refusal(membership, slot)
+        case PromoteLearner() | ChangeAddress() if not membership.is_assigned(slot, change.incarnation):
+            assigned = membership.assignments[slot].incarnation
+            return Refused("NotSeated", f"slot {slot} is of incarnation {assigned}, not {change.incarnation}")
+        case PromoteLearner() if progress.matches.get(slot, 0) < membership.index:
             return Unavailable("NotCaughtUp", f"slot {slot} does not respond, or lacks the entry that assigned it")
-        return _not_caught_up(slot, progress)
-    if len(membership.assignments) == 1:
-        return Refused("LastMember", "a cluster of one slot has no other member to copy from")
+        case PromoteLearner():
+            return _not_caught_up(slot, progress)
+        case ChangeAddress():
+            return None
+        case ReplaceVoter() | RemoveSlot():
+            return _retirement_refusal(membership, change, progress)
+
+
+def _addition_refusal(membership: Membership, slot: int) -> TrilithError | None:
+    if slot in membership.assignments or slot in membership.removed or not 1 <= slot <= SLOT_NUMBER_MAX:
+        return Refused("SlotTaken", f"slot {slot} is in use, was in use, or is not one of 1 to {SLOT_NUMBER_MAX}")
+    if len(membership.assignments) >= SLOTS_MAX:
+        return Refused("TooManyMembers", f"the cluster has {SLOTS_MAX} members, which is the most; remove one first")
+    return None
+
+
+def _retirement_refusal(
+    membership: Membership, change: ReplaceVoter | RemoveSlot, progress: LeaderProgress
+) -> TrilithError | None:
+    slot, assignment = change.slot, membership.assignments[change.slot]
+    if membership.counted == {slot}:
+        return Refused("LastMember", f"slot {slot} has the only voter, without which there is no metadata")
     if slot == progress.leader:
         return Refused("RetiresLeader", f"slot {slot} leads; move the leader first")
-    if change.successor in (assignment.incarnation, *assignment.retired):
+    if isinstance(change, ReplaceVoter) and change.successor in (assignment.incarnation, *assignment.retired):
         return Refused("UsedIncarnation", f"incarnation {change.successor} has, or had, slot {slot} already")
-    left = membership.voters - {slot}
-    responding = left & {progress.leader, *progress.matches}
-    if len(responding) >= membership.majority:
+    after = membership.changed(change, membership.index)
+    responding = after.voters & {progress.leader, *progress.matches}
+    if len(responding) >= after.majority:
         return None
-    kind = Refused if len(left) < membership.majority else Unavailable  # silent members may come back
+    kind = Refused if len(after.voters) < after.majority else Unavailable  # silent members may come back
     return kind(
         "CostsQuorum",
-        f"without slot {slot} only {sorted(responding)} of the voters {sorted(left)} respond; "
-        f"{membership.majority} of {len(membership.assignments)} slots are needed",
+        f"without slot {slot} only {sorted(responding)} of the voters {sorted(after.voters)} respond; "
+        f"{after.majority} of {len(after.counted)} slots are needed",
     )
 
 

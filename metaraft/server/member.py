@@ -26,13 +26,14 @@ from cluster.limits import Limits
 from cluster.log import get_logger
 from cluster.rpc.frames import FrameError
 from cluster.rpc.listening import serve_node
-from cluster.rpc.server import Channel, Reply, Request, Service
+from cluster.rpc.server import Reply, Request, Service
 from cluster.tracing.spans import open_exporter, traced
 from cluster.volumes import volume_of
 from metaraft.journal.journal import Journal
 from metaraft.journal.preallocation import can_preallocate
-from metaraft.protocol.addresses import dial_address, listen_address
+from metaraft.protocol.addresses import listen_address
 from metaraft.protocol.authorization import PeerAuthorizer
+from metaraft.protocol.members.channels import MemberChannels
 from metaraft.protocol.messages import (
     QUERY_BYTES_MAX,
     SERVICE,
@@ -109,7 +110,8 @@ class Member:
         self._cut_at = 0.0
         self._skewed = False
         self._draining = False
-        self._channels: dict[int, Channel] = {}
+        self._connections = MemberChannels(config, me, lambda slot, up: self.ready_loop.peer_changed(slot, up))  # noqa: PLW0108 - `run` creates the loop
+        self._channels = self._connections.by_slot
         self._scrubbed_ms = 0
         self._divergence = DivergenceDetector(node.slot, [member.slot for member in config.member])
         self.journal = open_journal(
@@ -134,7 +136,7 @@ class Member:
         """Held while a snapshot of the database is created."""
         self._backups = Backups(self.store, self._directory, node.name, config.limits, self.copying, self._callers)
         self._membership_sync = MembershipSync(
-            config, node, self.journal.incarnation, self.store, self._channels, callers=self._callers
+            config, node, self.journal.incarnation, self.store, self._connections, callers=self._callers
         )
         self._snapshots = SnapshotServer(
             self.store,
@@ -203,6 +205,7 @@ class Member:
                     Method.RAFT: self._of_members(self._raft),
                     Method.NOTE: self._of_members(self._note),
                     Method.REPORT: self._of_members(self._report),
+                    Method.INTRODUCE: self._of_members(self._membership_sync.introduced),
                 },
                 transfers={Method.BACKUP: self._backups.send, Method.DIRECT: self._direct.serve},
                 on_received=self.ready_loop.step_nowait,
@@ -212,11 +215,8 @@ class Member:
         try:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._drive)
-                for other in config.member:
-                    if other.slot != node.slot:
-                        channel = self._channel(other)
-                        self._channels[other.slot] = channel
-                        await nursery.start(channel.run)
+                self._membership_sync.redial(self.ready_loop.status.membership)
+                await nursery.start(self._connections.run)
                 listen = listen_address(config, node)
                 listening = await nursery.start(serve_node, service, listen, self._me, config)
                 nursery.start_soon(self._tend)
@@ -246,23 +246,15 @@ class Member:
         with trio.move_on_after(seconds):
             await self.ready_loop.wait_answered()
 
-    def _channel(self, other: MemberConfig) -> Channel:
-        return Channel(
-            dial_address(self._config, other, self.ready_loop.status.membership),
-            other.name,
-            SERVICE,
-            self._me,
-            self._config.limits,
-            self._config.timings,
-            on_change=partial(self.ready_loop.peer_changed, other.slot),
-        )
-
     # ---- between members
 
     def _send(self, slot: int, message: Message) -> None:
-        self._channels[slot].post_nowait(Method.RAFT, encode_message(self.journal.incarnation, message))
+        if (channel := self._channels.get(slot)) is not None:
+            channel.post_nowait(Method.RAFT, encode_message(self.journal.incarnation, message))
 
     async def _call(self, slot: int, method: Method, body: bytes, deadline: float) -> bytes:
+        if slot not in self._channels:
+            raise Unavailable("NotConnected", f"the address of slot {slot} is not known")
         return await self._channels[slot].call(method, body, deadline=deadline)
 
     def _of_members(self, take: Callable[[int, bytes], None]) -> Callable[[Request], None]:
@@ -307,6 +299,7 @@ class Member:
             with failing_disk():
                 await trio.to_thread.run_sync(self._direct.check_readers)
             status, ready_loop, report = self.ready_loop.status, self.ready_loop, self._own_report()
+            self._divergence.set_slots(status.membership.counted)
             self._divergence.add_points(self._node.slot, report.points, trio.current_time())
             if ready_loop.leads:
                 self._safe_cut = max(self._safe_cut, status.safe_cut)
@@ -316,7 +309,7 @@ class Member:
                 )
                 for channel in self._channels.values():
                     channel.post_nowait(Method.NOTE, note)
-            elif status.leader is not None:
+            elif status.leader is not None and status.leader in self._channels:
                 self._channels[status.leader].post_nowait(Method.REPORT, encode(report))
             if (difference := self._divergence.verdict()) is not None:
                 if difference.certain:
@@ -453,5 +446,6 @@ class Member:
                 level_max=self._reports.level_max if self.ready_loop.leads else 0,
                 drive=self._volume.drive,
                 is_learner=not status.membership.votes(self._node.slot, self.journal.incarnation),
+                membership_index=self.store.membership.index,
             )
         )

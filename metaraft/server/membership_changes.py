@@ -1,7 +1,7 @@
 """Pending changes of the members and of the leader, at the leader: who requested them, and their outcome. No I/O.
 
-* A voter is replaced only after a majority without it has answered since the request: an entry that cannot be committed
-  would leave the cluster without a leader until the missing member is back.
+* A change enters the log only if the majority that will have to commit it has answered since the request: an entry that
+  cannot be committed would leave the cluster without a leader until the missing member is back.
 * One change at a time, in the log like a batch of commands. The response is sent when its entry was executed here; it
   is `LeadershipLost` if another entry took its place, and outcome unknown if leadership ended before either is known.
 * A transfer of leadership is answered when this member no longer leads, or when the transfer timed out.
@@ -11,14 +11,21 @@ from typing import NamedTuple
 
 from cluster.errors import OutcomeUnknown, TrilithError, Unavailable
 from metaraft.raft.core import Core, CoreStatus
-from metaraft.raft.membership import Change, PromoteLearner
+from metaraft.raft.membership import AddLearner, Change, ChangeAddress, PromoteLearner, RemoveSlot, ReplaceVoter
 from metaraft.server.proposals import Reply, not_leader
 from metaraft.storage.applier import Executed
 
 CONFIRM_S = 2.0
-"""Timeout for the answers which prove that the majority remains without the slot; heartbeats are 0.1 s apart."""
+"""Timeout for the answers which prove that a majority remains after a change; heartbeats are 0.1 s apart."""
 
 _TRANSFER = "a transfer of leadership"
+_WORDS = {
+    ReplaceVoter: "the replacement of the voter",
+    PromoteLearner: "the promotion of the learner",
+    AddLearner: "the addition of a learner",
+    RemoveSlot: "the removal of the member",
+    ChangeAddress: "the change of the address",
+}
 
 
 class _Pending(NamedTuple):
@@ -71,10 +78,10 @@ class MembershipChanges:
         if pending is None or self._place is not None:
             return None
         change = pending.change
-        if isinstance(change, PromoteLearner) or self._core.majority_responded_without(change.slot, pending.sequence):
+        if self._core.majority_responded_after(change, pending.sequence):
             return change
         if now >= pending.until:
-            message = f"a majority without slot {change.slot} did not answer within {CONFIRM_S:.0f} s"
+            message = f"the majority that {_words(change)} needs did not answer within {CONFIRM_S:.0f} s"
             self._fail(Unavailable("CostsQuorum", message))
         return None
 
@@ -131,5 +138,4 @@ def _under_way(requested: str, other: str) -> Unavailable:
 
 
 def _words(change: Change) -> str:
-    what = "the promotion of the learner" if isinstance(change, PromoteLearner) else "the replacement of the voter"
-    return f"{what} in slot {change.slot}"
+    return f"{_WORDS[type(change)]} in slot {change.slot}"

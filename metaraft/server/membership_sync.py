@@ -1,9 +1,11 @@
 """Keeps one member's process in line with the slot assignments: connects to the other members at their current
-addresses, and ends the process if its own slot was given to a successor.
+addresses, and ends the process if its own slot was given to a successor or removed.
 
 * The address in a slot assignment, if any, takes precedence over the configuration's. Even uncommitted ones count.
 * Once a second each member requests the assignments of another one. If its own incarnation was replaced there, by
   entries that are applied, it ends (`SlotLost`): its disk is an old one, and its data no longer counts.
+* Once a second each member sends its own address to the others. A member that has missed the addition or the move of
+  the leader could otherwise never respond to it, and so never receive the entry with that address.
 * A slot is identified by its member's name, which is from the peer's certificate.
 * Only operators change members or the leader (`metaraft.protocol.authorization`), and the log names the operator.
 """
@@ -12,14 +14,35 @@ from collections.abc import Callable
 
 import trio
 
-from cluster.config import Config, MemberConfig
+from cluster.config import Config, MemberConfig, address
 from cluster.errors import UNDECODABLE, Refused, TrilithError, Unavailable
 from cluster.log import get_logger
-from cluster.rpc.server import Channel, Reply, Request
-from metaraft.protocol.addresses import dial_address, new_address
+from cluster.rpc.server import Reply, Request
+from metaraft.protocol.addresses import added_member, dial_address, new_address, with_members
 from metaraft.protocol.authorization import PeerAuthorizer
-from metaraft.protocol.messages import MembersResponse, Method, decode_change, decode_members, decode_move, encode
-from metaraft.raft.membership import Membership, ReplaceVoter, is_incarnation
+from metaraft.protocol.members.channels import MemberChannels
+from metaraft.protocol.messages import (
+    Introduction,
+    MembersResponse,
+    Method,
+    decode_change,
+    decode_introduction,
+    decode_members,
+    decode_move,
+    encode,
+)
+from metaraft.protocol.retry import level_too_low
+from metaraft.raft.membership import (
+    NO_MEMBERS,
+    RESIZE_LEVEL,
+    AddLearner,
+    Change,
+    ChangeAddress,
+    Membership,
+    RemoveSlot,
+    ReplaceVoter,
+    is_incarnation,
+)
 from metaraft.server.ready_loop import ReadyLoop
 from metaraft.storage.applier import DiskFailed, failing_disk
 from metaraft.storage.database import Store
@@ -31,7 +54,11 @@ _log = get_logger("membership")
 
 
 class SlotLost(Exception):
-    """This member's incarnation was replaced: end the process and do not restart it."""
+    """This member's incarnation was replaced, or its slot removed: end the process and do not restart it."""
+
+
+class SlotRemoved(SlotLost):
+    """This member was removed, and has no successor."""
 
 
 class MembershipSync:
@@ -43,7 +70,7 @@ class MembershipSync:
         node: MemberConfig,
         incarnation: str,
         store: Store,
-        channels: dict[int, Channel],
+        channels: MemberChannels,
         *,
         callers: PeerAuthorizer,
     ) -> None:
@@ -53,14 +80,16 @@ class MembershipSync:
         self._incarnation = incarnation
         self._store = store
         self._channels = channels
-        self._members = {member.slot: member for member in config.member}
+        self._in_force = NO_MEMBERS
+        self._introduced: dict[int, Introduction] = {}
         self._calls = 0
 
     def retired(self, membership: Membership) -> SlotLost | None:
-        """The error to end with if this member's incarnation had the slot and was replaced."""
-        assigned = membership.assignments[self._node.slot]
-        if self._incarnation not in assigned.retired:
+        """The error to end with if this member's incarnation had the slot and has lost it."""
+        if not membership.excludes(self._node.slot, self._incarnation):
             return None
+        if (assigned := membership.assignments.get(self._node.slot)) is None:
+            return SlotRemoved(f"{self._node.name} was removed from the cluster")
         return SlotLost(
             f"this folder's incarnation {self._incarnation} of {self._node.name} (slot {self._node.slot}) was replaced "
             f"by {assigned.incarnation} and is no longer a member: move the folder away"
@@ -68,13 +97,40 @@ class MembershipSync:
 
     def redial(self, membership: Membership) -> None:
         """The assignments changed: connect to the other members at their current addresses."""
-        for slot, channel in self._channels.items():
-            channel.redial(dial_address(self._config, self._members[slot], membership))
+        self._in_force = membership
+        members = {member.slot: member for member in with_members(self._config, membership).member}
+        places = {slot: dial_address(self._config, member, membership) for slot, member in members.items()}
+        for slot, introduction in self._introduced.items():
+            if introduction.index > membership.index or slot not in (*members, *membership.removed):
+                members.setdefault(slot, added_member(slot, introduction.address))
+                places[slot] = address(introduction.address, self._config.base)
+        for slot, member in members.items():
+            if slot != self._node.slot:
+                self._channels.connect(slot, member.name, places[slot])
+
+    def introduced(self, slot: int, body: bytes) -> None:
+        """Take the body of an INTRODUCE. Raises Refused (BadAddress), and the errors of decoding."""
+        introduction = decode_introduction(body)
+        address(introduction.address, self._config.base)
+        if self._introduced.get(slot) != introduction:
+            self._introduced[slot] = introduction
+            self.redial(self._in_force)
+
+    def _introduce(self) -> None:
+        membership, slot = self._in_force, self._node.slot
+        if membership.is_assigned(slot, self._incarnation) and (own := membership.assignments[slot].address):
+            for channel in self._channels.by_slot.values():
+                channel.post_nowait(Method.INTRODUCE, encode(Introduction(own, membership.index)))
 
     async def run(self) -> None:
         """Check the assignments, each time at another member, until cancelled. Raises SlotLost, DiskFailed."""
         while True:
-            found = self.retired(self._applied())
+            applied = self._applied()
+            for slot in applied.removed:  # not earlier: a removal that is undone may leave that slot as the leader
+                self._channels.close(slot)
+            if self._store.level >= RESIZE_LEVEL:  # earlier releases do not know the message
+                self._introduce()
+            found = self.retired(applied)
             if found is None:
                 found = await self._check_at_another()
             if found is not None:
@@ -82,11 +138,11 @@ class MembershipSync:
             await trio.sleep(ASK_S)
 
     async def _check_at_another(self) -> SlotLost | None:
-        connected = [slot for slot, channel in sorted(self._channels.items()) if channel.connected]
+        connected = [channel for _, channel in sorted(self._channels.by_slot.items()) if channel.connected]
         if not connected:
             return None
         self._calls += 1
-        channel = self._channels[connected[self._calls % len(connected)]]
+        channel = connected[self._calls % len(connected)]
         try:
             body = await channel.call(Method.MEMBERS, b"", deadline=trio.current_time() + ASK_S)
             return self.retired(decode_members(body).applied)
@@ -122,8 +178,7 @@ class MembershipSync:
         def change(request: Request, reply: Reply) -> None:
             self._callers.refuse_but_operators(request)
             requested = request.decoded(decode_change)
-            if isinstance(requested, ReplaceVoter):
-                self._check(requested)
+            self._check(requested)
             _log.info("change_asked", by=request.peer.name, change=str(requested))
             ready_loop.change_members(requested, reply)
 
@@ -135,9 +190,15 @@ class MembershipSync:
 
         return {Method.MEMBERS: members, Method.CHANGE: change, Method.MOVE_LEADER: move}
 
-    def _check(self, requested: ReplaceVoter) -> None:
-        """Raises Refused for an incarnation that no folder can have, and for an invalid address."""
-        if not is_incarnation(requested.successor):
-            raise Refused("BadIncarnation", f"{requested.successor!r} is not an incarnation: 32 hex digits")
-        if requested.address:
-            new_address(self._config, requested.address)
+    def _check(self, requested: Change) -> None:
+        """Raises Refused for a change that the feature level lacks, for an incarnation that no folder can have, and for
+        an invalid address."""
+        if isinstance(requested, AddLearner | RemoveSlot | ChangeAddress) and self._store.level < RESIZE_LEVEL:
+            raise level_too_low(RESIZE_LEVEL, "Adding, removing or readdressing a member")
+        match requested:
+            case ReplaceVoter(_, incarnation, _) | AddLearner(_, incarnation, _) if not is_incarnation(incarnation):
+                raise Refused("BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits")
+            case ReplaceVoter(address=""):
+                pass
+            case ReplaceVoter() | AddLearner() | ChangeAddress():
+                new_address(self._config, requested.address)

@@ -145,8 +145,8 @@ class _Save:
 
     async def _candidates(self) -> list[MemberConfig]:
         """The members that respond: followers first, by applied index, then the leader."""
-        members = {member.slot: member for member in self.config.member}
         there = [status for status in await self.client.status() if status.role != "unreachable"]
+        members = {member.slot: member for member in self.client.config.member}
         there.sort(key=lambda status: (status.role == "leader", -status.applied))
         return [members[status.slot] for status in there]
 

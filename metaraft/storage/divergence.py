@@ -48,13 +48,17 @@ class DivergenceDetector:
 
     def __init__(self, slot: int, slots: Collection[int]) -> None:
         self._slot = slot
-        self._slots = frozenset(slots)
-        self._majority = len(self._slots) // 2 + 1
+        self.set_slots(slots)
         self._known: dict[int, dict[int, bytes]] = {}
         self._differs_since: dict[int, float] = {}
         self._dispute: tuple[Dispute, bytes] | None = None
         self.compared = 0
         """Newest index at which a majority of the slots is known to have equal rows."""
+
+    def set_slots(self, slots: Collection[int]) -> None:
+        """Set the slots of which a majority decides."""
+        self._slots = frozenset(slots)
+        self._majority = len(self._slots) // 2 + 1
 
     def add_points(self, slot: int, points: Iterable[HashPoint], now: float) -> None:
         for point in points:
@@ -74,7 +78,7 @@ class DivergenceDetector:
             hashes = self._known[index]
             most = max(Counter(hashes.values()).values())
             waited = now - self._differs_since[index] >= WAIT_S
-            if most >= self._majority or len(hashes) == len(self._slots) or waited:
+            if most >= self._majority or self._slots <= hashes.keys() or waited:
                 dispute = Dispute(index, dict(hashes))
                 self.set_dispute(dispute, self._slot)
                 return dispute

@@ -51,4 +51,4 @@ def prepare(
 
 def initial_membership(config: Config) -> Membership:
     """The slot assignments that a cluster is created with."""
-    return Membership({member.slot: SlotAssignment(member.incarnation) for member in config.member})
+    return Membership({slot: SlotAssignment(incarnation) for slot, incarnation in config.first_incarnations.items()})

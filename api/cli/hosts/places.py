@@ -11,8 +11,8 @@ from api.data.nodes import NodeState
 from api.data.space import disks_in_use, disks_of_node
 from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.errors import Refused, Unavailable
-from cluster.local.sections import move_member
-from metaraft.protocol.addresses import dial_address
+from cluster.local.sections import move_member, write_members
+from metaraft.protocol.addresses import dial_address, remembered, with_members
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
 from metaraft.protocol.messages import Method, decode_members
@@ -27,12 +27,13 @@ _HOSTS_MIN = 3
 
 
 class MemberPlace(msgspec.Struct, frozen=True):
-    """A metadata member. `up`: it responds; `votes`: it has caught up."""
+    """A metadata member. `up`: it responds; `votes`: it has caught up; `joining`: it is not counted yet."""
 
     name: str
     address: Address
     up: bool = True
     votes: bool = True
+    joining: bool = False
 
     @property
     def host(self) -> str:
@@ -62,8 +63,10 @@ async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
             address=dial_address(config, member, membership),
             up=statuses[member.slot].role != "unreachable",
             votes=membership.assignments[member.slot].voter,
+            joining=membership.assignments[member.slot].joining,
         )
-        for member in config.member
+        for member in with_members(config, membership).member
+        if member.slot in statuses and member.slot in membership.assignments
     ]
 
 
@@ -121,19 +124,20 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
 
 
 def follow_members(config: Config, members: Collection[MemberPlace]) -> list[MemberConfig]:
-    """Write the new addresses of moved members to cluster.toml, and return the former sections of these members. Raises
-    Refused (BadConfig)."""
-    moved = []
-    for member, known in zip(members, config.member, strict=True):
-        place = member.address
+    """Write the members that were added, removed or moved to cluster.toml, and return the former sections of those that
+    moved. Raises Refused (BadConfig)."""
+    moved, places = [], {member.name: member.address for member in members}
+    for known in write_members(config.base, with_members(config, remembered(config))).member:
+        place = places.get(known.name)
         if isinstance(place, TcpAddress) and place != address(known.dial or known.listen, config.base):
-            move_member(config.base, member.name, place)
+            move_member(config.base, known.name, place)
             moved.append(known)
     return moved
 
 
 def describe_survival(members: Collection[MemberPlace]) -> str:
     """Whether the cluster survives the loss of a host, as text."""
+    members = [member for member in members if not member.joining]
     catching_up = [member.name for member in members if not member.votes]
     if catching_up:
         return f"{', '.join(catching_up)} is catching up; until then all other members are needed"

@@ -53,7 +53,7 @@ def plan_node(
     elif name in names:
         raise Refused("NameTaken", f"the cluster has, or had, a node {name}; choose another name")
     local = local_nodes_only(config)
-    neighbours: list[MemberConfig | ChunkdConfig] = [*local.chunkd, *(_here(config, node) for node in local.member)]
+    neighbours = _neighbours(config)
     node = ChunkdConfig(
         name=name,
         disk_id=secrets.token_hex(16),
@@ -79,6 +79,18 @@ def plan_node(
     if isinstance(place, TcpAddress) and not speaks_tcp(config):
         raise Refused("BadAddress", "this cluster was created with --transport unix, and has no keys for TCP")
     return node
+
+
+def free_addresses(config: Config, name: str) -> tuple[str, str]:
+    """The `listen` and `dial` addresses of a new node on this host. Raises Refused (BadAddress, NoFreePorts)."""
+    if not (neighbours := _neighbours(config)):
+        raise Refused("BadAddress", "no member and no chunk daemon runs on this host yet; give --socket tcp:HOST:PORT")
+    return _addresses(config, neighbours, name)
+
+
+def _neighbours(config: Config) -> list[MemberConfig | ChunkdConfig]:
+    local = local_nodes_only(config)
+    return [*local.chunkd, *(_here(config, node) for node in local.member)]
 
 
 def _here(config: Config, node: MemberConfig) -> MemberConfig:

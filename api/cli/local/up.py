@@ -215,7 +215,8 @@ def _config(folder: Path, shape: dict[str, Any]) -> Config:
     counts = {"members": len(config.member), "apis": len(config.api)}
     for name, count in counts.items():
         if shape[name] is not None and int(shape[name]) != count:
-            raise Refused("ShapeFixed", f"this cluster was made with --{name} {count}; {shape[name]} was asked for")
+            hint = "; `trilith member add` and `trilith member remove` change that" if name == "members" else ""
+            raise Refused("ShapeFixed", f"this cluster has --{name} {count}; {shape[name]} was asked for{hint}")
     made_with = "unix" if config.member[0].listen.startswith("unix:") else "tcp"
     if shape["transport"] not in (None, made_with):
         raise Refused("ShapeFixed", f"this cluster was made with --transport {made_with}")

@@ -4,18 +4,20 @@ from pathlib import Path
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import Renamed, Verbs
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import command, confirm, print_json, say
 from api.cli.session import operate_members
 from api.client.progress import shown
-from cluster.config import FILE_NAME, Config, MemberConfig
+from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
 from cluster.errors import Refused, Unavailable
+from cluster.local.hosts import is_this_host, local_nodes_only
+from cluster.local.sections import write_members
 from metaraft.members.folders import incarnation_of, prepare_successor
 from metaraft.members.operator import Member, Operator, member_of
 from metaraft.members.replace import Replacement
 from metaraft.members.replacement_state import Plan, make_note, noted, sole_command
-from metaraft.protocol.addresses import new_address
+from metaraft.protocol.addresses import added_slot, dial_address, new_address, remembered, with_members
 from metaraft.protocol.messages import MembersResponse
 from metaraft.raft.membership import Membership, SlotAssignment, is_incarnation
 
@@ -23,7 +25,7 @@ _FORMER_OPTIONS = {"elsewhere": "other-host", "anew": "new-successor"}
 """Hidden aliases of options of `replace`."""
 
 
-@click.group(cls=Verbs)
+@click.group(cls=Verbs, sources={"add": ".metadata.voters:add", "remove": ".metadata.voters:remove"})
 def member() -> None:
     """Manage the metadata members, which form the quorum."""
 
@@ -42,6 +44,13 @@ def list_members(directory: str | None, as_json: bool) -> None:
         _print(one)
 
 
+def _member(config: Config, name: str) -> MemberConfig:
+    """The section of a member, also of one that was added on another host. Raises Refused (UnknownNode, WrongRole)."""
+    if added_slot(name) is not None and all(node.name != name for node in config.nodes):
+        operate_members(config, Operator.views)
+    return member_of(with_members(config, remembered(config)), name)
+
+
 def _print(member: Member) -> None:
     lacks = "" if not member.lacks else f"  lacks {member.lacks}"
     error = f"  {shown(member.error)}" if member.error else ""
@@ -58,7 +67,7 @@ def _print(member: Member) -> None:
 def move_leader(name: str, directory: str | None) -> None:
     """Make member NAME the leader."""
     config = config_of(directory)
-    slot = member_of(config, name).slot
+    slot = _member(config, name).slot
 
     async def act(operator: Operator) -> None:
         await operator.move(slot)
@@ -71,8 +80,16 @@ def move_leader(name: str, directory: str | None) -> None:
 
 @member.command(context_settings={"token_normalize_func": lambda name: _FORMER_OPTIONS.get(name, name)})
 @click.argument("name")
-@click.option("--address", default="", help="New address of the member (tcp:HOST:PORT).")
-@click.option("--other-host", is_flag=True, help="The successor will run on another host, at --address.")
+@click.option(
+    "--socket",
+    "address",
+    cls=Renamed,
+    formerly="--address",
+    default="",
+    metavar="tcp:HOST:PORT",
+    help="New address of the member.",
+)
+@click.option("--other-host", is_flag=True, help="The successor will run on another host, at --socket.")
 @click.option("--new-successor", is_flag=True, help="Abandon the successor of an unfinished replacement for a new one.")
 @dir_option()
 @yes_option
@@ -90,12 +107,12 @@ def replace_member(
     config: Config, name: str, address: str, *, other_host: bool = False, new_successor: bool = False, yes: bool
 ) -> None:
     """Replace a member, or resume its replacement. The arguments are those of `trilith member replace`."""
-    node = member_of(config, name)
+    node = _member(config, name)
     if address:
         new_address(config, address)
     if other_host and not address:
-        raise Refused("NoAddress", "--other-host needs --address: where the other members reach the successor")
-    if len(config.member) == 1:
+        raise Refused("NoAddress", "--other-host needs --socket: where the other members reach the successor")
+    if len(with_members(config, remembered(config)).member) == 1:
         raise Refused(
             "LastMember",
             f"{name} is the only member: there is no other to copy the metadata from. Create a new cluster from a "
@@ -119,6 +136,10 @@ def _replace(
 
     async def look(operator: Operator) -> Membership:
         leader = await operator.leader()
+        if node.slot not in leader.in_force.assignments:
+            raise Refused("NoSuchSlot", f"{node.name} was removed; `trilith member add` adds a new member")
+        if not address and plan is None:
+            _require_here(config, node, leader.in_force)
         _require_quorum_without(leader.in_force, leader, node)
         return leader.in_force
 
@@ -134,7 +155,18 @@ def _replace(
 
 
 def _options(plan: Plan) -> str:
-    return (f" --address {plan.address}" if plan.address else "") + (" --other-host" if plan.other_host else "")
+    return (f" --socket {plan.address}" if plan.address else "") + (" --other-host" if plan.other_host else "")
+
+
+def _require_here(config: Config, node: MemberConfig, membership: Membership) -> None:
+    """Refuse to create a successor on this host with the address of another host."""
+    place = dial_address(config, node, membership)
+    if isinstance(place, TcpAddress) and not is_this_host(place.host) and node not in local_nodes_only(config).member:
+        raise Refused(
+            "OtherHost",
+            f"{node.name} belongs to the host {place.host}, so run this there. If that host is lost, run "
+            f"`trilith host replace {place.host}` here",
+        )
 
 
 def _require_quorum_without(membership: Membership, leader: MembersResponse, node: MemberConfig) -> None:
@@ -144,7 +176,7 @@ def _require_quorum_without(membership: Membership, leader: MembersResponse, nod
         raise Refused(
             "CostsQuorum",
             f"without slot {node.slot} only {len(there)} voters respond, and {membership.majority} of "
-            f"{len(membership.assignments)} are needed: restart another member first",
+            f"{len(membership.counted)} are needed: restart another member first",
         )
 
 
@@ -178,13 +210,21 @@ def needed(membership: Membership, node: MemberConfig) -> str:
 @member.command()
 @click.argument("name")
 @click.argument("incarnation")
-@click.option("--listen", default="", help="Its listen address, if not the one in cluster.toml.")
+@click.option(
+    "--socket",
+    "listen",
+    cls=Renamed,
+    formerly="--listen",
+    default="",
+    metavar="tcp:HOST:PORT",
+    help="Its address, if not the one in cluster.toml.",
+)
 @dir_option()
 @command
 def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> None:
     """On its new host, create the folder of NAME's successor, with the INCARNATION from `replace --other-host`."""
     config = config_of(directory)
-    node = member_of(config, name)
+    node = _member(config, name)
     if not is_incarnation(incarnation):
         raise Refused(
             "BadIncarnation", f"{incarnation!r} is not an incarnation: 32 hex digits, as `replace` printed them"
@@ -194,6 +234,7 @@ def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> 
 
     async def act(operator: Operator) -> None:
         _require_expected(node, incarnation, (await operator.leader()).in_force.assignments[node.slot])
+        write_members(config.base, operator.config)
 
     with sole_command(config, node):
         if incarnation_of(config.path(node.directory)) != incarnation:

@@ -26,8 +26,8 @@ class Cluster(Environment):
 
     members: dict[int, Member[Process]]
 
-    def __init__(self, world: World, size: int | None, *, scripted: bool = False) -> None:
-        super().__init__(world, size, scripted=scripted)
+    def __init__(self, world: World, size: int | None, *, scripted: bool = False, founders: int | None = None) -> None:
+        super().__init__(world, size, scripted=scripted, founders=founders)
         draw = world.random
         self.members = {slot: Member(self, slot, Process) for slot in self.slots}
         pause_s = draw.choice((0.02, 0.05, 0.1))
@@ -62,6 +62,12 @@ class Cluster(Environment):
         """The processes of all members that have one."""
         return [member.process for member in self.members.values() if member.process is not None]
 
+    def _running_members(self) -> list[Process] | None:
+        """The processes of the slots in the committed membership; None unless all of them run."""
+        slots = self.checker.membership.assignments
+        running = [process for process in self.running() if process.slot in slots]
+        return running if len(running) == len(slots) else None
+
     def leading(self) -> int | None:
         """The slot of the leader with the newest term, if there is one."""
         leaders = [(process.logic.status.term, process.slot) for process in self.running() if process.logic.leads]
@@ -69,15 +75,14 @@ class Cluster(Environment):
 
     def leader(self) -> int | None:
         """The slot of the leader that all members follow in the same term, if there is one."""
-        statuses = [process.logic.status for process in self.running()]
-        views = {(status.leader, status.term) for status in statuses}
-        return views.pop()[0] if len(statuses) == len(self.slots) and len(views) == 1 else None
+        views = {(each.logic.status.leader, each.logic.status.term) for each in self._running_members() or ()}
+        return views.pop()[0] if len(views) == 1 else None
 
     def difference(self) -> str | None:
         """How members differ from each other or from what was committed, or None."""
-        running = self.running()
-        if len(running) < len(self.slots):
-            return f"only {len(running)} members run"
+        running = self._running_members()
+        if running is None:
+            return f"only {len(self.running())} members run"
         states = {(each.journal.last_index, each.database.applied, each.database.set_hash) for each in running}
         if len(states) > 1:
             return f"last index, applied index and set hash are {sorted(states)}"

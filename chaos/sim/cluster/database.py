@@ -17,6 +17,7 @@ from cluster.limits import Limits
 from metaraft.query import dispatch
 from metaraft.query.dispatch import Answer
 from metaraft.raft.log import Entry
+from metaraft.raft.membership import CHANGE, NO_MEMBERS, Membership, is_batch
 from metaraft.rows.lmdb import DATA_FILE
 from metaraft.rows.memory import MemoryRows
 from metaraft.rows.schema import LEVEL, Kind
@@ -115,15 +116,17 @@ class Database:
         self.level = self._machine.level
         self.set_hash = self.rows.set_hash
 
-    def execute(self, entries: Sequence[Entry]) -> list[list[bytes]]:
-        """Open a transaction with these entries; returns the results of each."""
+    def execute(self, entries: Sequence[Entry], founders: Membership = NO_MEMBERS) -> list[list[bytes]]:
+        """Open a transaction with these entries; returns the results of each. `founders` is the first membership."""
         assert not self._in_transaction, "one transaction at a time"
         applied = self.applied
         results = []
         for entry in entries:
             assert entry.index == applied + 1, "entries are applied in order, without a gap"
             applied = entry.index
-            results.append(self._machine.apply(entry.data) if entry.data else [])
+            if entry.data[:1] == CHANGE:
+                self._machine.change_members(entry.index, entry.data, founders)
+            results.append(self._machine.apply(entry.data) if is_batch(entry.data) else [])
         self._machine.flush()
         self.rows.put(_APPLIED_KEY, applied.to_bytes(8, "big"))
         self._in_transaction = True

@@ -84,7 +84,7 @@ class DirectReader:
             found.append(notices.decode_notice(processes[len(found)].notice))
             if self._pauses(self._read_notices, found):
                 return
-        leader = notices.confirmed_leader(found, self._query.key, len(self._cluster.slots) // 2 + 1, -inf)
+        leader = notices.confirmed_leader(found, self._query.key, -inf)
         if leader is None or self.has_lost_a_member():
             self._cluster.count("direct reads left to the leader")
             self.begin()

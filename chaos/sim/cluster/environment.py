@@ -44,12 +44,12 @@ def incarnation_of(slot: int) -> str:
 
 class Environment:
     """A cluster as its members and clients see it. `size` fixes the number of members. With `scripted` the cluster is
-    configured for scenarios whatever the seed draws."""
+    configured for scenarios whatever the seed draws. With `founders` only that many are members at first."""
 
     members: Mapping[int, Machine[Any]]
     """The machines of the members by slot. `chaos.sim.cluster.cluster.Cluster` creates them."""
 
-    def __init__(self, world: World, size: int | None, *, scripted: bool) -> None:
+    def __init__(self, world: World, size: int | None, *, scripted: bool, founders: int | None = None) -> None:
         draw = world.random
         self.world = world
         kind = 1.0 if scripted else draw.random()
@@ -57,7 +57,7 @@ class Environment:
         self.scripted = 1 - kind < SCRIPTED and size in (None, SCRIPTED_SIZE)
         drawn = SCRIPTED_SIZE if self.scripted else draw.choice(COLLIDING_SIZES if self.colliding else SIZES)
         self.slots = tuple(range(1, (size or drawn) + 1))
-        self.membership = Membership({slot: SlotAssignment(incarnation_of(slot)) for slot in self.slots})
+        self.membership = Membership({slot: SlotAssignment(incarnation_of(slot)) for slot in self.slots[:founders]})
         longest_s = 0.55 if self.colliding else Timings().election_timeout_max_s
         # the fallback takes twice as long as in the product: a deposed leader that does not hear of the new one goes on
         # for longer, because no guarantee may depend on its stepping down
@@ -75,7 +75,7 @@ class Environment:
         self.second_batch_min = SECOND_BATCH_MIN if world.seed % 2 else 1
         """With the product's value alone, so few clients would hardly ever have two batches in flight."""
         self.short_of_space = False
-        self.checker = InvariantChecker(self.slots)
+        self.checker = InvariantChecker(self.slots, self.membership)
         self.network = Network(world, self.count)
         if self.colliding:
             self.network.slow_down(self.slots, COLLIDING_DELAY_S / 2, COLLIDING_DELAY_S)

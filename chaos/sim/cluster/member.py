@@ -27,6 +27,7 @@ from metaraft.journal.journal import Journal
 from metaraft.raft.core import Core
 from metaraft.server.step import MemberLogic
 from metaraft.snapshot.install import finish
+from metaraft.state import machine
 
 SECTOR_BYTES = 512
 
@@ -70,7 +71,7 @@ class MemberProcess(HostedProcess, ABC):
         self.core = Core(
             slot=member.slot,
             incarnation=member.incarnation,
-            membership=cluster.membership,
+            membership=machine.membership(member.rows) or cluster.membership,
             journal=self.journal,
             applied=self.database.applied,
             now=world.now,

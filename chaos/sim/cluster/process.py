@@ -283,7 +283,7 @@ class Process(MemberProcess):
         self._lingering = False
         entries = self.journal.entries(self.database.applied + 1, self._commit + 1, SLICE_BYTES_MAX)
         self.member.crash_point()
-        results = self.database.execute(entries)
+        results = self.database.execute(entries, self.cluster.membership)
         self.cluster.checker.executed(self.slot, entries, results)
         self.member.crash_point()
         self.logic.executed(

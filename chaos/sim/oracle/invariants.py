@@ -26,6 +26,7 @@ from metaraft.protocol.queries import AnyQuery, QueryResult
 from metaraft.protocol.results import Failed, Result
 from metaraft.raft.core import CoreStatus
 from metaraft.raft.log import Entry
+from metaraft.raft.membership import CHANGE, Membership, decode_change, is_batch
 from metaraft.raft.messages import Message, RequestVote, VoteResponse
 
 _decode_batch = msgspec.msgpack.Decoder(Batch).decode
@@ -40,10 +41,16 @@ class Violation(Exception):
         super().__init__(f"{invariant}: {what}")
 
 
+def _is_majority(slots: set[int], membership: Membership) -> bool:
+    assignments = membership.assignments
+    counted = sum(not assignment.joining for assignment in assignments.values())
+    return 2 * sum(slot in assignments and assignments[slot].voter for slot in slots) > counted
+
+
 class InvariantChecker:
     """The state of all members as far as it is known, and the checks on it."""
 
-    def __init__(self, slots: Sequence[int]) -> None:
+    def __init__(self, slots: Sequence[int], membership: Membership) -> None:
         self.twins = {slot: Twin() for slot in slots}
         self.counts: Counter[str] = Counter()
         self.committed: list[Entry] = [Entry(1, 0, b"")]  # entry 1 is at place 0
@@ -51,7 +58,9 @@ class InvariantChecker:
         """The highest index that the end of some call has shown to a client."""
         self.applied_index = 1
         """The highest index that some member has applied."""
-        self._majority = len(slots) // 2 + 1
+        self.membership = membership
+        """The committed membership."""
+        self._in_force = dict.fromkeys(slots, membership)  # after the last step of each member
         self._alone = len(slots) == 1
         self._leaders: dict[int, tuple[int, int]] = {}
         self._entries: dict[tuple[int, int], tuple[bytes, int | None]] = {}
@@ -98,11 +107,13 @@ class InvariantChecker:
 
     def stepped(self, slot: int, pid: int, status: CoreStatus, journal: WatchedJournal) -> None:
         """A member made a step of the Ready loop."""
-        if status.state == "leader" and not (self._alone and self.twins[slot].term != status.term):
-            self._check_leader(slot, pid, status.term, journal)
+        before, self._in_force[slot] = self._in_force[slot], status.membership
+        is_unsynced = self.twins[slot].term != status.term and _is_majority({slot}, status.membership)
+        if status.state == "leader" and not is_unsynced:
+            self._check_leader(slot, pid, status.term, journal, before)
             self._check_matches(slot, status, journal)
         for index in range(len(self.committed) + 1, status.commit + 1):
-            self._commit(journal.entry(index), status.term)
+            self._commit(journal.entry(index), status.term, before)  # a step commits before it changes members
 
     def _check_matches(self, slot: int, status: CoreStatus, journal: WatchedJournal) -> None:
         """What a leader counts as replicated is on the disks of the members that know of no newer term."""
@@ -111,13 +122,13 @@ class InvariantChecker:
             if index and term is not None and twin.term <= status.term and not twin.holds(index, term):
                 raise Violation("log matching", f"S{slot} counts entry {index} as on S{other}, which does not have it")
 
-    def _check_leader(self, slot: int, pid: int, term: int, journal: WatchedJournal) -> None:
+    def _check_leader(self, slot: int, pid: int, term: int, journal: WatchedJournal, membership: Membership) -> None:
         known = self._leaders.get(term)
         if known is None:
             self._leaders[term] = (slot, pid)
             self.counts["elections"] += 1
             voters = {slot, *(voter for (voter, of), voted in self._votes.items() if of == term and voted == slot)}
-            if len(voters) < self._majority:
+            if not _is_majority(voters, membership):
                 raise Violation("election safety", f"S{slot} leads term {term} with votes of {sorted(voters)} only")
             for index in range(journal.first_index, len(self.committed) + 1):
                 here = journal.term_at(index)
@@ -126,21 +137,25 @@ class InvariantChecker:
         elif known != (slot, pid):
             raise Violation("election safety", f"S{known[0]} and S{slot} both led term {term}")
 
-    def _commit(self, entry: Entry, term: int) -> None:
+    def _commit(self, entry: Entry, term: int, membership: Membership) -> None:
         """A leader committed an index that no leader had committed before."""
         assert entry.index == len(self.committed) + 1
         holders = [slot for slot, twin in self.twins.items() if twin.holds(entry.index, entry.term)]
-        if len(holders) < self._majority:
+        if not _is_majority({*holders}, membership):
             raise Violation("durability", f"entry {entry.index} is committed, but only on the disks of {holders}")
         self.committed.append(entry)
         self._committed_in.append(term)
+        if entry.data[:1] == CHANGE:
+            change = decode_change(entry.data)
+            self.membership = self.membership.changed(change, entry.index)
+            self.counts[f"committed changes: {type(change).__name__}"] += 1
         self._execute_on_model(entry)
 
     # ---- execution
 
     def _execute_on_model(self, entry: Entry) -> None:
         """Compute the results of the entry with the model."""
-        if not entry.data:
+        if not is_batch(entry.data):
             return
         model = self._models[-1][1].copy()
         batch = _decode_batch(entry.data)

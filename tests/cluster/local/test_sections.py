@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, dump_chunkd, load
+from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, dump_section, load
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.local.sections import LOCK_FILE, add_section, move_member, remove_section
@@ -67,7 +67,7 @@ def test_all_sections_can_be_removed(file: Path) -> None:
     ],
 )
 def test_a_section_is_removed_with_the_comments_that_touch_it(file: Path, name: str, comments: list[str]) -> None:
-    one, two, three = (dump_chunkd(node).rstrip() for node in NODES[:3])
+    one, two, three = (dump_section(node).rstrip() for node in NODES[:3])
     head, _, _ = file.read_text().partition("[[chunkd]]")
     sections = (
         f"# rack 1\n\n# one\n{one}\n\n# rack 2\n\n# two\n# lines\n{two}\n# weight = 1\n\n",

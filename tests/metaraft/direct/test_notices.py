@@ -15,44 +15,52 @@ from metaraft.direct.notices import (
 )
 
 NONE = encode_keys(0)
-LEADER, FOLLOWER = Notice(5, 2, True, 10.0, NONE), Notice(5, 2, False, 10.0, NONE)
+LEADER, FOLLOWER = Notice(5, 2, True, 10.0, NONE, 2), Notice(5, 2, False, 10.0, NONE, 2)
 
 CASES = {
     "all agree": ([FOLLOWER, LEADER, FOLLOWER], 1),
     "a majority is on this host": ([LEADER, FOLLOWER], 0),
-    "the third campaigns": ([LEADER, FOLLOWER, Notice(6, 2, False, 10.0, NONE)], 0),
+    "the third campaigns": ([LEADER, FOLLOWER, Notice(6, 2, False, 10.0, NONE, 2)], 0),
     "alone": ([LEADER], None),
+    "the only voter": ([LEADER._replace(majority=1)], 0),
+    "two of five": ([LEADER._replace(majority=3), FOLLOWER._replace(majority=3)], None),
     "the others are being written": ([LEADER, None, None], None),
     "its database lacks earlier terms": ([FOLLOWER, FOLLOWER, FOLLOWER], None),
-    "it lacks this key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("k") | key_bit("a"))), FOLLOWER], None),
-    "it lacks another key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("a"))), FOLLOWER], 0),
-    "it may lack any key": ([Notice(5, 2, True, 10.0, encode_keys(ALL_KEYS)), FOLLOWER], None),
-    "deposed": ([LEADER, Notice(6, 2, False, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)], None),
-    "deposed, with a successor": ([LEADER, Notice(6, 2, True, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)], 1),
+    "it lacks this key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("k") | key_bit("a")), 2), FOLLOWER], None),
+    "it lacks another key": ([Notice(5, 2, True, 10.0, encode_keys(key_bit("a")), 2), FOLLOWER], 0),
+    "it may lack any key": ([Notice(5, 2, True, 10.0, encode_keys(ALL_KEYS), 2), FOLLOWER], None),
+    "deposed": ([LEADER, Notice(6, 2, False, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)], None),
+    "deposed, with a successor": ([LEADER, Notice(6, 2, True, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)], 1),
     "the others are in an earlier term": (
-        [LEADER, Notice(4, 2, False, 10.0, NONE), Notice(4, 2, False, 10.0, NONE)],
+        [LEADER, Notice(4, 2, False, 10.0, NONE, 2), Notice(4, 2, False, 10.0, NONE, 2)],
         None,
     ),
     "a learner does not count": (
-        [LEADER, Notice(5, NO_VOTE, False, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)],
+        [LEADER, Notice(5, NO_VOTE, False, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)],
         None,
     ),
-    "nor does a replaced member": ([LEADER, Notice(5, 0, False, 10.0, NONE), Notice(6, 2, False, 10.0, NONE)], None),
-    "the membership is changing": ([Notice(5, NO_VOTE, True, 10.0, NONE), Notice(5, NO_VOTE, False, 10.0, NONE)], None),
-    "the leader hangs": ([Notice(5, 2, True, 8.0, NONE), FOLLOWER, FOLLOWER], None),
-    "the others hang": ([LEADER, Notice(5, 2, False, 8.0, NONE), Notice(5, 2, False, 8.0, NONE)], None),
+    "nor does a replaced member": (
+        [LEADER, Notice(5, 0, False, 10.0, NONE, 2), Notice(6, 2, False, 10.0, NONE, 2)],
+        None,
+    ),
+    "the membership is changing": (
+        [Notice(5, NO_VOTE, True, 10.0, NONE, 2), Notice(5, NO_VOTE, False, 10.0, NONE, 2)],
+        None,
+    ),
+    "the leader hangs": ([Notice(5, 2, True, 8.0, NONE, 2), FOLLOWER, FOLLOWER], None),
+    "the others hang": ([LEADER, Notice(5, 2, False, 8.0, NONE, 2), Notice(5, 2, False, 8.0, NONE, 2)], None),
 }
 
 
 @pytest.mark.parametrize("case", CASES)
 def test_a_leader_needs_a_majority_of_voters_in_its_term(case: str) -> None:
     notices, leader = CASES[case]
-    assert confirmed_leader(notices, "k", 2, not_before=9.0) == leader
+    assert confirmed_leader(notices, "k", not_before=9.0) == leader
 
 
 def test_a_notice_that_is_partly_written_counts_as_none() -> None:
-    old, new = encode_notice(LEADER), encode_notice(Notice(6, 3, False, 11.5, NONE))
-    assert decode_notice(new) == Notice(6, 3, False, 11.5, NONE)
+    old, new = encode_notice(LEADER), encode_notice(Notice(6, 3, False, 11.5, NONE, 2))
+    assert decode_notice(new) == Notice(6, 3, False, 11.5, NONE, 2)
     assert decode_notice(bytes(NOTICE_BYTES)) is None
     mixed = {first[:at] + second[at:] for first, second in ((old, new), (new, old)) for at in range(NOTICE_BYTES)}
     assert {decode_notice(data) for data in mixed - {old, new}} == {None}

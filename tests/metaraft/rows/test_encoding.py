@@ -38,7 +38,7 @@ from metaraft.protocol.results import BucketDone, GarbageChunk, GarbageMarked, O
 from metaraft.protocol.rewriting.goals import Goal
 from metaraft.protocol.rewriting.model import Queued, RewriteProgress
 from metaraft.protocol.targets import Target
-from metaraft.raft.membership import Membership
+from metaraft.raft.membership import Membership, SlotAssignment
 from metaraft.rows.access import AccountCounts
 from metaraft.rows.encoding import encode_row
 from metaraft.rows.schema import Assembly, Conversion, LeaseRow, Name, Space, State, Trash
@@ -116,8 +116,10 @@ def encoded_by_bb3c8c7(value: Any) -> bytes:
             return encode([*astuple(value)[:3], [*map(released_fields, value.parts)], value.rows])
         case Upload():
             return encode(released_fields(value)[: None if value.acl is not None else -1])
-        case PartHead() | Chunk() | AccountCounts() | RepairProgress():
+        case PartHead() | SlotAssignment() | Chunk() | AccountCounts() | RepairProgress():
             return encode(released_fields(value))
+        case Membership(assignments, index):
+            return encode([{slot: released_fields(one) for slot, one in assignments.items()}, index])
         case Assembly():
             return encode(released_fields(value)[: None if value.bucket_id else -1])
         case User() | AccessKey():

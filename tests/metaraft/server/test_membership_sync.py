@@ -9,6 +9,7 @@ from cluster.errors import TrilithError
 from cluster.rpc.server import Channel, Request, Service, serve
 from metaraft.protocol.addresses import LISTEN_FILE, listen_address, write_listen
 from metaraft.protocol.authorization import PeerAuthorizer
+from metaraft.protocol.members.channels import MemberChannels
 from metaraft.protocol.messages import SERVICE, Method
 from metaraft.server.membership_sync import MembershipSync
 from metaraft.storage.applier import DiskFailed
@@ -29,7 +30,9 @@ def store_of(config: Config) -> Store:
 def seating_of(config: Config, store: Store, channels: dict[int, Channel]) -> MembershipSync:
     """Of the first member."""
     node = config.member[0]
-    return MembershipSync(config, node, node.incarnation, store, channels, callers=PeerAuthorizer(config))
+    connections = MemberChannels(config, identity(config, node.name), lambda _slot, _up: None)
+    connections.by_slot.update(channels)
+    return MembershipSync(config, node, node.incarnation, store, connections, callers=PeerAuthorizer(config))
 
 
 async def test_an_unreadable_database_ends_the_process_as_a_disk_failure() -> None:

@@ -1,0 +1,109 @@
+"""Simulates a cluster whose members change, with the faults and the invariants of `chaos.sim.simulate`.
+
+All machines run from the start, and those that were removed keep running. The operator is careless: it requests any
+change from any member that believes that it leads, and often the network splits just then. Safety must come from the
+members alone.
+"""
+
+from itertools import product
+
+from chaos.sim.cluster.cluster import Cluster
+from chaos.sim.cluster.environment import incarnation_of
+from chaos.sim.cluster.process import Process
+from chaos.sim.cluster.transcript import Transcript
+from chaos.sim.cluster.world import World
+from chaos.sim.simulate import FAULTS_S, Outcome, run_with_faults
+from cluster.errors import TrilithError
+from metaraft.raft.membership import AddLearner, Change, Membership, PromoteLearner, RemoveSlot
+
+MACHINES = 8
+"""A slot is used only once, so a seed can add this many members, less the first ones."""
+
+FOUNDERS = (1, 1, 3, 3, 5)
+"""Numbers of first members, as often as they are drawn."""
+
+SPLITS, SPLIT_S = 0.2, 1.5
+"""The chance that the network splits at a request, and the mean duration."""
+
+
+def simulate(seed: int, *, seconds: float = FAULTS_S, transcript: Transcript | None = None) -> Outcome:
+    """Run one seed. A violation is part of the outcome, not an exception."""
+    return run_with_faults(ChangingCluster(World(seed, transcript or Transcript())), seconds)
+
+
+class _Ignored:
+    """The operator does not read the responses."""
+
+    def ok(self, _body: bytes) -> None:
+        pass
+
+    def error(self, _error: TrilithError) -> None:
+        pass
+
+
+class ChangingCluster(Cluster):
+    """A cluster with its operator, who stops when the faults end."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__(world, MACHINES, founders=world.random.choice(FOUNDERS))
+        self._pause_s = world.random.choice((0.03, 0.1, 0.3))
+        self._wanted = len(self.membership.assignments)
+        self._is_healed = self._is_split = False
+        world.at(self._pause_s, self._operate)
+
+    def heal(self) -> None:
+        """End all faults and all requests."""
+        self._is_healed = True
+        super().heal()
+
+    def _operate(self) -> None:
+        if self._is_healed:
+            return
+        if leaders := [process for process in self.running() if process.logic.leads and not process.member.paused]:
+            leader = self.world.random.choice(leaders)
+            leader.run(self._request, leader)
+        self.world.at(self.world.random_delay(self._pause_s), self._operate)
+
+    def _request(self, leader: Process) -> None:
+        world, membership = self.world, leader.logic.status.membership
+        change = self._choose(membership)
+        if change == RemoveSlot(leader.slot):
+            leader.logic.changes.move(world.random.choice(sorted(membership.assignments)), _Ignored(), world.now)
+        else:
+            world.trace("--", "{} is asked for {}", leader.member.name, change)
+            leader.logic.changes.change(change, _Ignored(), world.now)
+        leader.wake()
+        if not self._is_split and world.chance(SPLITS):
+            self._is_split = True
+            aside = {leader.slot, *(slot for slot in self.slots if world.chance(0.3))}
+            world.at(world.random.choice((0.0, 0.002, 0.1)), self._split, aside)
+
+    def _choose(self, membership: Membership) -> Change:
+        """A change towards the wanted number of voters, which is drawn anew when it is reached."""
+        draw, slots = self.world.random, membership.assignments
+        free = [slot for slot in self.slots if slot not in slots and slot not in membership.removed]
+        joining = sorted(slots.keys() - membership.counted)
+        if len(membership.counted) == self._wanted:
+            self._wanted = draw.randint(1, 5)
+        if len(membership.counted) <= self._wanted and (joining or free):
+            slot = draw.choice(joining + free[:1])
+            return (
+                PromoteLearner(slot, incarnation_of(slot))
+                if slot in slots
+                else AddLearner(slot, incarnation_of(slot), "")
+            )
+        return RemoveSlot(draw.choice(sorted(slots)))
+
+    def _split(self, aside: set[int]) -> None:
+        if self._is_healed:
+            return
+        self.world.trace("--", "{} are cut off from the other members", sorted(aside))
+        links = [link for link in product(self.slots, self.slots) if (link[0] in aside) != (link[1] in aside)]
+        for sender, to in links:
+            self.network.close(sender, to, at_once=False)
+        self.world.at(self.world.random_delay(SPLIT_S), self._join, links)
+
+    def _join(self, links: list[tuple[int, int]]) -> None:
+        self._is_split = False
+        for sender, to in links:
+            self.network.open(sender, to)

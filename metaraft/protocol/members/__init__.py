@@ -1,0 +1,1 @@
+"""The connections to the members, whose number changes while the cluster runs."""
