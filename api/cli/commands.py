@@ -25,7 +25,10 @@ def _group(text: str, sources: Mapping[str, str], former: Mapping[str, str] = {}
 
 
 _HOST = {
+    "list": ".hosts.listing:show",
     "add": ".hosts.invite:invite",
+    "replace": ".hosts.replace:replace",
+    "remove": ".hosts.remove:remove",
 }
 _DISK = {
     "list": ".nodes.listing:show",

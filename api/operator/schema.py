@@ -21,7 +21,7 @@ class MemberFacts(msgspec.Struct):
     Members with the same `applied` must have the same `set_hash`. `compared` is the newest index at which a majority
     was found to be equal. The current scrub has read `walk_rows` rows, and the last scrub ended at `walked_ms` (wall
     clock). `error` says why the member cannot be reached, or how its database is corrupt. `host` is where this process
-    reaches the member; it is empty for a Unix socket.
+    reaches the member; it is empty for a Unix socket. A member that is `joining` was added, and is not counted yet.
     """
 
     name: str
@@ -45,6 +45,7 @@ class MemberFacts(msgspec.Struct):
     walked_ms: int
     error: str
     host: str = ""
+    joining: bool = False
 
 
 class ChunkdFacts(msgspec.Struct):
@@ -120,6 +121,24 @@ class ServiceFacts(msgspec.Struct):
     role: str
     state: str
     host: str
+
+
+class HostFacts(msgspec.Struct):
+    """A host with the names of its nodes. `name` is its address, and is empty in a cluster on one machine.
+
+    `state` is `up`, `degraded` if a part of it does not work, or `down` if nothing of it responds. `remedy` is the
+    command that replaces a host that is down, or that shows the cause on a degraded one. The bytes are
+    those of the disks that respond.
+    """
+
+    name: str
+    state: str
+    members: list[str]
+    disks: list[str]
+    services: list[str]
+    total_bytes: int
+    free_bytes: int
+    remedy: str
 
 
 class ProtectionFacts(msgspec.Struct):
@@ -308,6 +327,7 @@ class StatusFacts(msgspec.Struct):
     codings: list[CodingFacts] = []
     classes: list[ClassFacts] = []
     rewrites: list[RewriteFacts] | None = None
+    hosts: list[HostFacts] = []
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

@@ -25,6 +25,7 @@ from api.steward.host_zones import merging_job
 from api.steward.jobs import Job, run_jobs
 from api.steward.lease import StewardLease
 from api.steward.lifecycle import Expiration
+from api.steward.new_members import start_new_members
 from api.steward.orphans import OrphanSweep
 from api.steward.repair.reconciler import Reconciler
 from api.steward.replication import Replication
@@ -94,6 +95,7 @@ async def run_steward(
         await nursery.start(reader.run)
         await nursery.start(writer.run)
         nursery.start_soon(reader.notes.run)
+        nursery.start_soon(start_new_members, config, meta)
         task_status.started()
         await maintain(config, node.name, meta, nodes, keys, [replication.job, rewriting])
 

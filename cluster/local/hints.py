@@ -16,6 +16,11 @@ def replace_disk(node: str, folder: str) -> str:
     return f"`{program()} node replace {node} --dir {shlex.quote(folder)}`"
 
 
+def replace_host(host: str, folder: str) -> str:
+    """The command that invites a new host in place of a lost one."""
+    return f"`{program()} host replace {shlex.quote(host)} --dir {shlex.quote(folder)}`"
+
+
 def set_zone(node: str, zone: str, folder: str) -> str:
     """The command that puts a disk into another zone."""
     return f"`{program()} node set {node} --zone {shlex.quote(zone)} --dir {shlex.quote(folder)}`"

@@ -14,10 +14,13 @@ from cluster.errors import TrilithError
 from metaraft.members.operator import PAUSE_S, Operator, may_be_done
 from metaraft.protocol.addresses import added_member
 from metaraft.protocol.messages import MembersResponse
-from metaraft.raft.membership import LAG_MAX, Change, ChangeAddress, Membership, PromoteLearner, RemoveSlot
+from metaraft.raft.membership import LAG_MAX, AddLearner, Change, ChangeAddress, Membership, PromoteLearner, RemoveSlot
 
 RETRIED_S = 15.0
 """How long a change is retried: it may wait for another change, and for an election (chosen)."""
+
+SILENT_S = 60.0
+"""How long a new member may be silent: its host has to notice it, create its folder and start it (chosen)."""
 
 
 def next_name(config: Config, membership: Membership, reserved: Collection[str] = ()) -> str:
@@ -35,6 +38,31 @@ def next_promotion(membership: Membership, lacking: dict[int, int]) -> PromoteLe
         if assignment.joining and slot in lacking and lacking[slot] <= LAG_MAX
     ]
     return ready[0] if len(ready) > len(membership.counted) % 2 else None
+
+
+async def add_learner(operator: Operator, change: AddLearner) -> Membership:
+    """Add a joining slot. Returns and raises as `promote_joining`."""
+    return await _change_while(
+        operator, lambda leader: None if leader.in_force.is_assigned(change.slot, change.incarnation) else change
+    )
+
+
+async def wait_caught_up(operator: Operator, slot: int) -> bool:
+    """Wait until the member in a slot has nearly all of the log. False: it was silent for `SILENT_S`."""
+    deadline = trio.current_time() + SILENT_S
+    while trio.current_time() < deadline:
+        leader = await operator.leader()
+        if slot in leader.lacking:
+            if leader.lacking[slot] <= LAG_MAX and await _has_its_slot(operator, slot):
+                return True
+            deadline = trio.current_time() + SILENT_S
+        await trio.sleep(PAUSE_S)
+    return False
+
+
+async def _has_its_slot(operator: Operator, slot: int) -> bool:
+    view = await operator.view_of(slot)
+    return view is not None and view.in_force.is_assigned(slot, view.incarnation)
 
 
 async def promote_joining(operator: Operator) -> Membership:

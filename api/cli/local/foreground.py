@@ -172,7 +172,8 @@ def missing(facts: Facts, given_up: frozenset[str], apis_unseen: set[str], own: 
 def is_finding_hosts(facts: Facts, own: set[str]) -> bool:
     """Whether a majority of the members responds, while the leader or a node of another host does not."""
     others = [node["up"] for kind in ("members", "chunkds") for node in facts[kind] if node["name"] not in own]
-    has_majority = 2 * sum(member["up"] for member in facts["members"]) > len(facts["members"])
+    counted = [member["up"] for member in facts["members"] if not member.get("joining")]
+    has_majority = 2 * sum(counted) > len(counted)
     return has_majority and bool(others) and not (all(others) and facts["leader"] is not None)
 
 

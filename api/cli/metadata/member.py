@@ -8,9 +8,11 @@ from api.cli.grammar import Renamed, Verbs
 from api.cli.options import config_of, dir_option, json_option, yes_option
 from api.cli.output import command, confirm, print_json, say
 from api.cli.session import operate_members
+from api.cli.sharing import certify_node
 from api.client.progress import shown
-from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress
+from cluster.config import FILE_NAME, MEMBER, Config, MemberConfig, TcpAddress
 from cluster.errors import Refused, Unavailable
+from cluster.identity import speaks_tcp
 from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.sections import write_members
 from metaraft.members.folders import incarnation_of, prepare_successor
@@ -137,7 +139,7 @@ def _replace(
     async def look(operator: Operator) -> Membership:
         leader = await operator.leader()
         if node.slot not in leader.in_force.assignments:
-            raise Refused("NoSuchSlot", f"{node.name} was removed; `trilith member add` adds a new member")
+            raise _removed(node)
         if not address and plan is None:
             _require_here(config, node, leader.in_force)
         _require_quorum_without(leader.in_force, leader, node)
@@ -156,6 +158,10 @@ def _replace(
 
 def _options(plan: Plan) -> str:
     return (f" --socket {plan.address}" if plan.address else "") + (" --other-host" if plan.other_host else "")
+
+
+def _removed(node: MemberConfig) -> Refused:
+    return Refused("NoSuchSlot", f"{node.name} was removed; `trilith member add` adds a new member")
 
 
 def _require_here(config: Config, node: MemberConfig, membership: Membership) -> None:
@@ -232,13 +238,18 @@ def prepare(name: str, incarnation: str, listen: str, directory: str | None) -> 
     if listen:
         new_address(config, listen)
 
-    async def act(operator: Operator) -> None:
-        _require_expected(node, incarnation, (await operator.leader()).in_force.assignments[node.slot])
+    async def act(operator: Operator) -> SlotAssignment:
+        assigned = (await operator.leader()).in_force.assignments.get(node.slot)
+        if assigned is None:
+            raise _removed(node)
+        _require_expected(node, incarnation, assigned)
         write_members(config.base, operator.config)
+        return assigned
 
     with sole_command(config, node):
-        if incarnation_of(config.path(node.directory)) != incarnation:
-            operate_members(config, act)
+        is_new = incarnation_of(config.path(node.directory)) != incarnation
+        if is_new and operate_members(config, act).joining and speaks_tcp(config):
+            certify_node(config, name, MEMBER)
         prepare_successor(config, node, incarnation, listen=listen)
     click.echo(
         f"created {config.path(node.directory)}; start it: python -P -m metaraft --config {FILE_NAME} --node {name}"

@@ -12,9 +12,10 @@ from api.cli.sharing import certify_node
 from cluster.config import MEMBER, Config, MemberConfig
 from cluster.errors import Refused
 from cluster.identity import speaks_tcp
-from cluster.local.hosts import local_nodes_only
+from cluster.local.hosts import is_this_host, local_nodes_only
 from cluster.local.sections import write_members
 from cluster.local.supervisor import RUN_NAME, ask_to_end
+from cluster.ports import host_of
 from metaraft.members.folders import incarnation_of
 from metaraft.members.operator import Operator, member_of
 from metaraft.members.replace import Replacement
@@ -82,7 +83,8 @@ def add_member(config: Config, name: str, address: str) -> Config:
     slot = added_slot(name)
     if slot is None:
         raise Refused("BadName", f"a new member cannot be called {name!r}; its name is meta-NUMBER")
-    new_address(config, address)
+    if (host := host_of(new_address(config, address))) and not is_this_host(host):
+        raise Refused("OtherHost", f"{address} is not an address of this host; run this command on {host}")
     node = added_member(slot, address)
 
     async def act(operator: Operator) -> Config:

@@ -197,8 +197,9 @@ def _outage(config: Config, name: str, facts: StatusFacts) -> str | None:
         return node.up and node.name != name and not _file(config, node.name, STOPPED_SUFFIX).exists()
 
     if any(member.name == name for member in facts.members):
-        left, needed = sum(map(stays, facts.members)), len(config.member) // 2 + 1
-        text = f"without {name}, {left} of {len(facts.members)} members would be up, and writes need {needed}"
+        counted = [member for member in facts.members if not member.joining]
+        left, needed = sum(map(stays, counted)), len(counted) // 2 + 1
+        text = f"without {name}, {left} of {len(counted)} members would be up, and writes need {needed}"
         return text if left < needed else None
     own = next((chunkd for chunkd in facts.chunkds if chunkd.name == name), None)
     if own is None:

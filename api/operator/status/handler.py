@@ -4,6 +4,7 @@ All members are queried at once and each reports its own state, so this works wi
 """
 
 import contextlib
+from functools import partial
 
 import msgspec
 import trio
@@ -23,6 +24,7 @@ from api.operator.status.classes import class_facts, class_reasons
 from api.operator.status.codings import coding_facts, coding_reasons, codings
 from api.operator.status.encryption import EncryptionStatus, encryption_notes, encryption_reasons
 from api.operator.status.feeds import feed_facts, feed_notes
+from api.operator.status.hosts import host_facts, voter_notes
 from api.operator.status.lifecycle import lifecycle_note, read_lifecycle
 from api.operator.status.links import read_link_states, replication_notes
 from api.operator.status.notifications import notification_facts, notification_notes
@@ -75,6 +77,7 @@ class Status:
         self._encryption = EncryptionStatus(meta, keys, config.path(config.identity.cluster_key))
         self._schemes = BucketSchemes(meta)
         self._drives: dict[int, str] = {}  # by slot; kept while a member is down
+        self._hosts: dict[str, str] = {}  # by chunk daemon; kept while there is no leader
 
     async def read(self) -> StatusFacts:
         """The state of the cluster."""
@@ -86,9 +89,10 @@ class Status:
                 space = await self._nodes.space.read(since=trio.current_time())
         nodes = self._node_states(space)
         facts = self._of_nodes(members, nodes, space)
+        facts.hosts = host_facts(facts, self._config.base, partial(capacity_of, self._nodes))
         blocked, degraded = too_few_disks(_standard(facts.chunkds, space), space, self._config.copies)
-        degraded += (*node_reasons(facts), *learner_reasons(members))
-        facts.notes += next_steps(facts)
+        degraded += (*node_reasons(facts), *learner_reasons(members, self._joining()))
+        facts.notes += (*next_steps(facts), *voter_notes(facts))
         if space is None:
             blocked.insert(0, "no leader has a majority of the members")
         else:
@@ -121,6 +125,10 @@ class Status:
         more = len(full) - len(notes)
         return [*notes, f"{plural(more, 'more quota is', 'more quotas are')} nearly full"] if more else notes
 
+    def _joining(self) -> set[int]:
+        membership = self._meta.membership
+        return membership.assignments.keys() - membership.counted
+
     def _node_states(self, space: SpaceInfo | None) -> list[NodeState]:
         """The daemons by name. A disk in use whose daemon this process does not know counts as down."""
         nodes = self._nodes.status()
@@ -138,6 +146,8 @@ class Status:
         """The facts of all processes, without a verdict. `space` is None if the metadata is unavailable."""
         now_ms = max((member.state_time_ms for member in members), default=0)
         chunkds = [_chunkd(node, space, self._config, now_ms) for node in nodes]
+        for chunkd in chunkds:
+            chunkd.host = self._hosts[chunkd.name] = chunkd.host or self._hosts.get(chunkd.name, "")
         leader = max((member for member in members if member.role == "leader"), key=lambda one: one.term, default=None)
         differing = {} if leader is None else leader.differing
         reports = [(chunkd, node.status.pollers) for chunkd, node in zip(chunkds, nodes, strict=True) if node.status]
@@ -148,7 +158,9 @@ class Status:
             leader=None if leader is None else leader.name,
             term=max((member.term for member in members), default=0),
             state_time_ms=now_ms,
-            members=[_member(member, differing, self._meta.channel(member.slot)) for member in members],
+            members=[
+                _member(member, differing, self._meta.channel(member.slot), self._joining()) for member in members
+            ],
             chunkds=chunkds,
             api=self._process.facts(),
             level=max((member.level for member in members), default=0),
@@ -213,9 +225,11 @@ class Status:
             self._meta, space, layout, serving, absent_after_s=config.timings.absent_after_s, deadline=deadline
         )
         wrong_zones = list(layout.wrong_zones(config.copies))
+        slots = {member.slot for member in self._meta.config.member}  # one may have been removed meanwhile
         members = [
             Site(one.name, b"", "", host_of(self._meta.channel(one.slot).dial), self._drives.get(one.slot, ""))
             for one in facts.members
+            if not one.joining and one.slot in slots
         ]
         buckets = await self._schemes.read(deadline)
         coded, single = codings(buckets), sorted(one for by, names in buckets.items() if by.disks == 1 for one in names)
@@ -264,7 +278,7 @@ def _repair(progress: RepairProgress) -> RepairFacts:
     )
 
 
-def _member(status: MemberStatus, differing: dict[int, str], channel: Channel) -> MemberFacts:
+def _member(status: MemberStatus, differing: dict[int, str], channel: Channel, joining: set[int]) -> MemberFacts:
     is_cut_off = status.role == "unreachable" and not channel.connected
     error = channel.failure or "not connected yet" if is_cut_off else status.error
     facts = msgspec.structs.asdict(status) | {
@@ -272,6 +286,7 @@ def _member(status: MemberStatus, differing: dict[int, str], channel: Channel) -
         "bytes_free": status.free_bytes,
         "error": differing.get(status.slot, error),
         "host": _host(channel.dial),
+        "joining": status.slot in joining,
     }
     return msgspec.convert(facts, MemberFacts)
 

@@ -1,9 +1,10 @@
 """The sentences that say why the state of the cluster is not `ok`. Pure."""
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from api.data.space import disks_in_use
 from api.operator.schema import ChunkdFacts, StatusFacts
+from api.operator.status.hosts import host_reasons, nodes_of_down_hosts
 from api.operator.status.replication import Replication
 from cluster.local.hints import check
 from cluster.text import plural
@@ -40,37 +41,41 @@ def too_few_disks(chunkds: list[ChunkdFacts], space: SpaceInfo | None, copies: i
 
 
 def node_reasons(facts: StatusFacts) -> Iterator[str]:
-    """What is wrong with members, disks, API processes and stewards."""
+    """What is wrong with hosts, and with the members, disks, API processes and stewards of the other hosts."""
+    yield from host_reasons(facts)
+    covered = nodes_of_down_hosts(facts)
     for member in facts.members:
+        if member.name in covered:
+            continue
         if not member.up:
             yield f"{member.name} does not respond{_because(member.error)}"
         elif member.error or member.refusal:
             yield f"{member.name}: {member.error or member.refusal}"
     for chunkd in facts.chunkds:
-        if chunkd.state != "ok":
+        if chunkd.state != "ok" and chunkd.name not in covered:
             elsewhere = "; its replicas are made on other disks" if chunkd.absent else ""
             yield f"{chunkd.name} is {chunkd.state.replace('_', ' ')}{_because(chunkd.reason)}{elsewhere}"
     for service in facts.services:
-        if service.state == "down":
+        if service.state == "down" and service.name not in covered:
             yield f"{service.name} is down"
 
 
 def next_steps(facts: StatusFacts) -> Iterator[str]:
-    """For each host with nodes that are down, what to do there. A cluster on one host shows its processes anyway."""
+    """For each host with some nodes down, what to do there. A cluster on one host shows its processes anyway."""
     nodes = [(node.host, node.name, node.up) for node in facts.members]
     nodes += [(node.host, node.name, node.up) for node in facts.chunkds]
     nodes += [(node.host, node.name, node.state != "down") for node in facts.services]
-    hosts = sorted({host for host, _, _ in nodes if host})
+    hosts, covered = sorted({host for host, _, _ in nodes if host}), nodes_of_down_hosts(facts)
     for host in hosts if len(hosts) > 1 else ():
-        if down := [name for place, name, up in nodes if place == host and not up]:
+        if down := [name for place, name, up in nodes if place == host and not up and name not in covered]:
             start = f"`trilith node start {down[0] if len(down) == 1 else 'NAME'}` starts a stopped node"
             yield f"look for {', '.join(down)} on the host {host}: there `trilith status` shows the cause, and {start}"
 
 
-def learner_reasons(members: Iterable[MemberStatus]) -> Iterator[str]:
-    """The members that respond, but do not count for the majority."""
+def learner_reasons(members: Iterable[MemberStatus], joining: Container[int]) -> Iterator[str]:
+    """The members that respond, but lack the vote that their slot should have."""
     for member in members:
-        if member.is_learner:
+        if member.is_learner and member.slot not in joining:
             yield f"{member.name} does not vote yet; if the command that replaces or moves it has ended, run it again"
 
 

@@ -80,8 +80,15 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
         await w.shows("ok", 0, "layout:\n  survives the loss of any one of three hosts\n")
         for name in ("meta-3", "chunk-3"):
             await w.cluster.stop(name)
-        texts = ("meta-3 does not respond", "chunk-3 is down", "2 chunks have too few replicas")
-        await w.shows("degraded", 8, *texts, "layout, once all nodes are up and all chunks have their replicas:\n")
+        texts = ("  the host 10.0.0.3 is down: start it, or if it is lost, run `", " host replace 10.0.0.3 --dir ")
+        layout = "layout, once all nodes are up and all chunks have their replicas:\n"
+        shown = await w.shows("degraded", 8, *texts, "2 chunks have too few replicas", layout)
+        assert not re.search("does not respond|chunk-3 is down|look for", shown)
+        _, *rows, remedy = (await w.run("host", "list"))[1].splitlines()
+        assert [row.split()[:2] for row in rows] == [["10.0.0.1", "up"], ["10.0.0.2", "up"], ["10.0.0.3", "down"]]
+        assert (rows[2].split()[2:], f"  {remedy}\n" in shown) == (["-", "-", "chunk-3", "meta-3"], True)
+        await w.cluster.start("meta-3")
+        await w.shows("degraded", 8, "  chunk-3 is down\n", "look for chunk-3 on the host 10.0.0.3")
 
 
 @state("A member is corrupt, or its disk is lost")

@@ -29,8 +29,12 @@ class Watched:
 
     async def status(self, *options: str) -> tuple[int, str]:
         """The exit code and the output of `trilith status`."""
+        return await self.run("status", *options)
+
+    async def run(self, *command: str) -> tuple[int, str]:
+        """The exit code and the output of a command that uses the operator port."""
         environment = NO_KEYS | {"AWS_ACCESS_KEY_ID": ACCESS, "AWS_SECRET_ACCESS_KEY": SECRET}
-        words = ["status", "--endpoint", self.endpoint, *options]
+        words = [*command, "--endpoint", self.endpoint]
         done = await trio.to_thread.run_sync(lambda: CliRunner().invoke(main, words, env=environment))
         # The runner captures the output of the whole process, which includes the cluster's log.
         return done.exit_code, re.sub(r"\d{4}-\d\d-\d\d [\d:]+ \[.*\n?", "", done.stdout)
@@ -81,3 +85,5 @@ def spread(monkeypatch: pytest.MonkeyPatch, moved: Mapping[int, int]) -> None:
 
     for module in (layout, handler):
         monkeypatch.setattr(module, "host_of", host_of)
+    monkeypatch.setattr(handler, "_host", host_of)
+    monkeypatch.setattr(handler, "_chunkd_host", lambda name, *_: host_of(name))

@@ -1,0 +1,38 @@
+"""`trilith host list`: the hosts with their disks and members, from the status."""
+
+import click
+
+from api.cli.options import dir_option, json_option
+from api.cli.output import command, human_bytes, print_json
+from api.client.endpoint import find
+from api.client.http import Client, decode
+from api.client.progress import shown
+from api.operator.schema import HostFacts, StatusFacts
+from api.operator.status.hosts import host_reasons
+from cluster.errors import Refused
+
+
+@click.command()
+@dir_option()
+@click.option("--endpoint", help="URL of the operator port; keys from the usual AWS variables.")
+@json_option
+@command
+def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the hosts with their state, disks and members."""
+    with Client(find(directory, endpoint, operator=True)) as client:
+        facts = decode(client.call("GET", "/status"), StatusFacts)
+    if not facts.hosts:
+        raise Refused("NotImplemented", "the cluster runs an earlier release; `trilith status` shows its hosts")
+    if as_json:
+        print_json(facts.hosts)
+        return
+    rows = [("host", "state", "capacity", "free", "disks", "members"), *map(_cells, facts.hosts)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    lines = ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in rows]
+    for line in (*lines, *host_reasons(facts)):
+        click.echo(shown(line))
+
+
+def _cells(host: HostFacts) -> tuple[str, ...]:
+    space = [human_bytes(count) if host.total_bytes else "-" for count in (host.total_bytes, host.free_bytes)]
+    return host.name or "localhost", host.state, *space, ",".join(host.disks) or "-", ",".join(host.members) or "-"

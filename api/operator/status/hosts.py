@@ -1,0 +1,74 @@
+"""The nodes of the status by host, and the sentences about hosts and the number of voters. Pure."""
+
+from collections.abc import Callable, Iterator
+
+from api.data.layout import name_order
+from api.operator.schema import HostFacts, StatusFacts
+from cluster.local.hints import replace_host, status
+from cluster.volumes import Capacity
+
+type _CapacityOf = Callable[[list[bytes]], Capacity]
+
+
+def host_facts(facts: StatusFacts, folder: str, capacity_of: _CapacityOf) -> list[HostFacts]:
+    """All hosts, sorted by name. `capacity_of` gets the ids of disks. With several hosts, a node whose host is not
+    known belongs to none."""
+    names = {member.host for member in facts.members} | {chunkd.host for chunkd in facts.chunkds}
+    named = sorted(names - {""}, key=name_order) or [""]
+    return [_host(name, facts, folder, capacity_of, is_alone=len(named) == 1) for name in named]
+
+
+def _host(name: str, facts: StatusFacts, folder: str, capacity_of: _CapacityOf, *, is_alone: bool) -> HostFacts:
+    members = [one for one in facts.members if is_alone or one.host == name]
+    disks = [one for one in facts.chunkds if is_alone or one.host == name]
+    services = [one for one in facts.services if is_alone or one.host == name]
+    responds = [*(one.up for one in members), *(one.up for one in disks), *(one.state == "up" for one in services)]
+    works = [
+        *(one.up and not one.error and not one.refusal for one in members),
+        *(one.state == "ok" for one in disks),
+        *(one.state != "down" for one in services),
+    ]
+    if not is_alone and not any(responds):
+        state, remedy = "down", replace_host(name, folder) if facts.leader else ""
+    else:
+        state, remedy = ("up", "") if all(works) else ("degraded", status(folder))
+    capacity = capacity_of([bytes.fromhex(one.disk_id) for one in disks])
+    return HostFacts(
+        name=name,
+        state=state,
+        members=[one.name for one in members],
+        disks=[one.name for one in disks],
+        services=[one.name for one in services],
+        total_bytes=capacity.bytes_total,
+        free_bytes=capacity.bytes_free,
+        remedy=remedy.strip("`"),
+    )
+
+
+def nodes_of_down_hosts(facts: StatusFacts) -> set[str]:
+    """The names of the nodes that `host_reasons` speaks for."""
+    down = [host for host in facts.hosts if host.state == "down"]
+    return {name for host in down for name in (*host.members, *host.disks, *host.services)}
+
+
+def host_reasons(facts: StatusFacts) -> Iterator[str]:
+    """One line for each host that is down."""
+    for host in facts.hosts:
+        if host.state == "down":
+            if_lost = f", or if it is lost, run `{host.remedy}`" if host.remedy else ""
+            yield f"the host {host.name} is down: start it{if_lost}"
+
+
+def voter_notes(facts: StatusFacts) -> Iterator[str]:
+    """What to know while the number of members is changing."""
+    joining = [member.name for member in facts.members if member.joining]
+    count = len(facts.members) - len(joining)
+    if joining and (count + len(joining)) % 2:
+        yield f"{', '.join(joining)}: no vote yet; if the command that adds members has ended, run it again"
+    elif joining:
+        yield f"{', '.join(joining)} will vote together with the next member that is added"
+    elif count % 2 == 0:
+        yield (
+            f"{count} members vote, which survive no more failures than {count - 1}: run `trilith member add` on a "
+            "host without a member, or `trilith member remove NAME`"
+        )

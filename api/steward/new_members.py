@@ -1,0 +1,53 @@
+"""Creates and starts a member that a command on another host has added with an address of this host.
+
+Every steward does this for its own host, with or without the lease. `trilith member prepare` does the work and the
+checks: it creates the folder of an incarnation only once, and not while another command is working on that member.
+"""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import trio
+
+from cluster.config import Config, address
+from cluster.local.hosts import is_this_host
+from cluster.local.supervisor import RUN_NAME, ask_to_start
+from cluster.log import get_logger
+from cluster.ports import host_of
+from metaraft.protocol.addresses import added_member
+from metaraft.protocol.client import MEMBERSHIP_POLL_S, MetaClient
+
+_log = get_logger("steward")
+
+
+async def start_new_members(config: Config, meta: MetaClient) -> None:
+    """Follow the membership until cancelled. Each incarnation is tried once."""
+    seen: set[str] = set()
+    while True:
+        await trio.sleep(MEMBERSHIP_POLL_S)
+        for slot, assignment in meta.membership.assignments.items():
+            if assignment.joining and assignment.incarnation not in seen:
+                seen.add(assignment.incarnation)
+                name = added_member(slot, assignment.address).name
+                if await trio.to_thread.run_sync(_is_missing_here, config, name, assignment.address):
+                    await _create(config, name, assignment.incarnation)
+
+
+def _is_missing_here(config: Config, name: str, listen: str) -> bool:
+    """Blocking. A file like `NAME.replacing` shows that a command on this host has taken care of the member."""
+    host = host_of(address(listen, config.base))
+    return bool(host) and is_this_host(host) and not any(Path(config.base).glob(f"{name}.*"))
+
+
+async def _create(config: Config, name: str, incarnation: str) -> None:
+    line = [sys.executable, "-P", "-m", "api.cli.main", "member", "prepare", name, incarnation, "--dir", config.base]
+    try:
+        await trio.run_process(line, capture_stdout=True, stderr=subprocess.STDOUT)
+        ask_to_start(Path(config.base, RUN_NAME), name)
+    except subprocess.CalledProcessError as error:
+        _log.error("member_not_created", member=name, reason=error.stdout.decode(errors="replace").strip())
+    except OSError as error:
+        _log.error("member_not_created", member=name, reason=str(error))
+    else:
+        _log.info("member_created", member=name)

@@ -1,0 +1,20 @@
+"""The metadata keeps its invariants while members are added and removed under faults."""
+
+from collections import Counter
+
+import pytest
+
+from chaos.sim.simulate_voters import simulate
+
+
+@pytest.mark.parametrize(
+    "seeds", [pytest.param(range(4), marks=pytest.mark.exhaustive), pytest.param(range(4, 100), marks=pytest.mark.long)]
+)
+def test_the_invariants_hold_while_members_change(seeds: range) -> None:
+    counts: Counter[str] = Counter()
+    for seed in seeds:
+        outcome = simulate(seed)
+        assert not outcome.broken, seed
+        counts.update(outcome.counts)
+    for change in ("AddLearner", "PromoteLearner", "RemoveSlot"):
+        assert counts[f"committed changes: {change}"] >= len(seeds) / 2
