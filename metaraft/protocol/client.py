@@ -233,15 +233,17 @@ class MetaClient:
         while True:
             await self._called.wait()
             self._called = trio.Event()
-            while (slot := self._known.leader) is not None and self._urgent and self._channels[slot].has_calls:
+            while (
+                (channel := self._channels.get(slot := self._known.leader or 0)) and self._urgent and channel.has_calls
+            ):
                 await trio.sleep(LEADER_CHECK_S)
-                if self._known.leader != slot or self._channels[slot].idle_s() < LEADER_SILENT_S:
+                if channel.idle_s() < LEADER_SILENT_S:
                     continue
                 statuses = await self._statuses(self._channels.keys() - {slot}, LEADER_CHECK_S)
                 leader = majority_leader(statuses, 2 * self._majority - 1)
                 if leader in self._channels.keys() - {slot} and self._known.leader == slot:
                     self._known.leader = leader
-                    self._channels[slot].expire_calls()
+                    channel.expire_calls()
 
     async def commit[R](
         self,

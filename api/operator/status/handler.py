@@ -88,6 +88,7 @@ class Status:
             with contextlib.suppress(TrilithError):  # a leader without a majority
                 space = await self._nodes.space.read(since=trio.current_time())
         nodes = self._node_states(space)
+        members = [member for member in members if member.slot in self._slots()]
         facts = self._of_nodes(members, nodes, space)
         facts.hosts = host_facts(facts, self._config.base, partial(capacity_of, self._nodes))
         blocked, degraded = too_few_disks(_standard(facts.chunkds, space), space, self._config.copies)
@@ -124,6 +125,10 @@ class Status:
         notes = [f"the quota of {one.kind} {one.name} is {int(100 * one.share)} % full" for one in full[:QUOTAS_NAMED]]
         more = len(full) - len(notes)
         return [*notes, f"{plural(more, 'more quota is', 'more quotas are')} nearly full"] if more else notes
+
+    def _slots(self) -> set[int]:
+        """The slots at this moment. One may be removed while the status is read."""
+        return {member.slot for member in self._meta.config.member}
 
     def _joining(self) -> set[int]:
         membership = self._meta.membership
@@ -225,11 +230,10 @@ class Status:
             self._meta, space, layout, serving, absent_after_s=config.timings.absent_after_s, deadline=deadline
         )
         wrong_zones = list(layout.wrong_zones(config.copies))
-        slots = {member.slot for member in self._meta.config.member}  # one may have been removed meanwhile
         members = [
             Site(one.name, b"", "", host_of(self._meta.channel(one.slot).dial), self._drives.get(one.slot, ""))
             for one in facts.members
-            if not one.joining and one.slot in slots
+            if not one.joining and one.slot in self._slots()
         ]
         buckets = await self._schemes.read(deadline)
         coded, single = codings(buckets), sorted(one for by, names in buckets.items() if by.disks == 1 for one in names)
