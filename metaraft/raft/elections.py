@@ -34,6 +34,8 @@ _TIMER_SLACK_S = 1e-6  # the library's clock advances while it is read
 class Elector(syncobj.SyncObj):
     """The election part of a member. All times are those of the step; messages go to `outbox`."""
 
+    _SyncObj__otherNodes: set[Node]
+
     def __init__(
         self,
         slot: int,

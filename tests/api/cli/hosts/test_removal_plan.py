@@ -23,7 +23,7 @@ def at(host: int, port: int) -> TcpAddress:
 
 def disks(count: int) -> list[Disk]:
     return [
-        Disk(bytes([host]) * 16, f"chunk-{host}", f"rack-{host}", address=str(at(host, 9010)))
+        Disk(bytes([host]) * 16, f"chunk-{host}", f"rack-{host}", 100, address=str(at(host, 9010)))
         for host in range(1, count + 1)
     ]
 
