@@ -9,8 +9,9 @@ import sys
 import msgspec
 import trio
 
-from api.process import open_ports, run_role, tune_process
+from api.process import open_ports, run_role
 from api.server.connection_limits import tls_context
+from api.server.lifetime import tune_process
 from cluster.config import ApiConfig, Config, load
 from cluster.errors import Refused
 from cluster.exit_codes import RoleExit

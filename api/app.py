@@ -25,6 +25,10 @@ from api.data.nodes import Nodes
 from api.data.reader import Reader
 from api.data.space import METADATA_SHARE
 from api.data.writer import Writer
+from api.edge.origin.chunks import Chunks
+from api.edge.origin.gate import EdgeGate
+from api.edge.origin.tickets import Tickets
+from api.edge.register.register import Register
 from api.events.notifications.buckets import Notifications
 from api.events.notifications.targets import Targets
 from api.http.counters import RequestCounters
@@ -108,6 +112,8 @@ class ObjectApp(DataPath):
     connections: Connections
     request_limit: RequestLimit
     router: Router
+    edges: Register
+    edge_gate: EdgeGate
     s3: S3
     access: BucketAccess
     key_updates: KeyUpdates
@@ -178,6 +184,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     iam = compose_iam(meta, keyring, sealer, config.issuers(), region=Regions(config.s3.region).of(None))
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     router = Router(native, s3.dialect, iam, website, config.s3.domains)
+    edges = Register(meta, deadline_s)
+    edge_gate = EdgeGate(_with_server(router.handle), edges, Chunks(meta, data.reader, Tickets(sealer)))
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)
@@ -185,12 +193,13 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
 
     def new_port(handler: Handler, errors: ErrorResponse, **options: Any) -> ObjectPort:
         options |= {"audit": audit.note, "origin": proxies.origin, "counters": counters, "spans": spans}
-        return ObjectPort(_with_server(logins.slowed(handler)), errors, limits, ids, deadline_s=deadline_s, **options)
+        return ObjectPort(logins.slowed(handler), errors, limits, ids, deadline_s=deadline_s, **options)
 
     connections, limit = Connections(limits, router.error), RequestLimit(limits, config.timings)
     port = new_port(
-        router.handle,
+        edge_gate.handle,
         router.error,
+        admit=edge_gate.admit,
         stalled=lambda: len(connections.stalls) + operations.feeds.waiting,
         requests_max=lambda: limit.requests_max,
     )
@@ -204,6 +213,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         connections=connections,
         request_limit=limit,
         router=router,
+        edges=edges,
+        edge_gate=edge_gate,
         s3=s3,
         access=access,
         key_updates=key_updates,
@@ -248,7 +259,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         return is_console(request.path) or await metrics.has_token(request)
 
     app = operator_app(Authenticator(keyring), blueprints, SUBJECTS, is_exempt)
-    port = parts.new_port(app.respond, port_error, polled=(b"/status", b"/metrics"))
+    port = parts.new_port(_with_server(app.respond), port_error, polled=(b"/status", b"/metrics"))
     connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections
     return Apps(

@@ -1,11 +1,7 @@
 """Runs one API process: opens its sockets, starts its services, makes the default bucket, and shuts down in order."""
 
-import ctypes
-import gc
 import os
-import signal
 import socket
-import threading
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -19,6 +15,7 @@ from api.app import Apps, compose
 from api.operations.buckets import Buckets
 from api.server.certificates import Certificate
 from api.server.connection_limits import Listener
+from api.server.lifetime import await_signal, begin_shutdown
 from api.server.public_port import open_public_port
 from api.server.server import serve
 from api.server.sockets import BatchListener, address_of, bind
@@ -37,11 +34,6 @@ _log = get_logger("api")
 
 _GRACEFUL_SHARE = 0.6
 """Share of `shutdown_s` for requests in progress; the rest is for closing connections."""
-
-_HARD_SHARE = 0.9
-"""Share of `shutdown_s` after which the process exits even if something hangs, before the supervisor kills it."""
-
-_M_TRIM_THRESHOLD, _M_TOP_PAD, _M_MMAP_THRESHOLD = -1, -2, -3  # mallopt(3)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,22 +63,6 @@ def open_ports(config: Config, node: ApiConfig, *, shared: bool) -> Ports:
     return Ports(object_socket, operator_socket)
 
 
-def tune_process() -> None:
-    """Tune memory management.
-
-    The allocator keeps freed memory in the process, because page faults dominate the cost of buffers. Python's garbage
-    collector skips the objects that exist by now, because they last as long as the process.
-    """
-    libc = ctypes.CDLL(None)
-    if hasattr(libc, "mallopt"):
-        libc.mallopt(_M_MMAP_THRESHOLD, 32 * 1024 * 1024)
-        libc.mallopt(_M_TRIM_THRESHOLD, 64 * 1024 * 1024)
-        libc.mallopt(_M_TOP_PAD, 4 * 1024 * 1024)
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(20_000, 20, 50)
-
-
 async def run_role(
     config: Config, node: ApiConfig, me: NodeIdentity, credentials: Credentials, cluster_key: bytes, ports: Ports
 ) -> RoleExit:
@@ -98,11 +74,11 @@ async def run_role(
         await wait_for_restart(config, node.name)
         _log.info("stopping", reason="the settings have changed")
         code = RoleExit.AGAIN
-        _stop(stopping, config.timings.shutdown_s)
+        begin_shutdown(stopping, config.timings.shutdown_s)
 
     async with trio.open_nursery() as nursery:
         nursery.start_soon(restart)
-        await nursery.start(_await_signal, stopping, config.timings.shutdown_s)
+        await nursery.start(await_signal, stopping, config.timings.shutdown_s)
         await run_api(config, node, me, credentials, cluster_key, ports, stopping)
         nursery.cancel_scope.cancel()
     return code
@@ -189,21 +165,3 @@ async def _ensure_bucket(buckets: Buckets, copies: int, call: Call) -> None:
     except Refused as error:
         if error.code != "BucketAlreadyExists":
             raise
-
-
-async def _await_signal(
-    stopping: trio.Event, shutdown_s: float, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED
-) -> None:
-    with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
-        task_status.started()
-        async for number in signals:
-            _log.info("stopping", signal=signal.Signals(number).name)
-            _stop(stopping, shutdown_s)
-            return
-
-
-def _stop(stopping: trio.Event, shutdown_s: float) -> None:
-    exit_timer = threading.Timer(_HARD_SHARE * shutdown_s, os._exit, (RoleExit.INTERNAL,))
-    exit_timer.daemon = True
-    exit_timer.start()
-    stopping.set()

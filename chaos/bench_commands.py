@@ -6,11 +6,12 @@ from pathlib import Path
 
 import click
 import msgspec
+import trio
 
 from api.cli.options import Size
 from api.cli.output import command as reports_errors
 from api.cli.output import human_bytes
-from chaos.bench import against_limits, coding, comparison, encryption, notifications, stalls
+from chaos.bench import against_limits, coding, comparison, edge, edge_eviction, encryption, notifications, stalls
 from chaos.bench.scaling import Row, Scaling
 from chaos.storage_commands import disks_option, results_option, run_benchmark
 from cluster.limits import MIB, Limits
@@ -220,6 +221,45 @@ def measure_coding(object_mib: int, rounds: int, seconds: float, folder: Path | 
     run_benchmark(folder, functools.partial(coding.run, size=size, rounds=rounds, seconds=seconds, done=done))
 
 
+@click.command("edge")
+@click.option("--object-mib", type=_COUNT, default=64, show_default=True, help="Size of the objects.")
+@click.option("--link-mbit", type=_COUNT, default=100, show_default=True, help="Speed of the link to the origin.")
+@click.option("--clients", type=_COUNT, default=100, show_default=True, help="Clients that miss at once.")
+@click.option("--rounds", type=_COUNT, default=41, show_default=True, help="Downloads from each cache.")
+@disks_option
+@results_option
+@reports_errors
+def measure_edge(
+    object_mib: int, link_mbit: int, clients: int, rounds: int, folder: Path | None, json_file: Path | None
+) -> None:
+    """Measure an edge behind a slow link against its origin and nginx's cache, and its eviction against LRU.
+
+    Needs root, iproute2 and nginx.
+    """
+
+    async def measure(temporary: Path) -> dict[str, object]:
+        speed = await trio.to_thread.run_sync(edge.run, temporary, object_mib * MIB, link_mbit, clients, rounds)
+        _print_head("download", "MB/s", "times the origin", "of nginx")
+        for source, rate in speed.mb_s.items():
+            ratios = f"{rate / speed.mb_s[edge.ORIGIN]:.1f}", f"{rate / speed.mb_s[edge.NGINX]:.0%}"
+            _print_row(source, f"{rate:,.1f}", *ratios)
+        click.echo(f"\n{clients} clients that miss at once: {speed.crowd_s:.1f} s, ", nl=False)
+        click.echo(f"and the link carries {speed.crowd_transfers:.2f} times the object\n")
+        rates = edge_eviction.hit_rates()
+        _print_head("eviction", "hits", "right after a scan", "during a scan")
+        for one in rates:
+            _print_row(one.policy, f"{one.steady:.1%}", f"{one.after_scan:.1%}", f"{one.during_scan:.1%}")
+        memory = {size: edge_eviction.index_bytes_per_gib(temporary / "none", size) for size in (8 * MIB, MIB, 8192)}
+        click.echo()
+        _print_head("chunks of", "index per GiB")
+        for size, used in memory.items():
+            _print_row(human_bytes(size), human_bytes(used))
+        return {"speed": speed, "hit_rates": rates, "index_bytes_per_gib": memory}
+
+    quiet()
+    _save(run_benchmark(folder, measure), json_file)
+
+
 def _print_head(*columns: str) -> None:
     _print_row(*columns)
     click.echo("|---" * len(columns) + "|")
@@ -254,6 +294,7 @@ COMMANDS: tuple[click.Command, ...] = (
     scaling,
     measure_stalls,
     measure_coding,
+    measure_edge,
     measure_encryption,
     measure_notifications,
 )

@@ -11,17 +11,19 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
 from functools import partial
 from itertools import cycle
+from typing import Any
 
 import trio
 
 from api.data.buffers import PIECE_BYTES, Buffer, BufferPool
 from api.data.coding.reader import StripeReader
+from api.data.coding.sources import Sources
 from api.data.download import Download, Fetch
 from api.data.locations import Location, Locations
 from api.data.nodes import Nodes
 from api.data.pipe import filled
 from api.data.read_notes import ReadNotes
-from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink
+from api.data.replica_reader import Fault, ReadContext, ReplicaReader, Sink, read_hashes
 from api.data.segments import Pages, Segment
 from api.encryption.cipher import ObjectKey
 from api.encryption.decryption import inline_content
@@ -31,7 +33,7 @@ from cluster.errors import TrilithError, Unavailable
 from cluster.log import get_logger
 from metaraft.protocol.base import Query
 from metaraft.protocol.client import Metadata
-from metaraft.protocol.model import Assembled, Inline, Parts
+from metaraft.protocol.model import Assembled, Bucket, ChunkRef, Inline, Part, Parts, Version
 from metaraft.protocol.queries.objects import ObjectFound
 from metaraft.protocol.queries.stripes import ListedStripe
 
@@ -105,6 +107,20 @@ class Reader:
             yield download
         finally:
             download.end()
+
+    async def find_chunk(self, space: int, chunk: Segment, trace_id: str) -> tuple[ObjectFound, bytes]:
+        """An object for `open` that consists of one whole chunk, and the verified hash list of that chunk.
+
+        Raises what `open` raises, and Unavailable (ObjectGone) if the chunk is garbage.
+        """
+        locations = Locations(partial(self._query, trace_id), (), self._timings.renew_s)
+        context = ReadContext(self._nodes, self._timings, space, trace_id, partial(self._on_fault, space, trace_id))
+        location = await locations.anywhere(chunk)
+        if isinstance(location, ListedStripe):
+            hashes = await Sources(location, context, partial(locations.again, location)).hashes()
+            return _as_object(space, chunk._replace(scheme=location.scheme), stripes=(location,)), hashes
+        hashes = await read_hashes(chunk.chunk_id, location, context)
+        return _as_object(space, chunk, holders={chunk.chunk_id: location}), hashes
 
     def _source(
         self, found: ObjectFound, key: ObjectKey | None, start: int, stop: int, trace_id: str
@@ -199,3 +215,9 @@ class Reader:
             )
         finally:
             self._reports -= 1
+
+
+def _as_object(space: int, chunk: Segment, **location: Any) -> ObjectFound:
+    size = chunk.chunk_bytes
+    body = Parts((Part(size, b"", (ChunkRef(chunk.chunk_id, 0, size, size),), chunk.scheme),))
+    return ObjectFound(Bucket("", 0, space, 0, "", chunk.scheme), Version(0, 0, size, "", "", body), **location)

@@ -85,6 +85,22 @@ def unreadable(chunk_id: bytes, text: str, faults: Collection[tuple[Fault, str]]
     return Unavailable("NoCopyReached", f"{text}: {reasons}", retry_after_s=1.0)
 
 
+async def read_hashes(chunk_id: bytes, holders: tuple[bytes, ...], context: ReadContext) -> bytes:
+    """The verified hash list of a chunk, from the first holder that has it. Raises as `ReplicaReader.read`."""
+    faults: list[tuple[Fault, str]] = []
+    nodes = context.nodes.for_get(holders)
+    if len(nodes) < len(holders):
+        faults.append(("unreachable", "a holder is no node of this cluster"))
+    for node in nodes:
+        wait_s = context.timings.transfer_idle_s if node is nodes[-1] else context.timings.slow_replica_s
+        deadline = trio.current_time() + wait_s
+        try:
+            return (await node.stat(chunk_id, deadline=deadline, trace_id=context.trace_id, space=context.space)).hashes
+        except TrilithError as error:
+            faults.append((fault_of(error), context.skip(chunk_id, node, fault_of(error), error.message)))
+    raise unreadable(chunk_id, f"no replica of chunk {chunk_id.hex()} has a hash list", faults, context)
+
+
 class ReplicaReader:
     """Reads one segment, and passes all its pieces through one buffer. `offset` is that of the next byte."""
 

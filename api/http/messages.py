@@ -143,6 +143,8 @@ class Request:
     notes: Notes = field(default_factory=Notes, compare=False)
     tls_version: str = ""
     """Such as `1.3`, if the client's own connection has TLS; behind a proxy it is not known."""
+    edge: str = ""
+    """The name of the authenticated edge that has sent the request."""
 
 
 @record
@@ -160,11 +162,15 @@ class Response:
     length: int | None = None
     error_code: str = field(default="", compare=False)
     late_headers: Callable[[], AsyncGenerator[Headers]] | None = None
+    request_id: str = ""
+    """Set by an edge to the id under which the origin has logged the request."""
 
     def with_headers(self, added: Headers) -> "Response":
         """The same response with further headers."""
-        headers = self.headers + added
-        return Response(self.status, headers, self.body, self.stream, self.length, self.error_code, self.late_headers)
+        headers, late = self.headers + added, self.late_headers
+        return Response(
+            self.status, headers, self.body, self.stream, self.length, self.error_code, late, self.request_id
+        )
 
 
 def encode_headers(headers: Headers) -> list[tuple[bytes, bytes]]:

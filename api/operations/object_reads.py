@@ -20,6 +20,7 @@ from api.http.conditions import decide_read, decided_by, precondition_failed
 from api.http.digests import INLINE_BYTES, ContentDigests, Digester
 from api.http.messages import Buffer, Stream
 from api.http.ranges import Span
+from api.http.records import record
 from api.http.version_ids import version_id
 from api.kms.object_keys import ObjectKeys
 from api.operations.commits import read
@@ -37,6 +38,19 @@ _AGAIN_S = 5.0
 
 type Need = Literal["content", "bytes", "checksums", "headers"]
 """What a response has of a version. `content` is both its bytes and its checksums."""
+
+
+@record
+class PlainChunks:
+    """The stream of a span of a version that is not encrypted. An edge gets references to its chunks instead."""
+
+    found: ObjectFound
+    span: Span
+    stream: Stream
+
+    def __call__(self) -> AbstractAsyncContextManager[AsyncIterator[Buffer]]:
+        """Open the stream."""
+        return self.stream()
 
 
 class Reads:
@@ -114,7 +128,7 @@ class Reads:
             again = partial(self._again, found, key, call)
             return self._reader.open(found, span.start, span.stop, trace_id=call.trace_id, key=key, again=again)
 
-        return stream
+        return PlainChunks(found, span, stream) if key is None else stream
 
     async def _again(
         self, found: ObjectFound, key: ObjectKey | None, call: Call, offset: int

@@ -42,7 +42,7 @@ CACHE_S = 1.0
 PROBE_S = 3.0
 
 _CHECKS = (b"/minio/health/live", b"/minio/health/ready", b"/minio/health/cluster", b"/minio/health/cluster/read")
-_PATHS = (*_CHECKS, AUTHORITY_PATH.encode())
+PATHS = (*_CHECKS, AUTHORITY_PATH.encode())
 _METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 
 
@@ -60,7 +60,7 @@ class PortApp(QuartTrio):
 
     def __call__(self, scope: Any, receive: Any, send: Any) -> Coroutine[Any, Any, None]:
         """Handle one request."""
-        if scope["raw_path"] in _PATHS and scope["method"] in _METHODS and not self._is_s3(scope):
+        if scope["raw_path"] in PATHS and scope["method"] in _METHODS and not self._is_s3(scope):
             return self._check(scope, send)
         return self.port(scope, receive, send)
 

@@ -128,6 +128,7 @@ class ObjectPort:
         requests_max: Callable[[], int] | None = None,
         audit: Callable[[Request, int, str], object] = lambda _request, _status, _code: None,
         origin: Callable[[str, str, Mapping[str, str]], tuple[str, str]] = _NO_PROXIES.origin,
+        admit: Callable[[Request], Awaitable[Request]] | None = None,
         polled: Container[bytes] = (),
         counters: RequestCounters | None = None,
         spans: "SpanExporter | None" = None,
@@ -137,8 +138,9 @@ class ObjectPort:
         Such requests cost nothing, and `requests_max` returns how many others may be in progress (default:
         `limits.requests_in_flight_max`). `audit` is called with each request that has ended, its status and its error
         code. `origin` takes the address and scheme of the connection and the headers, and returns the client's address
-        and scheme. `polled` has the paths that monitors read constantly; their successes are not logged. `counters` are
-        those of the process. `spans` gets a span for every request.
+        and scheme. `admit` returns the request that is handled and logged. `polled` has the paths that monitors read
+        constantly; their successes are not logged. `counters` are those of the process. `spans` gets a span for every
+        request.
         """
         self._handler = handler
         self._error_response = error_response
@@ -148,6 +150,7 @@ class ObjectPort:
         self._stalled = stalled
         self._audit = audit
         self._origin = origin
+        self._admit = admit
         self._polled = polled
         self.requests_max = requests_max or (lambda: limits.requests_in_flight_max)
         self._request_log = RequestLog()
@@ -167,6 +170,8 @@ class ObjectPort:
             if self.in_flight - self._stalled() > (most := self.requests_max()):
                 raise _too_many(most)
             request = self._request(scope, receive, request_id, began)
+            if self._admit is not None:
+                request = await self._admit(request)
             await exchange.respond(await self._handler(request))
         except TrilithError as error:
             await self._failed(exchange, error)
@@ -270,7 +275,7 @@ class _Exchange:
         self.started_at = trio.current_time()
         self.code = response.error_code
         headers = encode_headers(response.headers)
-        headers.append((b"x-request-id", self.request_id.encode()))
+        headers.append((b"x-request-id", (response.request_id or self.request_id).encode()))
         if response.length is not None:
             headers.append((b"content-length", b"%d" % response.length))
         elif response.stream is None and response.status not in (204, 304):

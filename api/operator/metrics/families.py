@@ -11,7 +11,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 
 from api.http.counters import DURATIONS_S
 from api.operator.metrics.host import ProcessFacts
-from api.operator.metrics.process import Durations, Port, ProcessMetrics
+from api.operator.metrics.process import Durations, Port, ProcessMetrics, Requests
 
 _BOUNDS = (*map(str, DURATIONS_S), "+Inf")
 
@@ -85,7 +85,7 @@ def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]
     for process in processes:
         build.add_metric((process.name, process.version), 1)
     yield build
-    yield from _requests(processes)
+    yield from of_requests({process.name: process.requests for process in processes})
     ports = [((process.name, name), port) for process in processes for name, port in process.ports.items()]
     yield from gauges(("process", "port"), _PORTS, ports)
     refused = CounterMetricFamily(
@@ -106,7 +106,8 @@ def of_processes(found: Mapping[str, ProcessMetrics | None]) -> Iterator[Metric]
     yield events
 
 
-def _requests(processes: list[ProcessMetrics]) -> Iterator[Metric]:
+def of_requests(processes: Mapping[str, Requests]) -> Iterator[Metric]:
+    """The metrics of the requests that have ended, by the name of the process."""
     ended = CounterMetricFamily(
         "trilith_http_requests",
         "Requests that have ended, by HTTP status and error code.",
@@ -122,14 +123,13 @@ def _requests(processes: list[ProcessMetrics]) -> Iterator[Metric]:
     first_bytes = HistogramMetricFamily(
         "trilith_http_first_byte_seconds", "Time to the first byte of the response.", labels=("process", "operation")
     )
-    for process in processes:
-        requests = process.requests
+    for name, requests in processes.items():
         for operation, status, error, count in requests.ended:
-            ended.add_metric((process.name, operation, str(status), error), count)
-        received.add_metric((process.name,), requests.received_bytes)
-        sent.add_metric((process.name,), requests.sent_bytes)
-        _add_histograms(durations, process.name, requests.durations)
-        _add_histograms(first_bytes, process.name, requests.first_bytes)
+            ended.add_metric((name, operation, str(status), error), count)
+        received.add_metric((name,), requests.received_bytes)
+        sent.add_metric((name,), requests.sent_bytes)
+        _add_histograms(durations, name, requests.durations)
+        _add_histograms(first_bytes, name, requests.first_bytes)
     yield from (ended, received, sent, durations, first_bytes)
 
 

@@ -39,6 +39,7 @@ STATUS: dict[str, int] = {
     "InvalidBucketState": 409,
     "InvalidChunkSizeError": 403,
     "InvalidDigest": 400,
+    "InvalidEdgeToken": 403,
     "InvalidLocationConstraint": 400,
     "InvalidEncryptionAlgorithmError": 400,
     "InvalidObjectState": 403,

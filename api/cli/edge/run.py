@@ -1,0 +1,156 @@
+"""`trilith edge run`: runs an edge in the foreground."""
+
+import ipaddress
+import os
+from contextlib import ExitStack
+from pathlib import Path
+from typing import TYPE_CHECKING
+from urllib.parse import urlsplit
+
+import click
+
+from api.cli.options import Size
+from api.edge.token import Token, parse_token
+from cluster.errors import Refused
+from cluster.limits import MIB
+from cluster.ports import is_loopback, join_listen
+
+if TYPE_CHECKING:
+    from api.edge.server.process import Settings
+
+VARIABLE = "TRILITH_EDGE_TOKEN"
+
+_SIZE_BYTES_MIN = MIB
+_FILE = click.Path(exists=True, dir_okay=False)
+
+
+@click.command()
+@click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
+@click.option("--size", type=Size(), default="10GiB", help="Disk space for the cache (default 10GiB).")
+@click.option("--port", type=click.IntRange(0, 65535), default=9000, help="Port for clients (default 9000; 0: any).")
+@click.option("--s3-listen", default="127.0.0.1", metavar="ADDRESS", help="Address of that port (default 127.0.0.1).")
+@click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
+@click.option("--tls-cert", type=_FILE, help="Certificate for clients, in PEM; it is read again when it changes.")
+@click.option("--tls-key", type=_FILE, help="Its private key, unless the same file has it.")
+@click.option("--token-file", type=_FILE, help=f"File with the token (default: {VARIABLE}, or DIRECTORY/token).")
+@click.option("--origin", "origins", multiple=True, metavar="URL", help="Use this instead of the token's addresses.")
+@click.option("--trusted-proxy", "proxies", multiple=True, metavar="NETWORK", help="Believe its X-Forwarded-For.")
+@click.option("--admin-port", type=click.IntRange(0, 65535), help="Port for /metrics (default: none).")
+@click.option("--admin-listen", default="127.0.0.1", metavar="ADDRESS", help="Its address (default 127.0.0.1).")
+def run(
+    directory: Path,
+    size: int,
+    port: int,
+    s3_listen: str,
+    insecure_listen: bool,
+    tls_cert: str | None,
+    tls_key: str | None,
+    token_file: str | None,
+    origins: tuple[str, ...],
+    proxies: tuple[str, ...],
+    admin_port: int | None,
+    admin_listen: str,
+) -> None:
+    """Run an edge on this host, with its cache in DIRECTORY.
+
+    Clients use the edge as their endpoint. The origin decides each request, and the bytes come from the cache.
+    `trilith edge add NAME` at the origin prints the token.
+
+    \b
+    TRILITH_EDGE_TOKEN=... trilith edge run /var/cache/trilith --port 9000 --size 100GiB
+    """
+    from api.edge.cache.store import Store
+    from api.edge.server.process import Settings, origin_context
+    from api.server.certificates import Certificate
+    from api.server.sockets import bind
+
+    if size < _SIZE_BYTES_MIN:
+        raise click.BadParameter("a cache has at least 1MiB", param_hint="--size")
+    if tls_key and not tls_cert:
+        raise click.UsageError("--tls-key needs --tls-cert")
+    if not (tls_cert or insecure_listen or is_loopback(s3_listen)):
+        message = f"{s3_listen} is not a loopback address, and keys would cross the network unencrypted"
+        raise Refused("InsecureListen", f"{message}: give --tls-cert and --tls-key, or --insecure-listen")
+    _check_networks(proxies)
+    token = _token(directory, token_file, origins)
+    origin_context(token)  # unusable certificates are refused before anything starts
+    tls = Certificate(tls_cert, tls_key or "").context if tls_cert else None
+    with ExitStack() as held:
+        held.callback(os.close, _lock(directory))
+        clients = held.enter_context(bind(join_listen(s3_listen, port), shared=False))
+        metrics = None
+        if admin_port is not None:
+            metrics = held.enter_context(bind(join_listen(admin_listen, admin_port), shared=False))
+        _run(Settings(token, Store(directory / "chunks", size), clients, metrics, tls, proxies))
+
+
+def _token(directory: Path, file: str | None, origins: tuple[str, ...]) -> Token:
+    text = "" if file else os.environ.get(VARIABLE, "")
+    path = Path(file or directory / "token")
+    try:
+        token = parse_token(text or path.read_text(errors="replace"))
+    except OSError as error:
+        remedy = f"`trilith edge add NAME` at the origin prints one; put it into {VARIABLE} or into {path}"
+        raise Refused("NoEdgeToken", f"the edge has no token ({error.strerror}): {remedy}") from error
+    token = Token(token.name, token.secret, origins or token.origins, token.certificates)
+    for url in token.origins:
+        if not _is_origin(url):
+            raise Refused(
+                "InvalidArgument", f"{url!r} is not the URL of an origin, such as https://s3.example.com:9000"
+            )
+    return token
+
+
+def _is_origin(url: str) -> bool:
+    try:
+        parts = urlsplit(url)
+        is_host = bool(parts.hostname) and parts.port != 0 and not parts.username
+    except ValueError:
+        return False
+    return is_host and parts.scheme in ("http", "https") and not parts.path.strip("/")
+
+
+def _check_networks(networks: tuple[str, ...]) -> None:
+    for text in networks:
+        try:
+            ipaddress.ip_network(text, strict=False)
+        except ValueError:
+            message = f"{text!r} is not an address or a network such as 10.0.0.0/8"
+            raise click.BadParameter(message, param_hint="--trusted-proxy") from None
+
+
+def _lock(directory: Path) -> int:
+    from cluster.disk import lock_folder
+
+    try:
+        (directory / "chunks").mkdir(0o700, parents=True, exist_ok=True)
+        return lock_folder(directory / "chunks")
+    except BlockingIOError:
+        raise Refused("AlreadyRunning", f"another edge uses {directory}") from None
+    except OSError as error:
+        raise Refused("CannotWrite", f"{directory} cannot hold a cache: {error.strerror}") from error
+
+
+def _run(settings: "Settings") -> None:
+    import trio
+
+    from api.edge.server.process import run_edge
+    from api.server.lifetime import await_signal, tune_process
+    from cluster.limits import Timings
+    from cluster.log import configure, get_logger
+    from cluster.process import allow_open_files
+
+    async def until_signal() -> None:
+        stopping = trio.Event()
+        async with trio.open_nursery() as nursery:
+            await nursery.start(await_signal, stopping, Timings().shutdown_s)
+            await run_edge(settings, stopping)
+            nursery.cancel_scope.cancel()
+
+    configure("edge", settings.token.name)
+    for url in settings.token.origins:
+        if url.startswith("http:") and not is_loopback(urlsplit(url).hostname or ""):
+            get_logger("edge").warning("origin_without_tls", origin=url)
+    allow_open_files()
+    tune_process()
+    trio.run(until_signal)

@@ -1,0 +1,64 @@
+"""The cache of an edge: turns references into verified bytes, from its disk or from the origin."""
+
+import os
+from collections.abc import AsyncIterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
+from typing import Literal
+
+import trio
+
+from api.edge.cache.download import Download, Sources
+from api.edge.cache.files import block_set
+from api.edge.cache.fills import Counters, Fills
+from api.edge.cache.store import Store
+from api.edge.protocol import References
+from api.edge.upstream.hosts import Upstream
+from api.http.ranges import Span
+from chunkd.protocol.chunk_format import block_count
+from cluster.limits import BLOCK_BYTES, Limits
+
+type Presence = Literal["hit", "partial", "collapsed", "miss"]
+"""`collapsed`: the first block is missing, but is already being fetched for another request."""
+
+
+class Cache:
+    """Its fills run in `nursery`. `close` ends its threads."""
+
+    def __init__(self, nursery: trio.Nursery, store: Store, upstream: Upstream, limits: Limits) -> None:
+        self.store = store
+        self.counters = Counters()
+        self._fills = Fills(nursery, store, upstream, self.counters)
+        threads = ThreadPoolExecutor(max(8, 2 * (os.cpu_count() or 1)), "cache")  # they also wait for the disk
+        self._sources = Sources(store, self._fills, upstream, threads, self.counters, limits.transfer_memory_bytes_max)
+
+    def close(self) -> None:
+        """Wait for the reads in progress."""
+        self._sources.threads.shutdown(cancel_futures=True)
+
+    def presence(self, references: References, span: Span | None = None) -> Presence:
+        """How much of a body or of its span is cached, judged by the references that are known."""
+        start, stop = span or (0, references.size)
+        at, has_some, lacks_some = references.start, False, False
+        for one in references.chunks:
+            first, last = max(start, at) - at + one.offset, min(stop - at, one.length) + one.offset
+            at += one.length
+            if first >= last:
+                continue
+            if not (has_some or lacks_some) and self._fills.claimed(one.chunk_id) >> first // BLOCK_BYTES & 1:
+                return "collapsed"
+            needed, cached = block_set(first // BLOCK_BYTES, block_count(last)), self.store.blocks_of(one.chunk_id)
+            has_some |= bool(needed & cached)
+            lacks_some |= bool(needed & ~cached)
+        return "miss" if not has_some else "partial" if lacks_some else "hit"
+
+    @asynccontextmanager
+    async def open(self, references: References, span: Span | None = None) -> AsyncIterator[Download]:
+        """The pieces of a body, or of its span."""
+        download = Download(self._sources, references, span or Span(0, references.size))
+        self._sources.downloads += 1
+        try:
+            yield download
+        finally:
+            self._sources.downloads -= 1
+            download.release()

@@ -1,0 +1,219 @@
+"""Streams a body from the cache to one client: verified bytes in order, each once, with pauses of any length.
+
+A thread reads and verifies the next piece while the last one is sent. The bytes that are sent are the very bytes that
+were hashed, so there is no `sendfile`. A damaged block is fetched again. If the disk cannot store a block, or returns
+it damaged again, the block goes from the origin to the client without the disk.
+"""
+
+from bisect import bisect_right
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from itertools import accumulate
+from typing import NamedTuple
+
+import trio
+
+from api.edge.cache.files import Read, block_set, read_blocks, run_length
+from api.edge.cache.fills import SLICE_BLOCKS, Counters, Fills, slice_end
+from api.edge.cache.store import Chunk, Store
+from api.edge.protocol import GetReferences, References, decode, encode
+from api.edge.upstream.hosts import Upstream
+from api.http.ranges import Span
+from chunkd.protocol.chunk_format import block_count
+from cluster.errors import Refused, Unavailable
+from cluster.limits import BLOCK_BYTES, MIB
+from cluster.log import get_logger
+
+PIECE_BYTES = MIB
+"""Size of a piece while memory is plentiful."""
+
+AHEAD_BYTES_MAX = 8 * MIB
+"""How far fills run ahead of a client: 80 MB/s at a round trip of 100 ms. A download begins with one slice."""
+
+_PATIENCE_S = 30.0
+"""How long a download that has begun retries, because a client cannot retry half of a response."""
+
+_RETRY_S = 1.0
+_READS_MAX = 2
+"""Reads of a damaged block before the disk is bypassed."""
+
+_REFERENCE_BYTES = 400
+"""Memory of one reference (estimated)."""
+
+_log = get_logger("edge")
+
+
+@dataclass(slots=True)
+class Sources:
+    """What all downloads share. Together their pieces take about `memory_bytes_max` at most."""
+
+    store: Store
+    fills: Fills
+    upstream: Upstream
+    threads: ThreadPoolExecutor
+    counters: Counters
+    memory_bytes_max: int
+    downloads: int = 0
+
+
+class _Place(NamedTuple):
+    """The bytes [offset, end) of a chunk, which lie in its blocks [first, stop). `cached` are the blocks that the cache
+    had when the download reached the chunk."""
+
+    chunk: Chunk
+    ticket: bytes
+    offset: int
+    end: int
+    first: int
+    stop: int
+    cached: int
+
+
+class Download:
+    """The pieces of a span of a body. Iterating raises Unavailable or Corrupt: the bytes so far are then right."""
+
+    def __init__(self, sources: Sources, references: References, span: Span) -> None:
+        self._sources = sources
+        self._at, self._stop = span
+        self._start = self._resumed_at = self._counted_to = span.start
+        self._held: dict[int, tuple[Chunk, int]] = {}  # by the number of the reference
+        self._next: Future[Read] | None = None
+        self._piece: memoryview | None = None
+        self._use(references)
+
+    def _use(self, references: References) -> None:
+        self.release()
+        self._references = references
+        self._starts = list(accumulate((one.length for one in references.chunks), initial=references.start))
+
+    def release(self) -> None:
+        """Give up the chunks, and the piece that was read ahead."""
+        self._next = None
+        while self._held:
+            self._sources.store.release(self._held.popitem()[1][0])
+
+    def take_back(self, unsent: int) -> int:
+        """Pause: see `api.http.messages.Returnable`."""
+        if self._piece is not None:
+            self._piece.release()
+        self._at = self._resumed_at = self._at - unsent
+        self.release()
+        return _REFERENCE_BYTES * len(self._references.chunks)
+
+    def __aiter__(self) -> "Download":
+        return self
+
+    async def __anext__(self) -> memoryview:
+        if self._at == self._stop:
+            raise StopAsyncIteration
+        until = trio.current_time() + (_PATIENCE_S if self._at > self._start else 0)
+        while True:
+            try:
+                self._piece = await self._read_with_ticket()
+            except Unavailable as error:
+                if error.code in ("ObjectGone", "EdgeRefused") or trio.current_time() >= until:
+                    raise
+                await trio.sleep(_RETRY_S)
+            else:
+                return self._piece
+
+    async def _read_with_ticket(self) -> memoryview:
+        if self._starts[0] <= self._at < self._starts[-1]:
+            with suppress(Refused):  # the ticket has expired
+                return await self._read()
+        try:
+            call = encode(GetReferences(self._references.ticket, self._at))
+            self._use(decode(await self._sources.upstream.call("references", call), References))
+            return await self._read()
+        except Refused as error:
+            raise Unavailable("ObjectGone", f"the edge cannot continue the download: {error.message}") from error
+
+    async def _read(self) -> memoryview:
+        number = bisect_right(self._starts, self._at) - 1
+        for passed in [one for one in self._held if one < number]:
+            self._sources.store.release(self._held.pop(passed)[0])
+        place = self._place(self._at)
+        piece = (await self._blocks(place))[place.offset % BLOCK_BYTES :][: place.end - place.offset]
+        self._at += len(piece)
+        new, counters = max(0, self._at - self._counted_to), self._sources.counters
+        self._counted_to += new
+        if place.cached >> place.first & 1:
+            counters.hit_bytes += new
+        else:
+            counters.miss_bytes += new
+        if self._at < min(self._stop, self._starts[-1]):
+            self._next = self._maybe_begin_read(self._place(self._at))
+        return piece
+
+    def _place(self, at: int) -> _Place:
+        """The rest of the reference that has this byte of the body."""
+        number, store = bisect_right(self._starts, at) - 1, self._sources.store
+        reference, start = self._references.chunks[number], self._starts[number]
+        offset, end = reference.offset + at - start, reference.offset + min(reference.length, self._stop - start)
+        first, stop = offset // BLOCK_BYTES, block_count(end)
+        if number not in self._held:
+            chunk = store.hold(reference.chunk_id, reference.chunk_bytes)
+            self._held[number] = chunk, chunk.blocks
+            if at >= self._counted_to and not block_set(first, stop) & ~chunk.blocks:
+                store.count_hit(chunk)
+        chunk, cached = self._held[number]
+        return _Place(chunk, reference.ticket, offset, end, first, stop, cached)
+
+    async def _blocks(self, place: _Place) -> memoryview:
+        """At least the first block of a place."""
+        chunk, fills = place.chunk, self._sources.fills
+        reading, self._next = self._next, None
+        if not chunk.blocks >> place.first & 1:
+            fills.need(chunk, place.ticket, place.first, place.stop)  # before those that read ahead
+        self._read_ahead()
+        for _ in range(_READS_MAX):
+            if reading is None and await fills.wait(chunk, place.ticket, place.first, place.stop):
+                reading = self._maybe_begin_read(place)
+            if reading is None:
+                break
+            read, reading = await _result(reading), None
+            chunk.hashes = read.hashes
+            if damaged := read.damaged & chunk.blocks:
+                _log.warning("cached_blocks_damaged", chunk=chunk.chunk_id.hex(), blocks=damaged.bit_count())
+                self._sources.counters.damaged_blocks += damaged.bit_count()
+                self._sources.store.set_blocks(chunk, chunk.blocks & ~damaged)
+            if read.data:
+                return read.data
+        stop = slice_end(place.first, min(place.stop, place.first + self._piece_blocks()))
+        async with aclosing(fills.fetch(chunk, place.ticket, place.first, stop)) as batches:
+            return memoryview(b"".join([data async for _, data in batches]))
+
+    def _read_ahead(self) -> None:
+        """Begin the fills for the next bytes, the more the longer the client has kept reading."""
+        at, window = self._at, min(AHEAD_BYTES_MAX, SLICE_BLOCKS * BLOCK_BYTES + 2 * (self._at - self._resumed_at))
+        until = min(at + window, self._stop, self._starts[-1])
+        while at < until:
+            place = self._place(at)
+            stop = slice_end((place.offset + until - at - 1) // BLOCK_BYTES, place.stop)
+            self._sources.fills.read_ahead(place.chunk, place.ticket, place.first, stop)
+            at += place.end - place.offset
+
+    def _maybe_begin_read(self, place: _Place) -> Future[Read] | None:
+        """Begin to read the cached blocks at a place, if there are any."""
+        chunk = place.chunk
+        count = min(run_length(chunk.blocks, place.first), place.stop - place.first, self._piece_blocks())
+        if not count:
+            return None
+        arguments = chunk.path, chunk.chunk_id, chunk.length, chunk.hashes, place.first, place.first + count
+        return self._sources.threads.submit(read_blocks, *arguments)
+
+    def _piece_blocks(self) -> int:
+        share = self._sources.memory_bytes_max // (2 * max(1, self._sources.downloads))
+        return max(1, min(share, PIECE_BYTES) // BLOCK_BYTES)
+
+
+async def _result[T](future: Future[T]) -> T:
+    """Unlike trio's threads, that of a future starts at once, and so runs while this task sends."""
+    if future.done():
+        await trio.lowlevel.checkpoint()
+        return future.result()
+    done, token = trio.Event(), trio.lowlevel.current_trio_token()
+    future.add_done_callback(lambda _: token.run_sync_soon(done.set))
+    await done.wait()
+    return future.result()

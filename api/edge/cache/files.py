@@ -1,0 +1,141 @@
+"""The files of cached chunks. All functions block.
+
+A file has the format of a chunk daemon's (`chunkd.protocol.chunk_format`), with holes for the blocks that were never
+fetched. Nothing is synced and nothing is trusted: each read verifies the header against the file's name, and the blocks
+against the header. So a kill or a power failure costs only the blocks that were being written.
+
+A set of blocks is an integer in which bit n stands for block n.
+"""
+
+import errno
+import os
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+from chunkd.protocol.chunk_format import (
+    DATA_OFFSET,
+    HASH_BYTES,
+    block_count,
+    decode_header,
+    encode_header,
+    hash_blocks,
+    invalid,
+)
+from cluster.errors import Corrupt
+from cluster.limits import BLOCK_BYTES, CHUNK_BYTES
+
+_NAME = re.compile("[0-9a-f]{64}")
+
+
+class Found(NamedTuple):
+    """A file at the start of the process."""
+
+    written_ns: int
+    chunk_id: bytes
+    blocks: int
+
+
+class Read(NamedTuple):
+    """`data` is the verified blocks before the first of the `damaged` ones. `hashes` is empty if the header is bad."""
+
+    data: memoryview
+    damaged: int
+    hashes: bytes
+
+
+def block_set(first: int, stop: int) -> int:
+    """The blocks [first, stop)."""
+    return (1 << stop) - (1 << first)
+
+
+def run_length(blocks: int, first: int) -> int:
+    """How many consecutive blocks the set has from `first` on."""
+    rest = blocks >> first
+    return (~rest & (rest + 1)).bit_length() - 1
+
+
+def path_of(folder: str, chunk_id: bytes) -> str:
+    """Where a chunk's file is."""
+    name = chunk_id.hex()
+    return f"{folder}/{name[:2]}/{name}"
+
+
+def read_blocks(path: str, chunk_id: bytes, length: int, hashes: bytes, first: int, stop: int) -> Read:
+    """Read and verify the blocks [first, stop). `hashes` is the verified hash list, or empty if it is not known yet."""
+    start = first * BLOCK_BYTES
+    try:
+        file = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        try:
+            if not hashes:
+                _, hashes = decode_header(os.pread(file, DATA_OFFSET, 0))
+                if reason := invalid(chunk_id, length, hashes):
+                    raise Corrupt("BadHeader", reason)
+            data = memoryview(os.pread(file, min(stop * BLOCK_BYTES, length) - start, DATA_OFFSET + start))
+        finally:
+            os.close(file)
+    except (OSError, Corrupt):
+        return Read(memoryview(b""), block_set(0, block_count(length)), b"")
+    found, expected = hash_blocks(data), hashes[first * HASH_BYTES : stop * HASH_BYTES]
+    if found == expected:
+        return Read(data, 0, hashes)
+    places = range(0, len(expected), HASH_BYTES)
+    wrong = [at // HASH_BYTES for at in places if found[at : at + HASH_BYTES] != expected[at : at + HASH_BYTES]]
+    return Read(data[: wrong[0] * BLOCK_BYTES], sum(1 << number for number in wrong) << first, hashes)
+
+
+def write_blocks(path: str, length: int, hashes: bytes | None, first: int, data: bytes) -> None:
+    """Write whole blocks, and the header if `hashes` is given. Raises OSError."""
+    if hashes is not None:
+        os.makedirs(os.path.dirname(path), mode=0o700, exist_ok=True)
+    file = os.open(path, os.O_WRONLY | os.O_CLOEXEC | (0 if hashes is None else os.O_CREAT), 0o600)
+    try:
+        if hashes is not None:
+            os.ftruncate(file, DATA_OFFSET + length)
+            _write(file, encode_header(length, hashes), 0)
+        _write(file, data, DATA_OFFSET + first * BLOCK_BYTES)
+    finally:
+        os.close(file)
+
+
+def _write(file: int, data: bytes, offset: int) -> None:
+    if os.pwrite(file, data, offset) < len(data):
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+def scan(folder: str) -> Iterator[Found]:
+    """The files of chunks in a folder. Those without a block are deleted, and other files are left alone."""
+    for number in range(256):
+        with suppress(FileNotFoundError, NotADirectoryError), os.scandir(f"{folder}/{number:02x}") as entries:
+            for entry in entries:
+                if not (_NAME.fullmatch(entry.name) and entry.name.startswith(f"{number:02x}")):
+                    continue
+                with suppress(OSError):
+                    stat = entry.stat()
+                    if blocks := _written_blocks(entry.path, stat):
+                        yield Found(stat.st_mtime_ns, bytes.fromhex(entry.name), blocks)
+                    else:
+                        os.unlink(entry.path)
+
+
+def _written_blocks(path: str, stat: os.stat_result) -> int:
+    """The blocks without holes. A file system that reports no holes only causes failed verifications."""
+    length = stat.st_size - DATA_OFFSET
+    if not 0 < length <= CHUNK_BYTES:
+        return 0
+    blocks = block_set(0, block_count(length))
+    if stat.st_blocks * 512 >= stat.st_size:
+        return blocks
+    file, at = os.open(path, os.O_RDONLY | os.O_CLOEXEC), DATA_OFFSET
+    try:
+        while (hole := os.lseek(file, at, os.SEEK_HOLE)) < stat.st_size:
+            at = stat.st_size
+            with suppress(OSError):  # ENXIO: the hole extends to the end
+                at = os.lseek(file, hole, os.SEEK_DATA)
+            blocks &= ~block_set((hole - DATA_OFFSET) // BLOCK_BYTES, block_count(at - DATA_OFFSET))
+            if at == stat.st_size:
+                break
+    finally:
+        os.close(file)
+    return blocks

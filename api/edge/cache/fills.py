@@ -1,0 +1,179 @@
+"""Fetches missing blocks from the origin into the cache, each block once for all requests that need it.
+
+A fill is a task that fetches consecutive blocks within one slice of a chunk. It verifies and stores them as they
+arrive, and its readers go on with each block. So a request never waits behind more than one slice, and a fill does not
+depend on the client that caused it.
+"""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from dataclasses import dataclass, field
+
+import trio
+
+from api.edge.cache.files import block_set, run_length, write_blocks
+from api.edge.cache.store import Chunk, Store
+from api.edge.protocol import GetBlocks, encode
+from api.edge.upstream.hosts import Upstream
+from chunkd.protocol.chunk_format import HASH_BYTES, block_count, first_wrong, invalid
+from cluster.errors import Corrupt, TrilithError, Unavailable
+from cluster.limits import BLOCK_BYTES, MIB
+
+SLICE_BLOCKS = MIB // BLOCK_BYTES
+
+FETCHES_MAX = 64
+"""Fetches at the same time; further ones wait. Reading ahead uses only half of them."""
+
+
+@dataclass(slots=True)
+class Counters:
+    """`hit_bytes` and `miss_bytes` are what clients got of chunks, by whether it was cached before their request."""
+
+    hit_bytes: int = 0
+    miss_bytes: int = 0
+    fetched_bytes: int = 0
+    damaged_blocks: int = 0
+
+
+@dataclass(eq=False)
+class _Fill:
+    """Fetches the blocks [first, stop); `first` advances. `progress` is set and replaced at each change."""
+
+    ticket: bytes
+    first: int
+    stop: int
+    progress: trio.Event = field(default_factory=trio.Event)
+    error: TrilithError | None = None
+
+
+class Fills:
+    """The fills in progress, which run in `nursery`."""
+
+    def __init__(self, nursery: trio.Nursery, store: Store, upstream: Upstream, counters: Counters) -> None:
+        self._nursery = nursery
+        self._store = store
+        self._upstream = upstream
+        self._counters = counters
+        self._running: dict[bytes, list[_Fill]] = {}
+        self._count = 0
+        self._places = trio.Semaphore(FETCHES_MAX)
+
+    def claimed(self, chunk_id: bytes) -> int:
+        """The blocks of a chunk that are being fetched."""
+        return sum(block_set(fill.first, fill.stop) for fill in self._running.get(chunk_id, ()))
+
+    def read_ahead(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> None:
+        """Begin to fetch those of the blocks [first, stop) that are missing, as far as there is room."""
+        while missing := block_set(first, stop) & ~chunk.blocks & ~self.claimed(chunk.chunk_id):
+            if self._count >= FETCHES_MAX // 2 or not self._store.is_writable:
+                return
+            self._start(chunk, ticket, (missing & -missing).bit_length() - 1, stop)
+
+    def need(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> _Fill | None:
+        """The fill that brings the missing block `first`, for a reader that needs the blocks up to `stop`. None if the
+        cache cannot be written."""
+        for fill in self._running.get(chunk.chunk_id, ()):
+            if fill.first <= first < fill.stop:
+                return fill
+        return self._start(chunk, ticket, first, stop) if self._store.is_writable else None
+
+    async def wait(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> bool:
+        """Wait until the block `first` is in the cache. False if it cannot be stored. Raises as `fetch`."""
+        while not chunk.blocks >> first & 1:
+            fill = self.need(chunk, ticket, first, stop)
+            if fill is None:
+                return False
+            await fill.progress.wait()
+            error = None if chunk.blocks >> first & 1 else fill.error
+            if error is not None and (fill.ticket == ticket or error.code != "InvalidTicket"):
+                raise type(error)(error.code, error.message)  # a copy, because each waiter adds its own traceback
+        return True
+
+    async def fetch(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> AsyncGenerator[tuple[bytes, bytes]]:
+        """The hash list with each batch of the blocks [first, stop), verified. Another host continues after a failure.
+
+        Raises Unavailable, Corrupt and Refused (InvalidTicket).
+        """
+        async with self._places:
+            for attempts_left in reversed(range(len(self._upstream.hosts) + 1)):
+                has_begun = False
+                try:
+                    async with (
+                        self._upstream.stream("blocks", encode(GetBlocks(ticket, first, stop))) as pieces,
+                        aclosing(self._verified(chunk, pieces, first, stop)) as batches,
+                    ):
+                        has_begun = True
+                        async for hashes, data in batches:
+                            first += block_count(len(data))
+                            yield hashes, data
+                except Unavailable:
+                    if not (has_begun and attempts_left):
+                        raise
+                else:
+                    return
+
+    async def _verified(
+        self, chunk: Chunk, pieces: AsyncGenerator[bytes], first: int, stop: int
+    ) -> AsyncGenerator[tuple[bytes, bytes]]:
+        buffer, hashes, hashes_bytes = bytearray(), b"", block_count(chunk.length) * HASH_BYTES
+        left = min(stop * BLOCK_BYTES, chunk.length) - first * BLOCK_BYTES
+        async for piece in pieces:
+            buffer += piece
+            if not hashes and len(buffer) >= hashes_bytes:
+                hashes = bytes(buffer[:hashes_bytes])
+                del buffer[:hashes_bytes]
+                if reason := invalid(chunk.chunk_id, chunk.length, hashes):
+                    raise _wrong(reason)
+            size = left if len(buffer) >= left else len(buffer) // BLOCK_BYTES * BLOCK_BYTES
+            if hashes and size:
+                data = bytes(buffer[:size])
+                del buffer[:size]
+                if (wrong := first_wrong(data, hashes, first)) is not None:
+                    raise _wrong(f"block {wrong} does not match its hash")
+                self._counters.fetched_bytes += size
+                first, left = first + block_count(size), left - size
+                yield hashes, data
+        if left:
+            raise _wrong(f"{left} bytes are missing")
+
+    def _start(self, chunk: Chunk, ticket: bytes, first: int, stop: int) -> _Fill:
+        missing = block_set(first, slice_end(first, stop)) & ~chunk.blocks & ~self.claimed(chunk.chunk_id)
+        fill = _Fill(ticket, first, first + run_length(missing, first))
+        self._running.setdefault(chunk.chunk_id, []).append(fill)
+        self._count += 1
+        self._nursery.start_soon(self._run, self._store.hold(chunk.chunk_id, chunk.length), fill)
+        return fill
+
+    async def _run(self, chunk: Chunk, fill: _Fill) -> None:
+        try:
+            async with aclosing(self.fetch(chunk, fill.ticket, fill.first, fill.stop)) as batches:
+                header = True
+                async for hashes, data in batches:
+                    arguments = chunk.path, chunk.length, hashes if header else None, fill.first, data
+                    await trio.to_thread.run_sync(write_blocks, *arguments)
+                    stored = block_set(fill.first, fill.first + block_count(len(data)))
+                    chunk.hashes, header = hashes, False
+                    self._store.set_blocks(chunk, chunk.blocks | stored)
+                    fill.first += stored.bit_count()
+                    fill.progress.set()
+                    fill.progress = trio.Event()
+        except TrilithError as error:
+            fill.error = error
+        except OSError as error:
+            self._store.note_failure(error)
+        finally:
+            self._count -= 1
+            self._running[chunk.chunk_id].remove(fill)
+            if not self._running[chunk.chunk_id]:
+                del self._running[chunk.chunk_id]
+            self._store.release(chunk)
+            fill.progress.set()
+
+
+def slice_end(first: int, stop: int) -> int:
+    """The end of the slice that has the block `first`, or `stop` if that comes before."""
+    return min(stop, (first // SLICE_BLOCKS + 1) * SLICE_BLOCKS)
+
+
+def _wrong(reason: str) -> Corrupt:
+    return Corrupt("ChunkCorrupt", f"the edge received wrong bytes from its origin: {reason}")

@@ -1,0 +1,106 @@
+"""Handles a client's request at an edge: the origin answers it, and the cache supplies the bytes of chunks.
+
+`Cache-Status` follows RFC 9211, in which `hit` means that the origin was not asked. So a response whose bytes were
+cached, but which the origin has decided, is `fwd=stale; detail=hit`.
+"""
+
+import json
+import re
+from collections import Counter
+from collections.abc import AsyncIterator, Mapping
+from contextlib import aclosing, asynccontextmanager, closing
+from dataclasses import replace
+from functools import partial
+
+from api.edge.cache.cache import Cache
+from api.edge.protocol import BODY, MESSAGE_BYTES_MAX, PREFIX, References, decode
+from api.edge.upstream.connection import Broken, Reply
+from api.edge.upstream.hosts import Upstream, unreachable
+from api.http.messages import Headers, Request, Response
+from api.http.ranges import Span
+from api.http.records import record
+
+_NOT_PASSED = frozenset({"connection", "content-length", "date", "keep-alive", "transfer-encoding", "x-request-id"})
+"""Headers of the origin that the edge's server writes itself."""
+
+_STATUS = {
+    "hit": "fwd=stale; detail=hit",
+    "partial": "fwd=partial",
+    "collapsed": "fwd=miss; collapsed",
+    "miss": "fwd=miss",
+    "bypass": "fwd=bypass",
+}
+
+_METHODS = frozenset({"DELETE", "GET", "HEAD", "OPTIONS", "POST", "PUT"})
+
+
+@record
+class Answer:
+    """What the origin has answered. `marks` are its headers for the edge alone.
+
+    With `references` the response lacks its body. If the response has a stream, it must be sent, and only once.
+    Any other answer can be used again, for as long as `protocol.DOWNLOAD_S`.
+    """
+
+    response: Response
+    references: References | None
+    marks: Mapping[str, str]
+
+
+class Forwarder:
+    """`outcomes` counts the responses by how much of their bodies was cached: hit, partial, miss or bypass."""
+
+    def __init__(self, name: str, upstream: Upstream, cache: Cache) -> None:
+        self._name = name if re.fullmatch(r"[A-Za-z][\w.-]*", name, re.ASCII) else json.dumps(name)  # RFC 8941 3.3
+        self._upstream = upstream
+        self._cache = cache
+        self.outcomes: Counter[str] = Counter()
+
+    async def handle(self, request: Request) -> Response:
+        """The response to a request. Raises as `ask`."""
+        return self.respond(await self.ask(request))
+
+    async def ask(self, request: Request) -> Answer:
+        """Forward a request. Raises what `Upstream.forward` raises."""
+        request.notes.operation = request.method if request.method in _METHODS else ""
+        reply = await self._upstream.forward(request)
+        headers = tuple(one for one in reply.headers if one[0] not in _NOT_PASSED and not one[0].startswith(PREFIX))
+        marks = {name: value for name, value in reply.headers if name.startswith(PREFIX)}
+        code, request_id = reply.fields.get("x-error-code", ""), reply.fields.get("x-request-id", "")
+        if marks.get(BODY) == "references":
+            try:
+                with closing(reply):
+                    references = decode(await reply.read(MESSAGE_BYTES_MAX), References)
+            except Broken as error:
+                raise unreachable(str(error)) from error
+            response = Response(reply.status, headers, b"", None, references.size, code, None, request_id)
+            return Answer(response, references, marks)
+        stream = partial(_passed, reply) if reply.body is None else None
+        late = reply.late_headers if reply.has_open_head else None
+        response = Response(reply.status, headers, reply.body or b"", stream, reply.length, code, late, request_id)
+        return Answer(response, None, marks)
+
+    def respond(self, answer: Answer, span: Span | None = None, *, status: str = "", age_s: int = 0) -> Response:
+        """The response for an answer, or with only a span of its body. `status` replaces the parameters of
+        Cache-Status if the origin was not asked."""
+        response, references = answer.response, answer.references
+        presence = "bypass" if references is None else self._cache.presence(references, span)
+        outcome = "hit" if status and references is None else presence
+        self.outcomes["miss" if outcome == "collapsed" else outcome] += 1
+        if references is not None:
+            response = replace(response, stream=partial(self._cache.open, references, span))
+        if span is not None:
+            response = replace(response, body=response.body[span.start : span.stop], length=span.stop - span.start)
+        added: Headers = (("cache-status", f"{self._name}; {status or _STATUS[presence]}"),)
+        return response.with_headers((*added, ("age", str(age_s))) if status or references else added)
+
+
+@asynccontextmanager
+async def _passed(reply: Reply) -> AsyncIterator[AsyncIterator[bytes]]:
+    try:
+        async with aclosing(reply.pieces()) as pieces:
+            yield pieces
+    except Broken as error:
+        raise unreachable(str(error)) from error
+    finally:
+        reply.close()

@@ -1,0 +1,91 @@
+"""What an edge and its origin send to each other, over the origin's object port.
+
+An edge forwards a client's request unchanged, with its own credential and the client's address. If the response would
+have bytes of plain chunks, the origin sends its status and headers with `References` as the body. The edge fetches the
+blocks that it lacks by the call `blocks`, for which each reference has a ticket.
+
+A call is a POST with a MessagePack body. The edge removes all headers with `PREFIX` from what it forwards, in both
+directions. So a client can neither make a call nor see a reference.
+"""
+
+import msgspec
+
+from cluster.errors import UNDECODABLE, Refused
+from cluster.limits import MIB
+
+PREFIX = "x-trilith-edge"
+
+CREDENTIAL = PREFIX
+"""Request header: the secret part of the edge's token."""
+
+CLIENT = f"{PREFIX}-client"
+"""Request header: the client's address, its scheme and perhaps its version of TLS, separated by spaces."""
+
+CALL = f"{PREFIX}-call"
+"""Request header: the name of a call. The request is then the edge's own."""
+
+BODY = f"{PREFIX}-body"
+"""Response header: `references` or `content`. It also shows that the origin has read the headers above."""
+
+ERROR = f"{PREFIX}-error"
+"""Response header of a call that has failed. The body is a `WireError`."""
+
+MESSAGE_BYTES_MAX = MIB
+"""Size of the body of a call, and of `References`."""
+
+REFERENCES_MAX = 1024
+"""References in one message: 8 GiB of whole chunks in about 170 KB."""
+
+TICKET_S = 600
+"""How long the ticket of a chunk is valid."""
+
+DOWNLOAD_S = 86400
+"""How long the ticket of a download is valid. A client may pause that long (`limits.send_idle_s`)."""
+
+
+class Reference(msgspec.Struct, frozen=True, array_like=True):
+    """`length` bytes from `offset` on, of a chunk that has `chunk_bytes`. `ticket` allows fetching that chunk."""
+
+    chunk_id: bytes
+    offset: int
+    length: int
+    chunk_bytes: int
+    ticket: bytes
+
+
+class References(msgspec.Struct, frozen=True, array_like=True):
+    """Consecutive references from byte `start` of a response's body on, which has `size` bytes in all.
+
+    `ticket` allows asking for the references of any byte of that body, and so for new tickets of chunks.
+    """
+
+    size: int
+    start: int
+    chunks: tuple[Reference, ...]
+    ticket: bytes
+
+
+class GetReferences(msgspec.Struct, frozen=True, array_like=True):
+    """The call `references`. Its result is `References` from byte `start` of the body on."""
+
+    ticket: bytes
+    start: int
+
+
+class GetBlocks(msgspec.Struct, frozen=True, array_like=True):
+    """The call `blocks`. Its result is the chunk's hash list, followed by the blocks [first, stop)."""
+
+    ticket: bytes
+    first: int
+    stop: int
+
+
+encode = msgspec.msgpack.Encoder().encode
+
+
+def decode[T](message: bytes, shape: type[T]) -> T:
+    """Raises Refused (InvalidArgument)."""
+    try:
+        return msgspec.msgpack.decode(message, type=shape)
+    except UNDECODABLE as error:
+        raise Refused("InvalidArgument", f"a message between edge and origin is invalid: {error}") from error

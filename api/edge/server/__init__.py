@@ -1,0 +1,1 @@
+"""The process of an edge: its ports, its health checks and its metrics."""

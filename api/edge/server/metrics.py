@@ -1,0 +1,62 @@
+"""The metrics of an edge, in the format of Prometheus. Those of HTTP have the same names as at the origin."""
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from prometheus_client import generate_latest
+from prometheus_client.core import CounterMetricFamily, Metric
+
+from api.edge.cache.cache import Cache
+from api.edge.cache.forwarder import Forwarder
+from api.edge.upstream.hosts import Host, Upstream
+from api.http.counters import RequestCounters
+from api.operator.metrics.families import Row, gauges, of_requests
+from api.operator.metrics.process import Requests
+from api.server.connection_limits import Connections
+
+_CACHE: tuple[Row[Cache], ...] = (
+    ("trilith_edge_hit_bytes_total", "Bytes sent that were cached.", lambda cache: cache.counters.hit_bytes),
+    ("trilith_edge_miss_bytes_total", "Bytes sent that were not cached.", lambda cache: cache.counters.miss_bytes),
+    (
+        "trilith_edge_fetched_bytes_total",
+        "Bytes of blocks from the origin.",
+        lambda cache: cache.counters.fetched_bytes,
+    ),
+    ("trilith_edge_damaged_blocks_total", "Cached blocks found damaged.", lambda cache: cache.counters.damaged_blocks),
+    ("trilith_edge_evicted_chunks_total", "Chunks evicted for room.", lambda cache: cache.store.evicted_chunks),
+    ("trilith_edge_failed_writes_total", "Writes that the disk refused.", lambda cache: cache.store.failed_writes),
+    ("trilith_edge_cached_chunks", "Chunks in the cache, whole or not.", lambda cache: len(cache.store)),
+    ("trilith_edge_cached_bytes", "What the cached chunks count for.", lambda cache: cache.store.used_bytes),
+    ("trilith_edge_cached_bytes_max", "The size of the cache.", lambda cache: cache.store.size_bytes),
+)
+_UP: Row[Host] = ("trilith_edge_origin_up", "Whether a host of the origin serves reads.", lambda host: not host.failure)
+_OPEN: Row[int] = ("trilith_edge_connections", "Open connections of clients.", float)
+
+
+@dataclass(frozen=True)
+class Metrics:
+    """Reads the metrics from the parts of an edge."""
+
+    name: str
+    requests: RequestCounters
+    connections: Connections
+    upstream: Upstream
+    cache: Cache
+    forwarder: Forwarder
+
+    def text(self) -> bytes:
+        """The response to a scrape."""
+        return generate_latest(self)
+
+    def collect(self) -> Iterator[Metric]:
+        """All families."""
+        edge = (self.name,)
+        yield from of_requests({self.name: Requests.of(self.requests)})
+        yield from gauges(("edge",), _CACHE, [(edge, self.cache)])
+        yield from gauges(("edge",), (_OPEN,), [(edge, len(self.connections.open))])
+        yield from gauges(("edge", "origin"), (_UP,), [((self.name, host.url), host) for host in self.upstream.hosts])
+        text = "Responses, by how much of their bodies was cached."
+        responses = CounterMetricFamily("trilith_edge_responses", text, labels=("edge", "cache"))
+        for outcome in ("hit", "partial", "miss", "bypass"):
+            responses.add_metric((self.name, outcome), self.forwarder.outcomes[outcome])
+        yield responses

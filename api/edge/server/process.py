@@ -1,0 +1,152 @@
+"""Runs an edge: composes its parts, serves its ports, and shuts down in order.
+
+The edge answers health checks itself, at the origin's paths. `live` passes while the process runs. The others pass
+while a host of the origin serves reads and has not refused the edge's token.
+"""
+
+import os
+import socket
+import ssl
+from collections.abc import Awaitable, Sequence
+from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
+
+import trio
+from hypercorn.typing import HTTPScope
+from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
+
+from api.edge.cache.cache import Cache
+from api.edge.cache.forwarder import Forwarder
+from api.edge.cache.store import Store
+from api.edge.server.metrics import Metrics
+from api.edge.token import Token
+from api.edge.upstream.hosts import WAIT_S, Upstream
+from api.http.counters import RequestCounters
+from api.http.messages import Handler, Request, Response
+from api.native import errors as native
+from api.operator.health import PATHS
+from api.s3.protocol import errors as s3
+from api.server.asgi import ObjectPort
+from api.server.connection_limits import Connections, Listener
+from api.server.forwarded import TrustedProxies
+from api.server.request_log import request_ids
+from api.server.server import serve
+from api.server.sockets import BatchListener, address_of
+from cluster.errors import Refused, TrilithError
+from cluster.limits import Limits
+from cluster.log import get_logger
+from cluster.outside_tls import outside_context
+
+GRACEFUL_S = 6.0
+"""How long requests in progress may take when the edge stops."""
+
+_log = get_logger("edge")
+
+
+@dataclass(frozen=True)
+class Settings:
+    """What an edge runs with. `tls` is for the clients at `port`; `metrics_port` is plain HTTP."""
+
+    token: Token
+    store: Store
+    port: socket.socket
+    metrics_port: socket.socket | None = None
+    tls: ssl.SSLContext | None = None
+    trusted_proxies: Sequence[str] = ()
+    limits: Limits = field(default_factory=Limits)
+
+
+@dataclass(frozen=True)
+class Edge:
+    """The parts of a running edge."""
+
+    upstream: Upstream
+    cache: Cache
+    forwarder: Forwarder
+
+
+async def run_edge(
+    settings: Settings, stopping: trio.Event, *, task_status: trio.TaskStatus[Edge] = trio.TASK_STATUS_IGNORED
+) -> None:
+    """Serve until `stopping`, then complete open requests. Started once the ports serve, whether the origin does or
+    not."""
+    token, limits = settings.token, settings.limits
+    upstream = Upstream(token.origins, token.credential, origin_context(token))
+    async with trio.open_nursery() as services:
+        with closing(Cache(services, settings.store, upstream, limits)) as cache:
+            services.start_soon(upstream.run)
+            forwarder = Forwarder(token.name, upstream, cache)
+            handler: Handler = forwarder.handle
+            edge = Edge(upstream, cache, forwarder)
+            await _serve(settings, edge, handler, stopping, task_status)
+            services.cancel_scope.cancel()
+
+
+def origin_context(token: Token) -> ssl.SSLContext:
+    """TLS to the origin, which trusts the token's certificates beside the system's. Raises Refused (BadEdgeToken)."""
+    if not any(url.startswith("https:") for url in token.origins):
+        return ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # unused; loading the system's authorities is slow
+    context = outside_context()
+    if token.certificates:
+        try:
+            context.load_verify_locations(cadata=token.certificates)
+        except (ssl.SSLError, TypeError) as error:
+            raise Refused("BadEdgeToken", f"the certificates in the token cannot be used: {error}") from error
+    return context
+
+
+async def _serve(
+    settings: Settings, edge: Edge, handler: Handler, stopping: trio.Event, task_status: trio.TaskStatus[Edge]
+) -> None:
+    name, limits, ids, counters = settings.token.name, settings.limits, request_ids(), RequestCounters()
+    errors = partial(_error_response, name)
+    connections = Connections(limits, errors)
+    metrics = Metrics(name, counters, connections, edge.upstream, edge.cache, edge.forwarder)
+
+    async def monitor(request: Request) -> Response:
+        if request.path in PATHS:
+            return _health(request.path, edge.upstream)
+        if request.path != b"/metrics":
+            return Response(404)
+        return Response(200, (("content-type", CONTENT_TYPE_PLAIN_0_0_4),), metrics.text())
+
+    def route(request: Request) -> Awaitable[Response]:
+        is_check = request.path in PATHS and request.method in ("GET", "HEAD")
+        return (monitor if is_check and not request.query and "authorization" not in request.headers else handler)(
+            request
+        )
+
+    new_port = partial(ObjectPort, limits=limits, ids=ids, deadline_s=WAIT_S, polled=(*PATHS, b"/metrics"))
+    origin = TrustedProxies(settings.trusted_proxies).origin
+    port = new_port(route, errors, stalled=lambda: len(connections.stalls), origin=origin, counters=counters)
+    plain = BatchListener(settings.port)
+    listener: Listener = plain if settings.tls is None else trio.SSLListener(plain, settings.tls, https_compatible=True)
+    start = partial(serve, "own", ids=ids, stopping=stopping, graceful_s=GRACEFUL_S)
+    async with trio.open_nursery() as serving:
+        await serving.start(start, port, [listener], connections)
+        urls = {"url": f"{'http' if settings.tls is None else 'https'}://{address_of(settings.port)}"}
+        if settings.metrics_port is not None:
+            listeners = [BatchListener(settings.metrics_port)]
+            await serving.start(start, new_port(monitor, errors), listeners, Connections(limits, errors))
+            urls["metrics"] = f"http://{address_of(settings.metrics_port)}/metrics"
+        _log.info("ready", **urls, cached_bytes=settings.store.used_bytes, pid=os.getpid())
+        task_status.started(edge)
+
+
+def _health(path: bytes, upstream: Upstream) -> Response:
+    is_cut_off = all(host.failure for host in upstream.hosts)
+    reason = "no host of the origin serves reads" if is_cut_off else upstream.refusal
+    if reason and not path.endswith(b"/live"):
+        return Response(503, (("x-unhealthy", reason), ("retry-after", "1")))
+    return Response(200)
+
+
+def _error_response(name: str, error: TrilithError, request_id: str, scope: HTTPScope) -> Response:
+    """An error of the edge itself, in the dialect of the request."""
+    scheme = dict(scope["headers"]).get(b"authorization", b"").partition(b" ")[0].lower()
+    if scheme in (b"basic", b"bearer"):
+        return native.error_response(error, request_id)
+    path, is_head = scope["raw_path"].decode("latin-1"), scope["method"] == "HEAD"
+    response = s3.error_response(error, request_id, name, path, head=is_head)
+    return response.with_headers((("x-amz-request-id", request_id),))

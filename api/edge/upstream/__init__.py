@@ -1,0 +1,1 @@
+"""The connections of an edge to the hosts of its origin."""

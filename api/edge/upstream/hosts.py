@@ -1,0 +1,270 @@
+"""The origin as an edge sees it: several hosts, any of which can serve any request.
+
+Requests go to the healthy hosts in turn. A read continues with the next host after a failure or a 503. A write does so
+only if it cannot have taken effect and its body is still unread.
+
+Each host gets a health check every few seconds. A host that sends no byte during a whole check is silent: its requests
+in progress are ended, and it gets none until it responds again.
+"""
+
+import math
+import ssl
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from contextlib import aclosing, asynccontextmanager, closing
+from urllib.parse import urlsplit
+
+import trio
+
+from api.edge.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
+from api.edge.upstream.connection import Broken, Connection, Reply
+from api.http.messages import Request
+from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
+from cluster.log import get_logger
+
+CHECK_S = 2.0
+"""Interval of the health checks."""
+
+SILENT_S = 5.0
+"""How long a host may take to accept a connection, or to respond to a health check."""
+
+WAIT_S = 90.0
+"""The longest silence on a connection. The origin's own waits are shorter."""
+
+_IDLE_S = 30.0
+"""An idle connection is closed after this time, well before the origin closes it."""
+
+_IDLE_MAX = 64
+"""Idle connections to one host."""
+
+_READS = frozenset({"GET", "HEAD", "OPTIONS"})
+
+_log = get_logger("edge")
+
+
+class Host:
+    """One host of the origin, with its connections. `failure` is empty while it is healthy."""
+
+    def __init__(self, url: str, tls: ssl.SSLContext) -> None:
+        parts = urlsplit(url)
+        self.url, self.authority = url, parts.netloc
+        self._tls = tls if parts.scheme == "https" else None
+        self._name, self._port = parts.hostname or "", parts.port or (443 if self._tls else 80)
+        self._idle: deque[Connection] = deque()
+        self._busy: set[Connection] = set()
+        self._received_at = -math.inf
+        self.failure = ""
+        self.is_silent = False
+
+    def maybe_idle(self) -> Connection | None:
+        """A connection that was used before."""
+        while self._idle:
+            connection = self._idle.pop()
+            if connection.is_usable():
+                self._busy.add(connection)
+                return connection
+            connection.close()
+        return None
+
+    async def connect(self) -> Connection:
+        """A new connection. Raises Broken."""
+        with trio.move_on_after(SILENT_S):
+            try:
+                plain = await trio.open_tcp_stream(self._name, self._port)
+            except OSError as error:
+                cause = error.__cause__.exceptions[0] if isinstance(error.__cause__, ExceptionGroup) else error
+                raise Broken(str(cause)) from error
+            connection = Connection(plain, self._tls, self._name, self._ended)
+            try:
+                await connection.handshake()
+            except BaseException:
+                connection.close()
+                raise
+            self._busy.add(connection)
+            return connection
+        raise Broken(f"no connection within {SILENT_S:g} s")
+
+    def _ended(self, connection: Connection, is_reusable: bool) -> None:
+        self._busy.discard(connection)
+        self._received_at = max(self._received_at, connection.received_at)
+        if is_reusable and len(self._idle) < _IDLE_MAX:
+            self._idle.append(connection)
+        else:
+            connection.close()
+
+    def note(self, failure: str) -> None:
+        """Record why the host has failed, or that it works."""
+        if failure and not self.failure:
+            _log.warning("origin_failed", origin=self.url, reason=failure)
+        elif self.failure and not failure:
+            _log.info("origin_recovered", origin=self.url)
+        self.failure = failure
+
+    async def watch(self) -> None:
+        """Check the host and close overdue connections, until cancelled."""
+        try:
+            while True:
+                began = trio.current_time()
+                with trio.move_on_after(SILENT_S):
+                    self.note(await self._check())
+                now = trio.current_time()
+                received_at = max([self._received_at, *(one.received_at for one in self._busy)])
+                self.is_silent = now >= began + SILENT_S and received_at < began
+                if self.is_silent:
+                    self.note(f"no response for {SILENT_S:g} s")
+                for connection in self._busy:
+                    # An upload that still moves may be what delays the check.
+                    patience_s = WAIT_S if not self.is_silent else SILENT_S if connection.has_begun_body else 0
+                    if connection.is_waiting and now - connection.active_at >= patience_s:
+                        connection.close()
+                while self._idle and (self.is_silent or self._idle[0].active_at < now - _IDLE_S):
+                    self._idle.popleft().close()
+                await trio.sleep_until(began + CHECK_S)
+        finally:
+            for connection in (*self._idle, *self._busy):
+                connection.close()
+
+    async def _check(self) -> str:
+        head = _head("GET", b"/minio/health/cluster/read", {"host": self.authority})
+        try:
+            reply = await (self.maybe_idle() or await self.connect()).exchange("GET", head)
+        except Broken as error:
+            return str(error)
+        reply.close()
+        return reply.fields.get("x-unhealthy", "it is unavailable") if reply.status == 503 else ""
+
+
+class Upstream:
+    """Sends requests to the origin. `run` must be running. `refusal` says why the origin has last refused the edge."""
+
+    def __init__(self, urls: tuple[str, ...], credential: str, tls: ssl.SSLContext) -> None:
+        self.hosts = [Host(url, tls) for url in urls]
+        self.refusal = ""
+        self._credential = credential
+        self._turn = 0
+
+    async def run(self) -> None:
+        """Watch the hosts until cancelled."""
+        async with trio.open_nursery() as nursery:
+            for host in self.hosts:
+                nursery.start_soon(host.watch)
+
+    async def forward(self, request: Request) -> Reply:
+        """The origin's reply to a client's request, whatever its status.
+
+        Raises Unavailable (OriginUnreachable, EdgeRefused), OutcomeUnknown, and what reading the request's body raises.
+        """
+        headers = {name: value for name, value in request.headers.items() if not name.startswith(PREFIX)}
+        headers[CLIENT] = f"{request.client} {request.scheme} {request.tls_version}"
+        target = request.path + b"?" + request.query if request.query else request.path
+        upload = None if request.length == 0 else request
+        return await self._send(request.method, target, headers, upload=upload, is_read=request.method in _READS)
+
+    async def call(self, name: str, message: bytes, *, wait_s: float = WAIT_S) -> bytes:
+        """The result of a call that is safe to repeat. Raises as `stream`."""
+        with trio.move_on_after(wait_s):
+            async with self.stream(name, message) as pieces:
+                result = bytearray()
+                async for piece in pieces:
+                    result += piece
+                    if len(result) > MESSAGE_BYTES_MAX:
+                        raise Broken(f"the result of {name} has more than {MESSAGE_BYTES_MAX} bytes")
+                return bytes(result)
+        raise unreachable(f"no result of {name} within {wait_s:g} s")
+
+    @asynccontextmanager
+    async def stream(self, name: str, message: bytes) -> AsyncIterator[AsyncGenerator[bytes]]:
+        """The result of a call in pieces. Raises its error, or Unavailable (OriginUnreachable, EdgeRefused)."""
+        headers = {CALL: name, "content-length": str(len(message))}
+        with closing(await self._send("POST", b"/", headers, message, is_read=True)) as reply:
+            if reply.status >= 300:
+                raise _error_of(reply)
+            try:
+                async with aclosing(reply.pieces()) as pieces:
+                    yield pieces
+            except Broken as error:
+                raise unreachable(str(error)) from error
+
+    async def _send(
+        self,
+        method: str,
+        target: bytes,
+        headers: Mapping[str, str],
+        body: bytes = b"",
+        *,
+        upload: Request | None = None,
+        is_read: bool,
+    ) -> Reply:
+        self._turn += 1
+        first = self._turn % len(self.hosts)
+        hosts = sorted(self.hosts[first:] + self.hosts[:first], key=lambda host: bool(host.failure))
+        busy: Reply | None = None
+        for host in hosts:
+            if host.is_silent:
+                continue
+            message = _head(method, target, {"host": host.authority, **headers, CREDENTIAL: self._credential}) + body
+            reply = await self._attempt(host, method, message, upload, is_read=is_read)
+            if reply is None:
+                continue
+            if reply.status == 503 and is_read and upload is None and reply.body is not None:
+                busy = reply
+                continue
+            return self._admitted(reply)
+        if busy is not None:
+            return busy
+        raise unreachable("; ".join(f"{host.url}: {host.failure}" for host in hosts))
+
+    async def _attempt(
+        self, host: Host, method: str, message: bytes, upload: Request | None, *, is_read: bool
+    ) -> Reply | None:
+        """None if the request may go to another host."""
+        idle = host.maybe_idle()
+        while True:
+            connection = None
+            try:
+                connection = idle or await host.connect()
+                return await connection.exchange(method, message, upload)
+            except Broken as error:
+                if connection is not None and connection.has_sent_all and not is_read:
+                    text = "the edge lost its connection to the origin before the response"
+                    raise OutcomeUnknown("OriginUnreachable", text) from error
+                if connection is not None and connection.has_begun_body:
+                    raise unreachable(f"{host.url}: {error}") from error
+                if idle is None or host.is_silent:
+                    host.note(str(error))
+                    return None
+                idle = None  # the host may have closed the idle connection at this moment
+
+    def _admitted(self, reply: Reply) -> Reply:
+        """A decision without the mark was made with the edge's address, by a process that does not know edges."""
+        if BODY in reply.fields:
+            self.refusal = ""
+            return reply
+        if reply.fields.get("x-error-code") == "InvalidEdgeToken":
+            refusal = "the origin does not accept the token of this edge; `trilith edge add` makes a new one"
+        elif reply.status < 400 or reply.status == 403:
+            refusal = "the origin does not support edges; upgrade all of its hosts"
+        else:
+            return reply
+        reply.close()
+        if refusal != self.refusal:
+            _log.error("edge_refused", reason=refusal)
+        self.refusal = refusal
+        raise Unavailable("EdgeRefused", refusal)
+
+
+def unreachable(reason: str) -> Unavailable:
+    """The error for a failed connection. Clients do not see the reason, because it has the origin's addresses."""
+    return Unavailable("OriginUnreachable", "the edge cannot reach its origin", detail={"reason": reason})
+
+
+def _head(method: str, target: bytes, headers: Mapping[str, str]) -> bytes:
+    lines = "".join([f"{name}: {value}\r\n" for name, value in headers.items()])
+    return b"%b %b HTTP/1.1\r\n%b\r\n" % (method.encode(), target, lines.encode())
+
+
+def _error_of(reply: Reply) -> TrilithError:
+    if ERROR in reply.fields and reply.body:
+        return from_wire(decode(reply.body, WireError))
+    code = reply.fields.get("x-error-code", "InternalError")
+    return (Corrupt if reply.status == 500 else Unavailable)(code, f"the origin responded with {reply.status} {code}")

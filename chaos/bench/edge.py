@@ -1,0 +1,159 @@
+"""The speed of an edge whose link to the origin is slow, beside the origin itself and nginx's cache. Blocks.
+
+The origin has one network namespace. The edge, nginx and the clients share another. The two caches take turns, so that
+their ratio stays valid when the machine's speed changes. nginx neither asks the origin nor verifies what it sends.
+"""
+
+import http.client
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from pathlib import Path
+from statistics import median
+from urllib.parse import urlsplit
+
+import msgspec
+from awscrt.checksums import crc32c
+
+from api.client.endpoint import Access
+from chaos.harness.local_cluster import LocalCluster
+from chaos.harness.namespaces import address_of, connected_hosts, entered, ip, name_of
+from chaos.harness.signing import Signer
+from cluster.errors import Refused
+from cluster.limits import MIB
+
+ORIGIN, MISS, HIT, NGINX = "from the origin", "edge, not cached", "edge, cached", "nginx, cached"
+
+_FAR, _NEAR = 1, 2
+_EDGE, _PROXY = "127.0.0.1:9100", "127.0.0.1:9200"  # the namespace is new, so these ports are free
+
+_NGINX = """
+daemon off; user root; worker_processes auto; pid {folder}/pid; error_log stderr;
+events {{}}
+http {{
+    access_log off; sendfile on; tcp_nopush on;
+    client_body_temp_path {folder}/body; proxy_temp_path {folder}/proxy;
+    fastcgi_temp_path {folder}/other; uwsgi_temp_path {folder}/other; scgi_temp_path {folder}/other;
+    proxy_cache_path {folder}/cache keys_zone=objects:1m;
+    server {{
+        listen {listen};
+        location / {{
+            proxy_pass http://{origin}; proxy_set_header Host $http_host;
+            proxy_cache objects; proxy_cache_valid 200 1h;
+        }}
+    }}
+}}
+"""
+
+
+class Speed(msgspec.Struct):
+    """`mb_s` is the rate of one download by its source; that of a cache is a median. The crowd are clients that miss at
+    once: `crowd_transfers` is the bytes on the link, with all headers, over the size of the object."""
+
+    mb_s: dict[str, float]
+    crowd_s: float
+    crowd_transfers: float
+
+
+def run(folder: Path, size: int, link_mbit: int, clients: int, rounds: int) -> Speed:
+    """Measure with objects of `size` bytes. Raises Refused if the machine lacks something."""
+    nginx = shutil.which("nginx", path=f"{os.environ.get('PATH', '')}:/usr/sbin")
+    if nginx is None:
+        raise Refused("NoNginx", "this benchmark needs nginx")
+    with ExitStack() as stack:
+        stack.enter_context(connected_hosts(2))
+        stack.enter_context(entered(_FAR))
+        listen = ("--s3-listen", address_of(_FAR), "--insecure-listen")
+        cluster = stack.enter_context(LocalCluster(folder / "cluster", *listen))
+        access, origin = cluster.access(), urlsplit(cluster.access().endpoint).netloc
+        checksums = {key: _upload(access, origin, key, size) for key in ("one", "crowd")}
+        token = msgspec.json.decode(
+            cluster.command("edge", "add", "near", "--dir", str(cluster.folder), "--json").stdout
+        )
+        limit = ("root", "tbf", "rate", f"{link_mbit}mbit", "burst", "128kb", "latency", "50ms")
+        ip("netns", "exec", name_of(_FAR), "tc", "qdisc", "add", "dev", "lan", *limit)
+
+        stack.enter_context(entered(_NEAR))
+        edge = [sys.executable, "-P", "-m", "api.cli.main", "edge", "run", str(folder / "edge"), "--port", "9100"]
+        stack.enter_context(_server(edge, _EDGE, folder / "edge.log", TRILITH_EDGE_TOKEN=token["token"]))
+        (folder / "nginx.conf").write_text(_NGINX.format(folder=folder, listen=_PROXY, origin=origin))
+        stack.enter_context(_server([nginx, "-c", str(folder / "nginx.conf")], _PROXY, folder / "nginx.log"))
+
+        def rate(host: str, checksum: int | None = None) -> float:
+            return size / _download(access, host, "one", checksum) / 1e6
+
+        mb_s = {ORIGIN: rate(origin, checksums["one"]), MISS: rate(_EDGE, checksums["one"])}
+        rate(_PROXY, checksums["one"])
+        turns = [(rate(_EDGE), rate(_PROXY)) for _ in range(rounds)]
+        mb_s |= {HIT: median(own for own, _ in turns), NGINX: median(other for _, other in turns)}
+
+        start = threading.Barrier(clients)
+
+        def join_crowd(_number: int) -> float:
+            start.wait()
+            return _download(access, _EDGE, "crowd", checksums["crowd"])
+
+        before = _sent_bytes()
+        with ThreadPoolExecutor(clients) as threads:
+            crowd_s = max(threads.map(join_crowd, range(clients)))
+        return Speed(mb_s, crowd_s, (_sent_bytes() - before) / size)
+
+
+@contextmanager
+def _server(line: list[str], address: str, log: Path, **variables: str) -> Iterator[None]:
+    host, _, port = address.partition(":")
+    with log.open("wb") as file, subprocess.Popen(line, stderr=file, env=os.environ | variables) as process:  # noqa: S603
+        try:
+            while True:
+                with socket.socket() as probe:
+                    if not probe.connect_ex((host, int(port))):
+                        break
+                if process.poll() is not None:
+                    raise RuntimeError(f"the server for {address} did not start: {log.read_text()}")
+                time.sleep(0.05)
+            yield
+        finally:
+            process.terminate()
+
+
+@contextmanager
+def _request(access: Access, host: str, key: str, body: bytes | None = None) -> Iterator[http.client.HTTPResponse]:
+    method, path = "GET" if body is None else "PUT", f"/default/{key}"
+    lines = Signer(access.access_key, access.secret_key, host).headers(method, path, None).splitlines()
+    with closing(http.client.HTTPConnection(host, timeout=120)) as connection:
+        connection.request(method, path, body, dict(line.split(": ", 1) for line in lines))
+        response = connection.getresponse()
+        if response.status != 200:
+            raise RuntimeError(f"{method} {host}{path}: {response.status} {response.read()!r}")
+        yield response
+
+
+def _upload(access: Access, host: str, key: str, size: int) -> int:
+    """Store random bytes, and return their checksum."""
+    body = os.urandom(size)
+    with _request(access, host, key, body):
+        return crc32c(body)
+
+
+def _download(access: Access, host: str, key: str, checksum: int | None) -> float:
+    """The seconds that a download takes."""
+    buffer, found, began = memoryview(bytearray(MIB)), 0, time.perf_counter()
+    with _request(access, host, key) as response:
+        while count := response.readinto(buffer):
+            if checksum is not None:
+                found = crc32c(buffer[:count], found)
+        if response.length or checksum not in (None, found):
+            raise RuntimeError(f"{host} has sent wrong or too few bytes of {key}")
+    return time.perf_counter() - began
+
+
+def _sent_bytes() -> int:
+    (link,) = msgspec.json.decode(ip("-n", name_of(_FAR), "-json", "-stats", "link", "show", "lan"))
+    return int(link["stats64"]["tx"]["bytes"])

@@ -1,0 +1,97 @@
+"""The eviction of an edge without processes: its hit rate beside that of LRU, and the memory of its index."""
+
+import gc
+import tracemalloc
+from collections import OrderedDict
+from collections.abc import Callable
+from itertools import accumulate
+from pathlib import Path
+from random import Random
+
+import msgspec
+
+from api.edge.cache.fifo import S3Fifo
+from api.edge.cache.files import block_set
+from api.edge.cache.store import Store
+from chunkd.protocol.chunk_format import block_count
+from cluster.limits import GIB
+
+
+class HitRate(msgspec.Struct):
+    """Shares of the Zipf requests that hit: before the scan, in as many requests after it as the cache has objects, and
+    while a second scan makes every other request."""
+
+    policy: str
+    steady: float
+    after_scan: float
+    during_scan: float
+
+
+def hit_rates(*, objects: int = 100_000, cached: int = 10_000, requests: int = 300_000) -> list[HitRate]:
+    """Requests for `objects` of one size follow Zipf's law with exponent 1. A scan reads as many other objects once."""
+    weights = list(accumulate(1 / rank for rank in range(1, objects + 1)))
+    names = [b"%d" % rank for rank in range(objects)]
+
+    def measure(policy: str, request: Callable[[bytes], bool]) -> HitRate:
+        random = Random(1)
+
+        def rate(count: int, *, is_scanned: bool = False) -> float:
+            hits = 0
+            for number, name in enumerate(random.choices(names, cum_weights=weights, k=count)):
+                hits += request(name)
+                if is_scanned:
+                    request(b"second scan %d" % number)
+            return round(hits / count, 3)
+
+        rate(requests)
+        steady = rate(requests)
+        for number in range(objects):
+            request(b"scan %d" % number)
+        return HitRate(policy, steady, rate(cached), rate(requests, is_scanned=True))
+
+    return [measure("S3-FIFO", _s3_fifo(cached)), measure("LRU", _lru(cached))]
+
+
+def _s3_fifo(capacity: int) -> Callable[[bytes], bool]:
+    fifo = S3Fifo()
+
+    def request(name: bytes) -> bool:
+        if name in fifo:
+            fifo.use(name)
+            return True
+        fifo.put(name, 1)
+        for _ in fifo.evict(capacity):
+            pass
+        return False
+
+    return request
+
+
+def _lru(capacity: int) -> Callable[[bytes], bool]:
+    cached: OrderedDict[bytes, bool] = OrderedDict()
+
+    def request(name: bytes) -> bool:
+        is_hit = cached.pop(name, False)
+        cached[name] = True
+        if len(cached) > capacity:
+            cached.popitem(last=False)
+        return is_hit
+
+    return request
+
+
+def index_bytes_per_gib(folder: Path, chunk_bytes: int, *, chunks: int = 50_000) -> int:
+    """The memory of the index of a full cache that has evicted as much again. `folder` does not exist, so that the free
+    space of a disk does not limit the cache."""
+    random, count = Random(1), block_count(chunk_bytes)
+    gc.collect()
+    tracemalloc.start()
+    try:
+        store = Store(folder, chunks * max(chunk_bytes, 1 << 16))
+        for _ in range(2 * chunks):
+            chunk = store.hold(random.randbytes(32), chunk_bytes)
+            store.set_blocks(chunk, block_set(0, count))
+            store.release(chunk)
+        return tracemalloc.get_traced_memory()[0] * GIB // store.used_bytes
+    finally:
+        tracemalloc.stop()

@@ -1,0 +1,72 @@
+"""The index of the cache: its order of eviction, and its limits."""
+
+import os
+from types import SimpleNamespace
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from api.edge.cache.fifo import S3Fifo
+from api.edge.cache.files import path_of, write_blocks
+from api.edge.cache.store import RESERVE_BYTES, Store
+from chaos.bench.edge_eviction import hit_rates
+from chunkd.protocol.chunk_format import name_chunk
+from cluster.limits import GIB, KIB
+
+
+def add(store, number):
+    data = bytes([number]) * 5000
+    chunk_id, hashes = name_chunk(data)
+    chunk = store.hold(chunk_id, len(data))
+    write_blocks(chunk.path, len(data), hashes, 0, data)
+    store.set_blocks(chunk, 1)
+    store.release(chunk)
+    return chunk_id
+
+
+@given(st.lists(st.tuples(st.sampled_from(["put", "use", "discard"]), st.binary(max_size=1), st.integers(1, 40))))
+def test_the_size_is_that_of_the_items_which_were_not_evicted(steps):
+    fifo, sizes = S3Fifo(), {}
+    for step, name, size in steps:
+        if step == "put":
+            fifo.put(name, size)
+            sizes[name] = size
+        elif step == "use":
+            fifo.use(name)
+        else:
+            fifo.discard(name)
+            sizes.pop(name, None)
+        for evicted in fifo.evict(100):
+            del sizes[evicted]
+        assert fifo.size == sum(sizes.values()) <= 100
+
+
+def test_a_scan_costs_fewer_hits_than_with_lru():
+    rates = {one.policy: one for one in hit_rates(objects=2000, cached=200, requests=10_000)}
+    assert rates["S3-FIFO"].steady > rates["LRU"].steady
+    assert rates["S3-FIFO"].after_scan > rates["LRU"].after_scan + 0.1
+
+
+async def test_a_start_keeps_what_fits_and_touches_no_other_file(tmp_path):
+    store = Store(tmp_path, GIB)
+    names = [add(store, number) for number in range(3)]
+    for age, name in enumerate(names):
+        os.utime(path_of(str(tmp_path), name), (0, 100 - age))
+    (tmp_path / "00").mkdir(exist_ok=True)
+    notes, empty = tmp_path / "00" / "notes", tmp_path / "00" / ("0" * 64)
+    notes.write_text("mine")
+    empty.touch()
+    store = Store(tmp_path, 150 * KIB)
+    assert [store.blocks_of(name) for name in names] == [1, 1, 0]
+    assert {file.name for file in tmp_path.glob("*/*")} == {"notes", names[0].hex(), names[1].hex()}
+
+
+async def test_the_cache_shrinks_to_leave_room_on_its_disk(tmp_path, monkeypatch):
+    before = Store(tmp_path, GIB)
+    for number in range(4):
+        add(before, number)
+    disk = SimpleNamespace(f_frsize=1, f_blocks=100 * GIB, f_bavail=RESERVE_BYTES - 200 * KIB)
+    monkeypatch.setattr(os, "statvfs", lambda _folder: disk)
+    store = Store(tmp_path, GIB)
+    add(store, 4)
+    assert len(store) == len([*tmp_path.glob("*/*")]) == 2
