@@ -17,7 +17,9 @@ from api.access.key_uses import KeyUses
 from api.access.keyring import Keyring
 from api.console.console import console_blueprint, is_console, port_error
 from api.console.gate import Gate
+from api.console.issuers import IssuerSignIn
 from api.console.links import Links
+from api.console.roles import Roles
 from api.console.sessions import Sessions
 from api.console.traffic import Traffic, traffic_blueprint
 from api.data.buffers import BufferPool
@@ -56,6 +58,7 @@ from api.operator.kms import kms_blueprint
 from api.operator.metrics.handler import Metrics, metrics_blueprint
 from api.operator.metrics.reader import metrics_reader
 from api.operator.metrics.siblings import Siblings
+from api.operator.openapi import openapi_blueprint
 from api.operator.process import Process
 from api.operator.quotas import quotas_blueprint
 from api.operator.status.handler import Status, status_blueprint
@@ -239,6 +242,7 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
         access_blueprint(parts.access, meta, config.oidc),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         metrics_blueprint(metrics),
+        openapi_blueprint(),
         quotas_blueprint(parts.operations.quotas, config.limits),
         status_blueprint(status),
         targets_blueprint(Targets(meta, parts.sealer, probe_target), config.limits),
@@ -248,17 +252,22 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
 
     # The console reaches a second instance of the operator API, which has two more subjects.
     more = [history_blueprint(events, name), traffic_blueprint(traffic, name)]
-    behind_gate = operator_app(Authenticator(keyring), blueprints + more, SUBJECTS | {b"events": (), b"traffic": ()})
+    authenticator, administrators = Authenticator(keyring), parts.access.authorizer.administrators
+    behind_gate = operator_app(
+        authenticator, administrators, blueprints + more, SUBJECTS | {b"events": (), b"traffic": ()}
+    )
     gate = Gate(router.native.handle, behind_gate.respond, router.s3.handle, router.iam.handle)
-    sessions = Sessions(keyring, parts.sealer, config.cluster_id, config.timings.console_session_s)
+    sessions = Sessions(keyring, administrators, parts.sealer, config.cluster_id, config.timings.console_session_s)
+    roles = Roles(meta, router.iam.handle, parts.sealer, keyring.root)
+    issuers = IssuerSignIn(config.issuers(), roles, sessions, parts.sealer)
     listen = next(api.object_listen for api in config.api if api.name == name)
     links = Links(config.s3.public_url, int(listen.rpartition(":")[2]))
-    blueprints.append(console_blueprint(sessions, gate, links))
+    blueprints.append(console_blueprint(sessions, issuers, gate, links))
 
     async def is_exempt(request: Request) -> bool:
         return is_console(request.path) or await metrics.has_token(request)
 
-    app = operator_app(Authenticator(keyring), blueprints, SUBJECTS, is_exempt)
+    app = operator_app(authenticator, administrators, blueprints, SUBJECTS, is_exempt)
     port = parts.new_port(_with_server(app.respond), port_error, polled=(b"/status", b"/metrics"))
     connections = Connections(config.limits, lambda error, request_id, _scope: error_response(error, request_id))
     ports["operator"] = port, connections

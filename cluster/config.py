@@ -20,6 +20,7 @@ import msgspec
 
 from cluster.errors import Refused
 from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
+from cluster.oidc import OidcConfig, invalid_oidc
 from cluster.text import decode_text
 
 FORMAT = 1
@@ -35,8 +36,6 @@ KEY_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,127}")
 """The name of a named key."""
 
 _REGION = re.compile(r"[a-z0-9-]{1,63}")
-_ISSUER = re.compile(r"https?://[A-Za-z0-9.:-]+(/[!-~]*)?")
-JWKS_URL = re.compile(r"(https://[A-Za-z0-9.:-]+|http://(127\.0\.0\.1|localhost)(:[0-9]+)?)(/[!-~]*)?")
 _ORIGIN = re.compile(r"https?://([A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?/?")
 _NODE_NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,62}")
 """Node names are used in file names, certificates and the log."""
@@ -185,19 +184,6 @@ class MetricsConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_
     buckets: tuple[str, ...] = ()
 
 
-class OidcConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True, omit_defaults=True):
-    """An OpenID Connect issuer, whose tokens for one of the `audiences` can be exchanged for temporary credentials
-    (AssumeRoleWithWebIdentity). Its keys are read from `jwks_url`, an https address, or http on this host; by default
-    from the one that the issuer publishes. `ca_file` has the only authorities that are trusted for these requests, and
-    `token_file` a bearer token for them."""
-
-    issuer: str
-    jwks_url: str = ""
-    audiences: tuple[str, ...]
-    ca_file: str = ""
-    token_file: str = ""
-
-
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
     """The whole file. `copies` is the number of replicas of each chunk."""
 
@@ -243,6 +229,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
                 each,
                 ca_file=each.ca_file and str(Path(self.base, each.ca_file)),
                 token_file=each.token_file and str(Path(self.base, each.token_file)),
+                client_secret_file=each.client_secret_file and str(Path(self.base, each.client_secret_file)),
             )
             for each in self.oidc
         )
@@ -311,7 +298,7 @@ def invalid(config: Config) -> str | None:
         _invalid_names([node.name for node in config.nodes])
         or _invalid_members(config)
         or _invalid_s3(config.s3)
-        or _invalid_oidc(config.oidc)
+        or invalid_oidc(config.oidc)
         or _invalid_audit(config.audit)
     )
     if reason is not None:
@@ -400,19 +387,6 @@ def _is_http_url(text: str) -> bool:
         return False
     is_encoded = text.isprintable() and " " not in text and (url.path + url.query).isascii()
     return text.startswith(("http://", "https://")) and has_address and is_encoded
-
-
-def _invalid_oidc(issuers: tuple[OidcConfig, ...]) -> str | None:
-    for each in issuers:
-        if not _ISSUER.fullmatch(each.issuer):
-            return f"oidc.issuer is {each.issuer!r}; it must be https://HOST or https://HOST/PATH"
-        if not each.jwks_url and not JWKS_URL.fullmatch(each.issuer):
-            return f"oidc.jwks_url is missing; {each.issuer!r} needs one, because it does not begin with https://"
-        if each.jwks_url and not JWKS_URL.fullmatch(each.jwks_url):
-            return f"oidc.jwks_url is {each.jwks_url!r}; it must begin with https://, or http://127.0.0.1"
-        if not all(each.audiences) or not each.audiences:
-            return f"oidc.audiences of {each.issuer!r} must name at least one audience"
-    return None if len({each.issuer for each in issuers}) == len(issuers) else "an oidc.issuer is given twice"
 
 
 def _use_present_names(raw: dict[str, Any]) -> str | None:

@@ -14,11 +14,11 @@ from cluster.config import (
     Identity,
     MemberConfig,
     MetricsConfig,
-    OidcConfig,
     S3Config,
     StewardConfig,
 )
 from cluster.limits import GIB, KIB, MIB, RENAMED, Limits, Timings
+from cluster.oidc import OidcConfig
 
 ROOT = Path(__file__).resolve().parent.parent
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])

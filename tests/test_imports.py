@@ -40,6 +40,7 @@ chunkd.protocol < chunkd.store < chunkd
 api.http < api.encryption < api.access, api.data
 api.http < api.server
 api.data < api.trust < api.operator, api.steward
+api.openapi < api.native
 api.access.policies < api.access
 api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations

@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+from api.access.administrators import Administrators
 from api.access.call import Call
 from api.access.encryption import ENCRYPTION_KEYS, upload_facts, with_key_arn
 from api.access.identities import BUCKET_TAGS, bucket_rules, tags_in
@@ -99,6 +100,7 @@ class Authorizer:
     ) -> None:
         """`may_exist`: whether a bucket can have that name; others are not looked up. `region_of`: the region of a
         bucket, or of requests to none, for policies. `key_arn`: the ARN for a client's key id."""
+        self.administrators = Administrators(meta, keyring)
         self._key_arn = key_arn
         self._region_of = region_of
         self._meta = meta

@@ -2,6 +2,9 @@
 
 The response does not reveal whether the access key or the secret is wrong, and secrets are compared in constant time. A
 wrong key is refused even where none is needed, and never treated as an anonymous request.
+
+The temporary credentials of a role also need their token in a header. Other temporary credentials are refused, because
+those of the root key must not administer the cluster.
 """
 
 import base64
@@ -9,9 +12,11 @@ import binascii
 import hmac
 
 from api.access.keyring import Keyring
-from api.access.principal import ANONYMOUS, Principal, require_operator
+from api.access.principal import ANONYMOUS, Principal
 from api.http.messages import Notes, Request
 from cluster.errors import Refused
+
+SESSION_HEADER = "x-amz-security-token"
 
 CHALLENGES = ('Basic realm="trilith", charset="UTF-8"', 'Bearer realm="trilith"')
 """WWW-Authenticate of each 401 (RFC 9110 11.6.1). Each is a header of its own, because Java's client reads only the
@@ -46,19 +51,29 @@ class Authenticator:
             raise _refused()
         return known.principal
 
-    async def operator(self, request: Request) -> Principal:
-        """The principal of a request that only root may send, also noted for the logs. Raises Refused (Unauthorized,
-        AccessDenied) too."""
-        principal = await self.authenticate(
-            request.headers.get("authorization"),
-            deadline=request.deadline,
-            trace_id=request.request_id,
-            notes=request.notes,
+    async def sender(self, request: Request) -> Principal:
+        """The principal of a request. Raises as `authenticate`."""
+        authorization, token = request.headers.get("authorization"), request.headers.get(SESSION_HEADER)
+        if authorization is not None and token is not None:
+            return await self._role(authorization, token, request)
+        return await self.authenticate(
+            authorization, deadline=request.deadline, trace_id=request.request_id, notes=request.notes
         )
-        principal.note(request.notes)
-        require_operator(principal)
-        request.notes.decision = "allowed: the caller is the superuser"
-        return principal
+
+    async def _role(self, authorization: str, token: str, request: Request) -> Principal:
+        access_key, _, secret = pair(authorization).partition(":")
+        try:
+            known = await self._keyring.open_session(
+                access_key, token, deadline=request.deadline, trace_id=request.request_id
+            )
+        except Refused as error:
+            raise Refused("InvalidCredentials", error.message) from None
+        request.notes.access_key = access_key
+        if not hmac.compare_digest(secret.encode(), known.secret.encode()):
+            raise _refused()
+        if known.principal.session is None or not known.principal.session.role_id:
+            raise Refused("InvalidCredentials", "this API accepts temporary credentials only if they are a role's")
+        return known.principal
 
 
 def pair(authorization: str) -> str:

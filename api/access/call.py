@@ -70,9 +70,16 @@ class Call:
     """Whether the request is a copy that stores its bytes anew."""
     replica: VersionOrigin | None = None
     """The origin of the version that it writes, if the request comes from the replication of another cluster."""
+    administers: bool = False
+    """Whether `api.access.administrators` has allowed the call."""
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)
+
+    @property
+    def is_operator(self) -> bool:
+        """Whether the caller is root, or was allowed this call as an administrator."""
+        return self.administers or self.principal.kind == "root"
 
     async def read[A](self, meta: Metadata, query: Query[A]) -> A:
         """Run a query without confirming the call's authorization. Raises the errors of the metadata client."""

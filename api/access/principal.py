@@ -115,12 +115,6 @@ def tag_facts(tags: Mapping[str, str]) -> dict[str, str | tuple[str, ...]]:
 ANONYMOUS = Principal("", "anonymous")
 
 
-def require_operator(principal: Principal) -> None:
-    """Raises Refused (Unauthorized, AccessDenied) for everybody but root."""
-    if principal.kind != "root":
-        raise denied(principal, "manage the cluster")
-
-
 def denied(principal: Principal, what: str) -> Refused:
     """The refusal: Unauthorized without a key, AccessDenied with one. Reveals nothing about what exists."""
     if principal.kind == "anonymous":

@@ -123,6 +123,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     "Tools": {
         "completion": Lazy(".shell.completion:completion", "Print the script for completion in a shell."),
         "man": Lazy(".shell.man:man", "Print the manual page."),
+        "openapi": Lazy(".openapi:openapi", "Print the OpenAPI document of an API."),
         # `api` does not depend on `chaos`, and knows only this name
         "chaos": Lazy("chaos.__main__:main", "Inject faults, simulate and measure (for developers)."),
     },

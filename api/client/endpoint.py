@@ -204,7 +204,11 @@ def with_environment_keys(endpoint: str, source: str) -> Access:
         )
     ca_file = os.environ.get("AWS_CA_BUNDLE") or profile.get("ca_bundle") or None
     access_key, secret_key = values.values()
-    return _checked(Access(endpoint, access_key, secret_key, ca_file), " or ".join(_KEY_VARIABLES))
+    token = profile.get("aws_session_token", "") if profile else os.environ.get("AWS_SESSION_TOKEN", "")
+    if not (access_key.startswith("ASIA") and token.isascii() and token.isprintable()):
+        token = ""  # it was left over from other credentials
+    access = Access(endpoint, access_key, secret_key, ca_file, session_token=token)
+    return _checked(access, " or ".join(_KEY_VARIABLES))
 
 
 def _read_profile() -> dict[str, str]:

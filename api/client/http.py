@@ -192,6 +192,8 @@ class Client:
             sent.setdefault("Idempotency-Key", secrets.token_hex(16))
         if not presigned:
             sent["Authorization"] = f"Bearer {self._access.access_key}:{self._access.secret_key}"
+            if self._access.session_token:
+                sent["X-Amz-Security-Token"] = self._access.session_token
         target = path + ("?" + urlencode(query, quote_via=quote) if query else "")
         unknown: OutcomeUnknown | None = None
         for attempt in itertools.count(1):

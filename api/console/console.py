@@ -16,6 +16,7 @@ from werkzeug import datastructures
 
 from api.console.files import file_response
 from api.console.gate import Gate
+from api.console.issuers import IssuerSignIn
 from api.console.links import Links
 from api.console.sessions import Sessions
 from api.http.messages import Headers, Response
@@ -29,10 +30,10 @@ def is_console(path: bytes) -> bool:
     return path == b"/" or path.startswith(b"/console")
 
 
-def console_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
+def console_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, links: Links) -> Blueprint:
     """All routes of the console. Its pages are public, and its calls are authenticated by sessions."""
     blueprint = Blueprint("console", __name__)
-    blueprint.register_blueprint(_api_blueprint(sessions, gate, links), url_prefix="/console/api")
+    blueprint.register_blueprint(_api_blueprint(sessions, issuers, gate, links), url_prefix="/console/api")
 
     @blueprint.route("/", methods=ANY_METHOD)
     @blueprint.route("/console", methods=ANY_METHOD)
@@ -51,7 +52,7 @@ def console_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint
     return blueprint
 
 
-def _api_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
+def _api_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, links: Links) -> Blueprint:
     """The routes below `/console/api`, which only the console's own pages may call."""
     blueprint = Blueprint("api", __name__)
     blueprint.register_blueprint(_gate_blueprint(sessions, gate, links))
@@ -60,6 +61,18 @@ def _api_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
     async def refuse_other_origins() -> None:
         if "x-console" not in request.headers or request.headers.get("sec-fetch-site", "same-origin") != "same-origin":
             raise Refused("AccessDenied", "only pages of the console may send this request")
+
+    @blueprint.get("/issuers")
+    async def list_issuers() -> ResponseReturnValue:
+        return to_quart(issuers.offered())
+
+    @blueprint.post("/issuers/begin")
+    async def begin_sign_in() -> ResponseReturnValue:
+        return to_quart(await issuers.begin(request.message))
+
+    @blueprint.post("/issuers/finish")
+    async def finish_sign_in() -> ResponseReturnValue:
+        return to_quart(await issuers.finish(request.message))
 
     @blueprint.post("/session<subpath:_ignored>")
     async def sign_in(_ignored: str) -> ResponseReturnValue:
@@ -107,6 +120,12 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
     @blueprint.post("/links<subpath:_ignored>")
     async def link(_ignored: str) -> ResponseReturnValue:
         return to_quart(await links.post(request.message, g.key))
+
+    @blueprint.get("/credentials")
+    async def temporary_credentials() -> ResponseReturnValue:
+        if not g.key.token:  # a stolen session must not yield a key that outlasts it
+            raise Refused("AccessDenied", "only a session from an issuer has temporary credentials")
+        return {"access_key": g.key.access_key, "secret_key": g.key.secret_key, "session_token": g.key.token}
 
     @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
     async def unknown(_path: str) -> ResponseReturnValue:

@@ -20,8 +20,9 @@ from urllib.parse import urlencode
 
 import msgspec
 
+from api.access.bearer import SESSION_HEADER
 from api.console.documents import to_json, to_xml
-from api.console.signing import signed
+from api.console.signing import SessionKey, signed
 from api.http.messages import Handler, Request, Response, parse_query
 from api.iam.dialect import BODY_BYTES_MAX
 from api.iam.protocol.responses import VERSIONS
@@ -30,14 +31,13 @@ from api.native.routes import match_path
 from api.native.schema import ErrorBody
 from api.s3.protocol import xml
 from cluster.errors import Refused
-from cluster.identity import Credentials
 from cluster.limits import MIB
 from cluster.text import decode_json
 
 _S3_BODY_BYTES_MAX = 4 * MIB
 """1,000 keys of 1,024 bytes to delete, and some of them escaped in JSON."""
 
-_NOT_PASSED = frozenset({"authorization", "cookie", "origin", "referer"})
+_NOT_PASSED = frozenset({"authorization", "cookie", "origin", "referer", SESSION_HEADER})
 
 _DOCUMENTS = {
     "cors": ("CORSConfiguration", "CORSConfiguration"),
@@ -56,7 +56,7 @@ class Gate:
     s3_api: Handler
     iam_api: Handler
 
-    async def rest(self, request: Request, path: bytes, key: Credentials) -> Response:
+    async def rest(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """A request to the REST API. Raises Refused (InvalidArgument)."""
         route = match_path(path)
         is_content = request.method == "GET" and route is not None and route.target == "object"
@@ -64,11 +64,11 @@ class Gate:
             raise Refused("InvalidArgument", "the console does not return the content of objects; create a link")
         return await self.rest_api(_with_key(request, path, key))
 
-    async def operator(self, request: Request, path: bytes, key: Credentials) -> Response:
+    async def operator(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """A request to the operator port."""
         return await self.operator_api(_with_key(request, path, key))
 
-    async def s3(self, request: Request, path: bytes, key: Credentials) -> Response:
+    async def s3(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """A request to S3 with JSON. Raises Refused (NoSuchPath, MalformedJSON, EntityTooLarge)."""
         part = next((name for name in parse_query(request.query) if name in _DOCUMENTS), None)
         if part is None:
@@ -83,7 +83,7 @@ class Gate:
             return _error(response, "Error", request.request_id)
         return json_response(200, to_json(xml.parse(response.body, returned)) if response.body else None)
 
-    async def iam(self, request: Request, key: Credentials) -> Response:
+    async def iam(self, request: Request, key: SessionKey) -> Response:
         """A request to IAM: an object with the action and its parameters. Raises Refused (MalformedJSON,
         EntityTooLarge)."""
         given = await _body(request, BODY_BYTES_MAX)
@@ -99,10 +99,10 @@ class Gate:
         return json_response(200, None if result is None else to_json(result))
 
 
-def _with_key(request: Request, path: bytes, key: Credentials) -> Request:
+def _with_key(request: Request, path: bytes, key: SessionKey) -> Request:
     headers: Mapping[str, str] = {name: value for name, value in request.headers.items() if name not in _NOT_PASSED}
     authorization = f"Bearer {key.access_key}:{key.secret_key}"
-    return replace(request, path=path, headers={**headers, "authorization": authorization})
+    return replace(request, path=path, headers={**headers, **key.headers, "authorization": authorization})
 
 
 async def _body(request: Request, bytes_max: int) -> dict[str, Any]:

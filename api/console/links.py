@@ -11,11 +11,11 @@ import msgspec
 from api.client.endpoint import Access
 from api.client.names import Name
 from api.client.presigned import presigned_link
+from api.console.signing import SessionKey
 from api.http.messages import Request, Response
 from api.native.bodies import json_response, read_json
 from api.s3.auth.signing_key import EXPIRES_S_MAX
 from cluster.errors import Refused
-from cluster.identity import Credentials
 from cluster.limits import KIB
 
 _HOST = re.compile(r"(?P<name>[A-Za-z0-9.-]+|\[[0-9A-Fa-f:.]+\])(:[0-9]{1,5})?")
@@ -55,7 +55,7 @@ class Links:
         is_default = self.port == {"http": 80, "https": 443}[request.scheme]
         return f"{request.scheme}://{host['name'].lower()}{'' if is_default else f':{self.port}'}"
 
-    async def post(self, request: Request, key: Credentials) -> Response:
+    async def post(self, request: Request, key: SessionKey) -> Response:
         """A link, signed with the key of the session. Raises Refused (MalformedJSON, InvalidArgument, InvalidKey)."""
         given = await read_json(request, LinkBody, _BODY_BYTES_MAX, what="a link")
         if given is None or not given.bucket or not given.key:
@@ -64,7 +64,7 @@ class Links:
             raise Refused("InvalidArgument", f"expires_s is {given.expires_s}; it must be 1 to {EXPIRES_S_MAX}")
         if given.content_type is not None and not _TYPE.fullmatch(given.content_type):
             raise Refused("InvalidArgument", f"content_type is {given.content_type[:80]!r}, which is no media type")
-        more = {}
+        more = {"X-Amz-Security-Token": key.token} if key.token else {}
         if given.save_as is not None:
             more["response-content-disposition"] = f"attachment; filename*=UTF-8''{quote(given.save_as, safe='')}"
         if given.content_type is not None:

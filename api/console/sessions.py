@@ -1,22 +1,24 @@
-"""Sessions of the console: an encrypted cookie that stands for the access key that somebody signed in with.
+"""Sessions of the console: an encrypted cookie that stands for an access key, or for an assumed role.
 
 A session has no rights of its own. Each request gets the key of the session and is then decided like any other, so a
-session ends when its key is removed, deactivated or gets another secret, and after a limited time.
+session ends when its key is removed, deactivated or gets another secret, when its role is deleted, and after a limited
+time. No process stores anything, so each request of a browser may go to another host.
 """
 
 import time
 
 import msgspec
 
+from api.access.administrators import Administrators
 from api.access.bearer import Authenticator
-from api.access.keyring import Keyring, KnownKey
-from api.access.principal import Principal
+from api.access.keyring import Keyring
+from api.access.principal import Context, Principal, common_facts
 from api.access.rights import rights_in
 from api.access.sessions import Session, open_session, seal_session
+from api.console.signing import SessionKey
 from api.http.messages import Request, Response
 from api.native.bodies import json_response, read_json
 from cluster.errors import Refused
-from cluster.identity import Credentials
 from cluster.limits import KIB
 from cluster.sealing import Sealer
 
@@ -25,6 +27,9 @@ _BOUND_TO = "console cookie"
 seen in presigned URLs, is a session of the console."""
 
 _BODY_BYTES_MAX = 4 * KIB
+
+_COOKIE_BYTES_MAX = 4000
+"""Browsers keep 4,096 bytes of name and value (RFC 6265, 6.1)."""
 
 
 class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -39,24 +44,30 @@ class SignIn(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 class SessionFacts(msgspec.Struct):
     """What the console shows of its user. `places`: the buckets, or prefixes in them, that its rights name; None if it
-    can have any."""
+    can have any. `actions`: what it may do as an administrator. `role`: the role that the user of an issuer has."""
 
     name: str
     access_key: str
     root: bool
     places: tuple[str, ...] | None
     expires_s: int
+    actions: list[str]
+    arn: str
+    role: str | None
 
 
 class Sessions:
-    """Creates and opens sessions. `lasts_s` is how long a session lasts."""
+    """Creates and opens sessions. `lasts_s` is how long a session lasts at most."""
 
-    def __init__(self, keyring: Keyring, sealer: Sealer, cluster_id: str, lasts_s: float) -> None:
+    def __init__(
+        self, keyring: Keyring, administrators: Administrators, sealer: Sealer, cluster_id: str, lasts_s: float
+    ) -> None:
         self._keyring = keyring
+        self._administrators = administrators
         self._authenticator = Authenticator(keyring)
         self._sealer = sealer
         self._cookie = f"trilith-{cluster_id[:8]}"  # browsers send a cookie to all ports of a host
-        self._lasts_s = int(lasts_s)
+        self.lasts_s = int(lasts_s)
 
     async def sign_in(self, request: Request) -> Response:
         """Check a key and set the cookie. Raises Refused (InvalidCredentials, MalformedJSON), Unavailable."""
@@ -69,13 +80,20 @@ class Sessions:
             trace_id=request.request_id,
             notes=request.notes,
         )
-        request.notes.user, request.notes.access_key = principal.display_name, principal.access_key
         parent, mark = self._keyring.mark(principal)
         now = int(time.time())
-        session = Session("", now, now + self._lasts_s, parent, mark)
+        return await self.begin(request, Session("", now, now + self.lasts_s, parent, mark))
+
+    async def begin(self, request: Request, session: Session) -> Response:
+        """Set the cookie of a session. Raises Refused (Unauthorized, SignInFailed), Unavailable."""
         token = seal_session(self._sealer, _BOUND_TO, session)
-        cookie = self._header(request, token, self._lasts_s)
-        return json_response(200, _facts(principal, parent, session), ("set-cookie", cookie))
+        if len(token) > _COOKIE_BYTES_MAX:
+            message = f"the session needs {len(token)} bytes, and browsers keep {_COOKIE_BYTES_MAX}"
+            raise Refused("SignInFailed", f"{message}; the issuer must send fewer session tags")
+        facts = await self._facts(request, session)
+        request.notes.user, request.notes.access_key = facts.name, facts.access_key
+        cookie = self._header(request, token, session.expires_s - session.issued_s)
+        return json_response(200, facts, ("set-cookie", cookie))
 
     def sign_out(self, request: Request) -> Response:
         """Remove the cookie."""
@@ -83,34 +101,57 @@ class Sessions:
 
     async def get(self, request: Request) -> Response:
         """Who is signed in. Raises Refused (Unauthorized)."""
-        session, known = await self._open(request)
-        principal = await self._keyring.in_force(
-            known.principal, deadline=request.deadline, trace_id=request.request_id, fresh=True
-        )
-        return json_response(200, _facts(principal, session.parent, session))
+        return json_response(200, await self._facts(request, self._open(request)))
 
-    async def key(self, request: Request) -> Credentials:
+    async def key(self, request: Request) -> SessionKey:
         """The key of the session. Raises Refused (Unauthorized), Unavailable, Corrupt."""
-        session, known = await self._open(request)
-        return Credentials(session.parent, known.secret)
+        return (await self._find(request, self._open(request)))[0]
 
-    async def _open(self, request: Request) -> tuple[Session, KnownKey]:
+    def _open(self, request: Request) -> Session:
         token = self._token(request.headers.get("cookie", ""))
         if not token:
             raise Refused("Unauthorized", "sign in with an access key and its secret key")
         try:
-            session = open_session(self._sealer, _BOUND_TO, token, time.time())
+            return open_session(self._sealer, _BOUND_TO, token, time.time())
         except Refused:
             raise Refused("Unauthorized", "the session has ended; sign in again") from None
+
+    async def _find(self, request: Request, session: Session) -> tuple[SessionKey, Principal]:
+        deadline, trace_id = request.deadline, request.request_id
+        if session.role_id:
+            access_key = "ASIA" + self._sealer.mark(session.secret).hex()[:16].upper()
+            key = SessionKey(access_key, session.secret, seal_session(self._sealer, access_key, session))
+            try:
+                role = await self._keyring.open_session(access_key, key.token, deadline=deadline, trace_id=trace_id)
+            except Refused:
+                raise Refused("Unauthorized", "the role of this session was deleted; sign in again") from None
+            return key, role.principal
 
         def matches(secret: str) -> bool:
             return self._sealer.has_mark(secret, session.mark)
 
-        deadline, trace_id = request.deadline, request.request_id
         known = await self._keyring.match(session.parent, matches, deadline=deadline, trace_id=trace_id)
         if known is None:
             raise Refused("Unauthorized", "the access key of this session is no longer valid; sign in with another one")
-        return session, known
+        return SessionKey(session.parent, known.secret), known.principal
+
+    async def _facts(self, request: Request, session: Session) -> SessionFacts:
+        key, found = await self._find(request, session)
+        principal = await self._keyring.in_force(
+            found, deadline=request.deadline, trace_id=request.request_id, fresh=True
+        )
+        is_root, caller = principal.kind == "root", principal.caller
+        context = Context(request.client, lambda: common_facts(request, time.time()))
+        return SessionFacts(
+            name=session.name or principal.display_name or principal.name,
+            access_key=key.access_key,
+            root=is_root,
+            places=None if is_root else _places(principal),
+            expires_s=session.expires_s,
+            actions=self._administrators.actions(principal, context),
+            arn=caller.arn,
+            role=caller.parent_arn.rpartition("/")[2] if session.role_id else None,
+        )
 
     def _token(self, cookies: str) -> str:
         for cookie in cookies.split(";"):
@@ -122,12 +163,6 @@ class Sessions:
     def _header(self, request: Request, token: str, age_s: int) -> str:
         secure = "; Secure" if request.scheme == "https" else ""
         return f"{self._cookie}={token}; Path=/console/; Max-Age={age_s}; HttpOnly; SameSite=Strict{secure}"
-
-
-def _facts(principal: Principal, access_key: str, session: Session) -> SessionFacts:
-    is_root = principal.kind == "root"
-    name = principal.display_name or principal.name
-    return SessionFacts(name, access_key, is_root, None if is_root else _places(principal), session.expires_s)
 
 
 def _places(principal: Principal) -> tuple[str, ...] | None:

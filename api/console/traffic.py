@@ -18,6 +18,7 @@ from quart import Blueprint, ResponseReturnValue
 from api.data.layout import capacity_of
 from api.data.nodes import Nodes
 from api.http.counters import DURATIONS_S, UNKNOWN, RequestCounters
+from api.openapi.operations import described
 from api.operator.adapter import request
 from cluster.errors import Refused
 
@@ -100,6 +101,7 @@ def traffic_blueprint(traffic: Traffic, process: str) -> Blueprint:
     blueprint = Blueprint("traffic", __name__)
 
     @blueprint.get("/traffic<subpath:_ignored>")
+    @described(action="trilith:ReadStatus")
     async def samples(_ignored: str) -> ResponseReturnValue:
         since = request.parameters("since").get("since", "0")
         if not (since.isascii() and since.isdigit() and len(since) < 20):

@@ -13,7 +13,7 @@ from api.iam.sts import credentials
 from api.iam.sts.accounts import Accounts
 from api.iam.sts.roles import RoleHandlers
 from api.iam.sts.web_identity import Fetch, Issuers, fetch
-from cluster.config import OidcConfig
+from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
 from metaraft.protocol.client import AccessMetadata
 

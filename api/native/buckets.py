@@ -1,6 +1,6 @@
 """Handlers for requests on buckets."""
 
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
@@ -11,8 +11,9 @@ from api.native.cursors import Cursors
 from api.native.headers import flag, page_limit
 from api.native.listings import marker
 from api.native.request import NativeRequest
+from api.openapi.operations import described
 from api.operations.operations import Operations
-from api.operations.permissions.access_modes import AccessMode
+from api.operations.permissions.access_modes import AccessMode, AccessReport
 from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BODY_BYTES_MAX, BucketAccess
 from cluster.config import Config
 from cluster.errors import Refused
@@ -50,6 +51,7 @@ class BucketHandlers:
         self._limits = config.limits
         self._horizon_s = config.timings.horizon_s
 
+    @described("create_bucket", body=NewScheme | None, returns=schema.BucketEntry, status=201)
     async def put(self, request: NativeRequest) -> Response:
         """Create a bucket: 201."""
         scheme = await self._scheme(request, "a bucket, whose only field is copies or coded")
@@ -83,16 +85,19 @@ class BucketHandlers:
                 limit={"copies_max": copies_max},
             )
 
+    @described("get_bucket", returns=schema.BucketMetadata)
     async def get(self, request: NativeRequest) -> Response:
         """A bucket with its usage; also HEAD."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_metadata(found, await self._buckets.disks(request.call)))
 
+    @described("delete_bucket")
     async def delete(self, request: NativeRequest) -> Response:
         """Delete an empty bucket: 204."""
         await self._buckets.delete(request.bucket, request.call)
         return Response(204)
 
+    @described(returns=schema.BucketPage)
     async def list_buckets(self, request: NativeRequest) -> Response:
         """One page of buckets: for root all, for a user its own."""
         query, call = request.query, request.call
@@ -107,11 +112,13 @@ class BucketHandlers:
             200, schema.BucketPage([descriptions.bucket_entry(bucket) for bucket in found.buckets], cursor)
         )
 
+    @described(returns=schema.BucketCopies)
     async def get_copies(self, request: NativeRequest) -> Response:
         """The number of replicas or the coding of a bucket, and whether a change is in progress."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_copies(found, await self._buckets.disks(request.call)))
 
+    @described(body=NewScheme, returns=schema.BucketCopies)
     async def put_copies(self, request: NativeRequest) -> Response:
         """Change the number of replicas, or the coding."""
         scheme = await self._scheme(request, "a number of copies or a coding")
@@ -120,6 +127,7 @@ class BucketHandlers:
         await self._buckets.set_scheme(request.bucket, scheme, request.call)
         return await self.get_copies(request)
 
+    @described("plan_rewrite", returns=schema.RewritePlan)
     async def plan(self, request: NativeRequest) -> Response:
         """What another number of replicas or a coding, or encrypting the existing objects, would take."""
         query, copies = request.query, request.query.get("copies")
@@ -129,16 +137,19 @@ class BucketHandlers:
         plan = await self._rewrites.plan(request.bucket, scheme, request.call, encrypt=flag(query, "encrypt"))
         return json_response(200, descriptions.rewrite_plan(plan, self._limits.repair_bytes_per_s, self._horizon_s))
 
+    @described(status=202)
     async def encrypt_existing(self, request: NativeRequest) -> Response:
         """Have the plain objects encrypted in the background: 202."""
         await self._rewrites.encrypt_existing(request.bucket, request.call)
         return Response(202, length=0)
 
+    @described(returns=schema.BucketVersioning)
     async def get_versioning(self, request: NativeRequest) -> Response:
         """The versioning state of a bucket."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, schema.BucketVersioning(found.bucket.versioning))
 
+    @described(body=NewVersioning, returns=schema.BucketVersioning)
     async def put_versioning(self, request: NativeRequest) -> Response:
         """Enable or suspend versioning."""
         body = await read_json(
@@ -154,11 +165,13 @@ class BucketHandlers:
 
     # ---- access
 
+    @described(returns=dict[str, Any])
     async def get_policy(self, request: NativeRequest) -> Response:
         """The policy, as it was set."""
         policy = await self._access.policy(request.bucket, request.call)
         return Response(200, (("content-type", "application/json"),), policy, length=len(policy))
 
+    @described(body=dict[str, Any], headers=(CONFIRM_REMOVAL,))
     async def put_policy(self, request: NativeRequest) -> Response:
         """Replace the policy: 204."""
         document = await read_whole(request.http, POLICY_BODY_BYTES_MAX, limit="policy_body_bytes_max")
@@ -166,15 +179,18 @@ class BucketHandlers:
         await self._access.set_policy(request.bucket, document, request.call, request.context, confirmed=confirmed)
         return Response(204)
 
+    @described()
     async def delete_policy(self, request: NativeRequest) -> Response:
         """Delete the policy: 204, also if there is none."""
         await self._access.delete_policy(request.bucket, request.call)
         return Response(204)
 
+    @described(returns=AccessReport)
     async def get_access(self, request: NativeRequest) -> Response:
         """The access mode."""
         return json_response(200, await self._access.mode(request.bucket, request.call))
 
+    @described(body=NewAccess, returns=AccessReport)
     async def put_access(self, request: NativeRequest) -> Response:
         """Change the access mode."""
         what = "an access mode, which is private, public-read or authenticated-read"

@@ -1,18 +1,20 @@
 """The native REST dialect: authentication, routing, authorization, handlers, errors as JSON."""
 
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
+from functools import cached_property, partial
 from urllib.parse import unquote_to_bytes
 
 from api.access.authorizer import Authorizer
 from api.access.bearer import Authenticator
 from api.access.call import Call
 from api.access.encryption import ENCRYPTION_KEYS
-from api.access.principal import Context, Facts, common_facts, denied
+from api.access.principal import Context, Facts, Principal, common_facts, denied
 from api.http.messages import Request, Response, parse_query
 from api.http.storage_classes import STORAGE_CLASS
+from api.native.bodies import json_response
 from api.native.buckets import BucketHandlers
 from api.native.cursors import Cursors
 from api.native.encryption import EncryptionHandlers
@@ -35,13 +37,16 @@ from api.native.objects import ObjectHandlers
 from api.native.quotas import QuotaHandlers
 from api.native.replication import ReplicationHandlers
 from api.native.request import NativeRequest
-from api.native.routes import PREFIXES, Target, match_path
+from api.native.routes import PREFIXES, Target, match_path, path_of
+from api.native.schema import ErrorBody
 from api.native.uploads import UploadHandlers
 from api.native.websites import WebsiteHandlers
+from api.openapi.document import Json, Route, document
+from api.openapi.operations import Operation, operation_of
 from api.operations.names import decode_key
 from api.operations.operations import Operations
 from api.operations.permissions.bucket_access import BucketAccess
-from api.operations.quotas import require_root
+from api.operations.quotas import require_operator
 from api.operations.values import Source, maybe_upload_id
 from cluster.config import Config
 from cluster.errors import Refused, TrilithError
@@ -61,6 +66,9 @@ _KEY_IN_QUERY = frozenset(
     {"s3:PutObject", "s3:ListMultipartUploadParts", "s3:AbortMultipartUpload", "s3:RestoreObject", *_OF_LOCKS}
 )
 
+_OF_ADMINISTRATORS = {"quota": "trilith:ManageQuotas", "replication": "trilith:ManageTargets"}
+"""The actions that give a PUT the powers of the root key."""
+
 _BY_PARAMETER = {"prefix": "s3:prefix", "delimiter": "s3:delimiter", "limit": "s3:max-keys"}
 """Condition keys by query parameter."""
 
@@ -74,7 +82,7 @@ class NativeDialect:
     def __init__(self, authenticator: Authenticator, authorizer: Authorizer, table: Table) -> None:
         self._authenticator = authenticator
         self._authorizer = authorizer
-        self._table = table
+        self.table = table
 
     async def handle(self, request: Request) -> Response:
         """The response to a request."""
@@ -91,16 +99,12 @@ class NativeDialect:
     async def _answer(self, request: Request) -> Response:
         headers = request.headers
         route = match_path(request.path)
-        methods = self._table[route.target] if route is not None else {}
+        methods = self.table[route.target] if route is not None else {}
         if request.method in methods:
             request.notes.action = methods[request.method][0]
-        principal = await self._authenticator.authenticate(
-            headers.get("authorization"), deadline=request.deadline, trace_id=request.request_id, notes=request.notes
-        )
+        principal = await self._authenticator.sender(request)
         if route is None or request.method not in methods:
-            if principal.kind == "anonymous":  # do not reveal paths without authorization
-                raise denied(principal, "")
-            raise no_route(request, methods, PREFIXES)
+            return self._without_route(request, principal, methods)
         request.notes.operation = f"rest:{request.method} {route.target}"
         action, handler, parameters = methods[request.method]
         try:
@@ -121,8 +125,8 @@ class NativeDialect:
         context = Context(request.client, partial(_facts, request, route.target, action, query))
         upload, part = (unquote_to_bytes(raw).decode("latin-1") for raw in (route.upload, route.part))
         native = NativeRequest(request, bucket, key, upload, part, query, call, context)
-        if (route.target, request.method) == ("quota", "PUT") and principal.kind != "anonymous":
-            require_root(call)  # first, because a refusal that names an action suggests that a policy could allow it
+        if request.method == "PUT" and route.target in _OF_ADMINISTRATORS and principal.kind != "anonymous":
+            await self._note_administrator(route.target, call, context)
         source = await self._authorize(native, action, version)
         known_parameters(query, *parameters)
         refuse_lock_headers(headers)
@@ -134,6 +138,35 @@ class NativeDialect:
             elif request.method in ("GET", "HEAD"):
                 await self._authorizer.hide_missing(error, bucket, key, call, context)
             raise
+
+    def _without_route(self, request: Request, principal: Principal, methods: Iterable[str]) -> Response:
+        """The OpenAPI document. Raises Refused for every other request."""
+        if principal.kind == "anonymous":  # do not reveal paths without authorization
+            raise denied(principal, "")
+        if (request.method, request.path) != ("GET", b"/openapi.json"):
+            raise no_route(request, methods, PREFIXES)
+        return json_response(200, self._document)
+
+    @cached_property
+    def _document(self) -> Json:
+        routes = [
+            Route(method, path_of(target), _in_table(operation, method, query), _tag(target), f"Needs `{action}`.")
+            for target, methods in self.table.items()
+            for method, (action, handler, query) in methods.items()
+            if (operation := operation_of(handler)) is not None
+        ]
+        text = "Buckets and objects of a Trilith cluster. It is served on the object port, by default 9000."
+        return document("Trilith REST API", text, routes, ErrorBody)
+
+    async def _note_administrator(self, target: Target, call: Call, context: Context) -> None:
+        """Mark the call as an operator's if it is one. Raises Refused (AccessDenied) if a quota's is not."""
+        try:
+            await self._authorizer.administrators.require(_OF_ADMINISTRATORS[target], call, context)
+        except Refused as error:
+            if error.code != "AccessDenied":
+                raise
+        if target == "quota":
+            require_operator(call)  # first, because the refusal of an action of S3 suggests that it would suffice
 
     async def _authorize(self, request: NativeRequest, action: str, version: Which | None) -> Source | None:
         """Returns the source if the request is a copy. Raises Refused, Unavailable."""
@@ -156,6 +189,18 @@ class NativeDialect:
         reading = "s3:GetObject" if source.version is None else "s3:GetObjectVersion"
         await require(reading, source.bucket, source.key, call, context, source.version)
         return source
+
+
+def _in_table(operation: Operation, method: str, query: tuple[str, ...]) -> Operation:
+    retries = () if method in ("GET", "HEAD") else ("Idempotency-Key",)
+    return replace(operation, query=query, headers=operation.headers + retries)
+
+
+def _tag(target: Target) -> str:
+    """The group of a route in the OpenAPI document."""
+    if target in ("uploads", "upload", "part"):
+        return "uploads"
+    return "objects" if target in ("object", "listing", "versions", "retention", "hold", "restore") else "buckets"
 
 
 def _facts(request: Request, target: Target, action: str, query: Mapping[str, str]) -> Facts:
@@ -265,7 +310,10 @@ def compose_native(
                 "PUT": ("s3:PutObjectRetention", locks.put_retention, ("key", "version", "bypass")),
                 "DELETE": ("s3:PutObjectRetention", locks.delete_retention, ("key", "version", "bypass")),
             },
-            "hold": dict.fromkeys(("PUT", "DELETE"), ("s3:PutObjectLegalHold", locks.set_hold, ("key", "version"))),
+            "hold": {
+                "PUT": ("s3:PutObjectLegalHold", locks.put_hold, ("key", "version")),
+                "DELETE": ("s3:PutObjectLegalHold", locks.delete_hold, ("key", "version")),
+            },
             "feed": {
                 "GET": ("s3:GetBucketNotification", feeds.get, ()),
                 "PUT": ("s3:PutBucketNotification", feeds.put, ()),

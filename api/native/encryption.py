@@ -6,6 +6,7 @@ from api.http.messages import Response
 from api.native.bodies import json_response, read_json
 from api.native.request import NativeRequest
 from api.native.schema import DefaultEncryption
+from api.openapi.operations import described
 from api.operations.buckets import Buckets
 from api.operations.rewrites import Rewrites
 from cluster.errors import Refused
@@ -21,11 +22,13 @@ class EncryptionHandlers:
     rewrites: Rewrites
     limits: Limits
 
+    @described("get_encryption", returns=DefaultEncryption)
     async def get(self, request: NativeRequest) -> Response:
         """The default encryption, whose mode is null if the bucket has none."""
         found = await self.buckets.find(request.bucket, request.call)
         return json_response(200, default_encryption(found.bucket.encryption))
 
+    @described("put_encryption", body=DefaultEncryption, returns=DefaultEncryption)
     async def put(self, request: NativeRequest) -> Response:
         """Replace the default encryption."""
         what = "mode, which is SSE-S3, SSE-KMS or null"
@@ -46,6 +49,7 @@ class EncryptionHandlers:
         await self.rewrites.set_encryption(request.bucket, encryption, request.call)
         return json_response(200, default_encryption(encryption))
 
+    @described("delete_encryption")
     async def delete(self, request: NativeRequest) -> Response:
         """Leave new objects plain: 204."""
         await self.buckets.set_encryption(request.bucket, None, request.call)

@@ -16,6 +16,7 @@ from api.http.version_ids import version_id
 from api.native.bodies import json_response, read_json
 from api.native.request import NativeRequest
 from api.native.schema import BucketFeed, ChangeEntry, ChangePage
+from api.openapi.operations import described
 from api.operations.feeds import ORIGIN_ACTION, Feeds
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX, Limits
@@ -45,6 +46,7 @@ class FeedHandlers:
         self._cluster = blake3(cluster_id.encode()).hexdigest(4)
         self._limits = limits
 
+    @described("get_feed", returns=BucketFeed)
     async def get(self, request: NativeRequest) -> Response:
         """Whether the feed is on, why, and what it stores."""
         state = await self._feeds.state(request.bucket, request.call)
@@ -54,6 +56,7 @@ class FeedHandlers:
         found = BucketFeed(True, feed.switched, targets, iso_time(feed.floor_ms), state.stored.bytes, feed.full)
         return json_response(200, found)
 
+    @described("put_feed", body=NewFeed, returns=BucketFeed)
     async def put(self, request: NativeRequest) -> Response:
         """Switch the feed on or off."""
         bytes_max = self._limits.json_body_bytes_max
@@ -63,6 +66,7 @@ class FeedHandlers:
         await self._feeds.switch(request.bucket, request.call, on=body.feed)
         return await self.get(request)
 
+    @described("list_changes", returns=ChangePage)
     async def changes(self, request: NativeRequest) -> Response:
         """The next changes. The response waits for one, and has none if `wait` seconds have passed."""
         call, since = request.call, request.query.get("since")

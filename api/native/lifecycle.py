@@ -11,6 +11,7 @@ from api.native.bodies import json_response, read_whole
 from api.native.cursors import Cursors
 from api.native.headers import named_version
 from api.native.request import NativeRequest
+from api.openapi.operations import described
 from api.operations.lifecycle.configuration import DOCUMENT_BYTES_MAX, Configuration
 from api.operations.lifecycle.json_form import parse_json
 from api.operations.lifecycle.scan import Due
@@ -78,6 +79,7 @@ class LifecycleHandlers:
         self._authorizer = authorizer
         self._cursors = cursors
 
+    @described("get_lifecycle", returns=BucketLifecycle)
     async def get(self, request: NativeRequest) -> Response:
         """The rules and their latest scan."""
         found = await self._lifecycles.get(request.bucket, request.call)
@@ -87,10 +89,12 @@ class LifecycleHandlers:
         last = LastScan(iso_time(scan.began_ms), scan.cursor is None, scan.rows, scan.expired, scan.skipped, scan.moved)
         return json_response(200, BucketLifecycle(configuration, revision, last))
 
+    @described("put_lifecycle", body=Configuration, headers=("If-Match",))
     async def put(self, request: NativeRequest) -> Response:
         """Replace the rules: 204."""
         return await self._replace(request, await _configuration(request))
 
+    @described("delete_lifecycle", headers=("If-Match",))
     async def delete(self, request: NativeRequest) -> Response:
         """Remove the rules: 204, also if there are none."""
         return await self._replace(request, None)
@@ -106,6 +110,7 @@ class LifecycleHandlers:
             raise Refused("PreconditionFailed", error.message) from None
         return Response(204)
 
+    @described("plan_lifecycle", body=Configuration, returns=PlanPage)
     async def plan(self, request: NativeRequest) -> Response:
         """One page of what the rules in the body would end. It shows keys, so it needs the right to list them."""
         await self._authorizer.require("s3:ListBucketVersions", request.bucket, "", request.call, request.context)
@@ -117,6 +122,7 @@ class LifecycleHandlers:
         after = None if page.cursor is None else self._cursors.seal(scope, page.cursor.hex())
         return json_response(200, PlanPage([_planned(due) for due in page.due], page.rows, page.locked, after))
 
+    @described("restore_object", returns=ObjectRestored)
     async def restore(self, request: NativeRequest) -> Response:
         """Make a version in an archive readable for `?days`."""
         name = ObjectName(request.bucket, request.key, named_version(request.query))

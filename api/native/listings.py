@@ -9,6 +9,7 @@ from api.native.bodies import json_response
 from api.native.cursors import Cursors
 from api.native.headers import page_limit
 from api.native.request import NativeRequest
+from api.openapi.operations import described
 from api.operations.listings import Listing
 from cluster.errors import Refused
 from cluster.limits import KEY_BYTES_MAX, LIST_LIMIT_MAX
@@ -36,6 +37,7 @@ class ListingHandlers:
         self._listing = listing
         self._cursors = cursors
 
+    @described("list_objects", returns=schema.ObjectPage)
     async def objects(self, request: NativeRequest) -> Response:
         """Current versions of objects."""
         page = self._page(request, "objects")
@@ -47,6 +49,7 @@ class ListingHandlers:
             200, schema.ObjectPage(list(map(descriptions.entry, found.objects)), found.prefixes, cursor)
         )
 
+    @described("list_versions", returns=schema.VersionPage)
     async def versions(self, request: NativeRequest) -> Response:
         """Versions and delete markers, the newest of a key first."""
         page = self._page(request, "versions")
@@ -62,6 +65,7 @@ class ListingHandlers:
         entries = list(map(descriptions.version_entry, found.versions))
         return json_response(200, schema.VersionPage(entries, found.prefixes, cursor))
 
+    @described("list_uploads", returns=schema.UploadPage)
     async def uploads(self, request: NativeRequest) -> Response:
         """Multipart uploads in progress, the oldest of a key first."""
         page = self._page(request, "uploads")

@@ -9,10 +9,11 @@ from api.access.locks import lock_facts, may_bypass
 from api.access.principal import Context
 from api.http.messages import Response
 from api.http.timestamps import parse_iso_ms
-from api.native import descriptions
+from api.native import descriptions, schema
 from api.native.bodies import json_response, read_json, version_headers
 from api.native.headers import asks_bypass, named_version
 from api.native.request import NativeRequest
+from api.openapi.operations import described
 from api.operations.operations import Operations
 from cluster.errors import Refused
 from cluster.limits import Limits
@@ -50,11 +51,13 @@ class LockHandlers:
         self._authorizer = authorizer
         self._limits = limits
 
+    @described("get_lock", returns=schema.ObjectLock)
     async def get(self, request: NativeRequest) -> Response:
         """Whether a bucket has object lock, and its default retention."""
         found = await self._buckets.find(request.bucket, request.call)
         return json_response(200, descriptions.bucket_lock(found.bucket.lock))
 
+    @described("put_lock", body=NewLock, returns=schema.ObjectLock)
     async def put(self, request: NativeRequest) -> Response:
         """Enable object lock, and replace the default retention."""
         new = (await self._body(request, NewLock, '{"default": {"mode": "GOVERNANCE", "days": 30}}')).default
@@ -64,6 +67,7 @@ class LockHandlers:
         await self._buckets.set_lock(request.bucket, BucketLock(default), request.call)
         return json_response(200, descriptions.bucket_lock(BucketLock(default)))
 
+    @described(body=NewRetention)
     async def put_retention(self, request: NativeRequest) -> Response:
         """Set the retention of a version: 204."""
         new = await self._body(request, NewRetention, '{"mode": "GOVERNANCE", "until": "2040-01-31T00:00:00Z"}')
@@ -72,6 +76,7 @@ class LockHandlers:
             raise Refused("InvalidArgument", f"until is {new.until[:40]!r}; it must be a future time in ISO 8601")
         return await self._set_retention(request, Retention(new.mode, until_ms))
 
+    @described()
     async def delete_retention(self, request: NativeRequest) -> Response:
         """Remove the retention of a version: 204."""
         return await self._set_retention(request, None)
@@ -82,9 +87,17 @@ class LockHandlers:
         version_id = await self._objects.set_retention(name, retention, request.call, bypass=bypass)
         return Response(204, tuple(version_headers(version_id)))
 
-    async def set_hold(self, request: NativeRequest) -> Response:
-        """Set (PUT) or lift (DELETE) the legal hold of a version: 204."""
-        hold = request.http.method == "PUT"
+    @described()
+    async def put_hold(self, request: NativeRequest) -> Response:
+        """Set the legal hold of a version: 204."""
+        return await self._set_hold(request, hold=True)
+
+    @described()
+    async def delete_hold(self, request: NativeRequest) -> Response:
+        """Lift the legal hold of a version: 204."""
+        return await self._set_hold(request, hold=False)
+
+    async def _set_hold(self, request: NativeRequest, *, hold: bool) -> Response:
         name, _ = await self._authorize(request, "s3:PutObjectLegalHold", Lock(hold=hold))
         return Response(204, tuple(version_headers(await self._objects.set_hold(name, hold, request.call))))
 

@@ -22,7 +22,7 @@ from api.http.conditions import (
 from api.http.messages import Response
 from api.http.ranges import Span, begins_at, content_range, parse_range
 from api.http.storage_classes import class_headers, requested_class
-from api.native import descriptions
+from api.native import descriptions, schema
 from api.native.bodies import json_response, refuse_body, version_headers, written_response
 from api.native.headers import (
     COPY_SOURCE,
@@ -36,6 +36,8 @@ from api.native.headers import (
     replaces_metadata,
 )
 from api.native.request import NativeRequest
+from api.openapi.operations import described
+from api.openapi.parameters import CONDITIONS, CONTENT, NEW_OBJECT
 from api.operations.object_reads import refuse_archived
 from api.operations.objects import Objects
 from api.operations.values import Changes, NewObject, Unlocked, shown_version
@@ -54,6 +56,13 @@ class ObjectHandlers:
         self._objects = objects
         self._limits = limits
 
+    @described(
+        "put_object",
+        body=bytes | None,
+        returns=schema.ObjectStored,
+        status=(200, 201),
+        headers=CONTENT + CONDITIONS + NEW_OBJECT,
+    )
     async def put(self, request: NativeRequest) -> Response:
         """Store the body, or copy from X-Copy-Source: 201 if the key had no object, else 200."""
         headers = request.headers
@@ -100,6 +109,9 @@ class ObjectHandlers:
         )
         return written_response(written)
 
+    @described(
+        "get_object", returns=(bytes, schema.ObjectMetadata), status=(200, 206, 304), headers=("Range", *CONDITIONS)
+    )
     async def get(self, request: NativeRequest) -> Response:
         """The bytes, or a range of them; with `?metadata` the metadata as JSON. Of the current version, or of
         `?version=ID`. HEAD: the same without a body."""
@@ -165,6 +177,7 @@ class ObjectHandlers:
         described = descriptions.metadata(name.key, found, lock, is_hidden=is_hidden)
         return json_response(200, described, ("etag", f'"{found.version.etag}"'), *_version_headers(found))
 
+    @described("delete_object", headers=CONDITIONS)
     async def delete(self, request: NativeRequest) -> Response:
         """Delete the object, or create a delete marker if the bucket has versions; delete `?version=ID` permanently.
         204, also if there was none."""

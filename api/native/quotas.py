@@ -6,6 +6,7 @@ from api.http.messages import Response
 from api.native import descriptions, schema
 from api.native.bodies import json_response, read_json
 from api.native.request import NativeRequest
+from api.openapi.operations import described
 from api.operations.operations import Operations
 from cluster.errors import Refused
 from cluster.limits import Limits
@@ -20,12 +21,14 @@ class QuotaHandlers:
         self._quotas = operations.quotas
         self._limits = limits
 
+    @described("get_quota", returns=schema.QuotaList)
     async def get(self, request: NativeRequest) -> Response:
         """The quota of the bucket, and that of its owner."""
         found = await self._buckets.find(request.bucket, request.call)
         quotas = await self._quotas.of(found.bucket, request.call)
         return json_response(200, schema.QuotaList([descriptions.quota_entry(*each) for each in quotas.items()]))
 
+    @described("put_quota", body=schema.QuotaChange, returns=schema.QuotaList)
     async def put(self, request: NativeRequest) -> Response:
         """Change the limits that the body names."""
         what = "a quota, whose bytes_max and objects_max are numbers above 0, or null"

@@ -8,6 +8,7 @@ from api.http.messages import Response
 from api.http.version_ids import version_id
 from api.native.bodies import json_response, read_whole
 from api.native.request import NativeRequest
+from api.openapi.operations import described
 from api.operations.replication.configuration import DOCUMENT_BYTES_MAX, Configuration, parse
 from api.operations.replication.states import LinkState
 from api.operations.replications import Replications
@@ -45,6 +46,7 @@ class ReplicationHandlers:
 
     replications: Replications
 
+    @described("get_replication", returns=BucketReplication)
     async def get(self, request: NativeRequest) -> Response:
         """The rules and the lag."""
         found = await self.replications.get(request.bucket, request.call)
@@ -52,12 +54,14 @@ class ReplicationHandlers:
             raise Refused("NoSuchRule", f"the bucket {request.bucket!r} has no replication rules")
         return json_response(200, BucketReplication(*found))
 
+    @described("list_replication_failures", returns=Failures)
     async def failures(self, request: NativeRequest) -> Response:
         """Some of the versions that could not be sent."""
         found = await self.replications.failures(request.bucket, request.call)
         shown = [Failure(target, one.key, version_id(one.revision, one.null), one.error) for target, one in found]
         return json_response(200, Failures(shown))
 
+    @described("put_replication", body=Configuration, headers=("If-Match",))
     async def put(self, request: NativeRequest) -> Response:
         """Replace the rules: 204."""
         body = await read_whole(request.http, DOCUMENT_BYTES_MAX, limit="replication_body_bytes_max")
@@ -67,6 +71,7 @@ class ReplicationHandlers:
             raise Refused("InvalidArgument", f"the rules must be a JSON object: {error}") from None
         return await self._replace(request, parse(document))
 
+    @described("delete_replication", headers=("If-Match",))
     async def delete(self, request: NativeRequest) -> Response:
         """Remove the rules: 204, also if there are none."""
         return await self._replace(request, None)

@@ -124,6 +124,18 @@ def match_path(path: bytes) -> Route | None:
     return Route("object", bucket, rest[8:]) if rest.startswith(b"objects/") else _in_bucket(bucket, rest)
 
 
+def path_of(target: Target) -> str:
+    """The path of a target, with its names in braces."""
+    in_bucket = {each: f"/{rest.decode()}" for rest, each in _IN_BUCKET.items()}
+    in_bucket |= {
+        "bucket": "",
+        "object": "/objects/{key}",
+        "upload": "/uploads/{upload}",
+        "part": "/uploads/{upload}/parts/{part}",
+    }
+    return "/buckets" if target == "buckets" else "/buckets/{bucket}" + in_bucket[target]
+
+
 def _in_bucket(bucket: bytes, rest: bytes) -> Route | None:
     if rest in _IN_BUCKET:
         return Route(_IN_BUCKET[rest], bucket)

@@ -30,6 +30,9 @@ from api.native.headers import (
     part_number,
 )
 from api.native.request import NativeRequest
+from api.native.schema import ObjectStored, PartEntry, UploadEntry, UploadMetadata
+from api.openapi.operations import described
+from api.openapi.parameters import CONDITIONS, CONTENT, NEW_OBJECT
 from api.operations.operations import Operations
 from api.operations.values import NamedPart, NewObject, PartStored, parse_upload_id
 from cluster.errors import Refused
@@ -61,6 +64,7 @@ class UploadHandlers:
         self._cursors = cursors
         self._limits = limits
 
+    @described("create_upload", returns=UploadEntry, status=201, headers=NEW_OBJECT)
     async def create(self, request: NativeRequest) -> Response:
         """Create an upload of `key`, with the metadata in the headers: 201."""
         _refuse_copy(request)
@@ -75,6 +79,7 @@ class UploadHandlers:
             201, upload_entry(request.bucket, upload), *encryption_headers(self._uploads.shown(upload, new.encryption))
         )
 
+    @described(body=bytes | None, returns=PartEntry, headers=(*CONTENT, "X-Copy-Source-Range"))
     async def put_part(self, request: NativeRequest) -> Response:
         """Store the body as a part, or copy it from X-Copy-Source. It replaces a part with the same number."""
         headers = request.headers
@@ -120,6 +125,7 @@ class UploadHandlers:
             source_key=parse_customer_key(request.http, SOURCE_CUSTOMER),
         )
 
+    @described("get_upload", returns=UploadMetadata)
     async def get(self, request: NativeRequest) -> Response:
         """The upload with one page of its parts, by number."""
         query = request.query
@@ -132,6 +138,7 @@ class UploadHandlers:
         cursor = self._cursors.seal(scope, str(listed.parts[-1].number)) if listed.more else None
         return json_response(200, upload_metadata(request.bucket, listed, cursor))
 
+    @described("complete_upload", body=Completion | None, returns=ObjectStored, status=(200, 201), headers=CONDITIONS)
     async def complete(self, request: NativeRequest) -> Response:
         """Write the object from the parts: 201 if the key had none, else 200."""
         _refuse_copy(request)
@@ -155,6 +162,7 @@ class UploadHandlers:
         )
         return written_response(written)
 
+    @described("abort_upload")
     async def abort(self, request: NativeRequest) -> Response:
         """Abort the upload and discard its parts: 204."""
         upload = parse_upload_id(request.upload)

@@ -5,6 +5,7 @@ import msgspec
 from api.http.messages import Response
 from api.native.bodies import json_response, read_json
 from api.native.request import NativeRequest
+from api.openapi.operations import described
 from api.operations.buckets import Buckets
 from api.operations.settings.website import WEBSITE, Website, checked, hosts_of
 from cluster.config import Config
@@ -25,10 +26,12 @@ class WebsiteHandlers:
         self._buckets = buckets
         self._config = config
 
+    @described("get_website", returns=WebsiteReport)
     async def get(self, request: NativeRequest) -> Response:
         """The website."""
         return self._report(request, await WEBSITE.get(self._buckets, request.bucket, request.call))
 
+    @described("put_website", body=Website, returns=WebsiteReport)
     async def put(self, request: NativeRequest) -> Response:
         """Replace the website."""
         body = await read_json(request.http, Website, self._config.limits.json_body_bytes_max, what="a website")
@@ -37,6 +40,7 @@ class WebsiteHandlers:
         await WEBSITE.put(self._buckets, request.bucket, checked(body), request.call)
         return self._report(request, body)
 
+    @described("delete_website", returns=WebsiteReport)
     async def delete(self, request: NativeRequest) -> Response:
         """Stop serving the website."""
         await WEBSITE.put(self._buckets, request.bucket, None, request.call)

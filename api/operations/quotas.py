@@ -18,7 +18,7 @@ class Quotas:
 
     async def set(self, change: SetQuota, call: Call) -> None:
         """Raises Refused (AccessDenied, LevelTooLow, and the refusals of the command)."""
-        require_root(call)
+        require_operator(call)
         await commit(self._meta, change, call, call.commit_key("SetQuota", "", change.name, change))
         self._buckets.forget_all()
 
@@ -34,10 +34,12 @@ class Quotas:
         return await all_quotas(self._meta, deadline)
 
 
-def require_root(call: Call) -> None:
+def require_operator(call: Call) -> None:
     """Raises Refused (AccessDenied) unless the caller may change quotas."""
-    if call.principal.kind != "root":
-        raise Refused("AccessDenied", "only the root key may change a quota")
+    if not call.is_operator:
+        raise Refused(
+            "AccessDenied", "only the root key may change a quota, and administrators with trilith:ManageQuotas"
+        )
 
 
 async def check_room(

@@ -65,7 +65,7 @@ class Replications:
         Raises Refused (NoSuchBucket, AccessDenied, InvalidRequest, NoSuchTarget, NoVersioning, LevelTooLow,
         RulesChanged).
         """
-        present, is_operator = (await self._find(bucket, call)).rules, call.principal.kind == "root"
+        present, is_operator = (await self._find(bucket, call)).rules, call.is_operator
         rules = None if new is None else encode(new, kms=is_operator)
         if not is_operator and _tag(rules) == _tag(present):  # an operator's routes stay as they are
             return
@@ -96,7 +96,7 @@ class Replications:
             if error.code != "BadQuery":
                 raise
             raise Refused("LevelTooLow", "replication needs feature level 3; see `trilith level`") from None
-        is_operator = call.principal.kind == "root"
+        is_operator = call.is_operator
         usable = {one.name for one in targets if one.kind == "s3" and (is_operator or accounts & set(one.accounts))}
         for name in sorted(names - usable):
             message = f"Destination bucket must exist: there is no S3 target {name[:80]!r} that this bucket may use"

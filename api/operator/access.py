@@ -1,4 +1,4 @@
-"""Checks policies and explains decisions, on the operator port. Needs the root key:
+"""Checks policies and explains decisions, on the operator port.
 
     POST /access/check?bucket=&kind=                 200 {"statements": 2, "warnings": [...]}, or why it is refused
     POST /access/explain?user=&action=&resource=    200 {"allowed": true, "reason": "..."}
@@ -13,6 +13,7 @@ values of the `explain` request itself.
 import time
 from collections.abc import Mapping
 from dataclasses import replace
+from typing import Any
 
 from quart import Blueprint, ResponseReturnValue, jsonify
 
@@ -27,16 +28,17 @@ from api.access.policies.document import Policy, parse
 from api.access.policies.faults import PolicyFault
 from api.access.policies.lint import lint
 from api.access.policies.statements import Kind
-from api.access.principal import ANONYMOUS, Context
+from api.access.principal import ANONYMOUS, Context, Principal
 from api.http.messages import parse_query
 from api.native.bodies import read_whole
 from api.native.headers import known_parameters
+from api.openapi.operations import described
 from api.operations.commits import read
 from api.operations.permissions.bucket_access import POLICY_BODY_BYTES_MAX, BucketAccess
 from api.operator.adapter import request
 from api.operator.schema import Explanation, PolicyChecked
-from cluster.config import OidcConfig
 from cluster.errors import Refused
+from cluster.oidc import OidcConfig
 from metaraft.protocol.client import AccessMetadata, Metadata
 from metaraft.protocol.iam.model import AccessKey, Entity, ManagedPolicy
 from metaraft.protocol.iam.queries import (
@@ -57,7 +59,9 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
     blueprint = Blueprint("access", __name__, url_prefix="/access")
 
     @blueprint.post("/check")
+    @described(action="trilith:ReadUsers", body=dict[str, Any], returns=PolicyChecked, query=("bucket", "kind"))
     async def check_policy() -> ResponseReturnValue:
+        """Check the policy in the body: that of a user, of a bucket, or the trust policy of a role."""
         call, query, document = request.call(), request.parameters("bucket", "kind"), await _document()
         kind = _kind(query)
         if kind == "bucket":
@@ -67,7 +71,14 @@ def access_blueprint(access: BucketAccess, meta: AccessMetadata, issuers: tuple[
         return jsonify(PolicyChecked(len(policy.statements), tuple(lint(policy, kind, providers))))
 
     @blueprint.post("/explain")
+    @described(
+        action="trilith:ReadUsers",
+        body=dict[str, Any] | None,
+        returns=Explanation,
+        query=("action", "resource", "user", "access_key"),
+    )
     async def explain() -> ResponseReturnValue:
+        """Why a request is allowed or denied. A policy in the body replaces that of the bucket."""
         call, query = request.call(), parse_query(request.query_string)
         conditions = {name.lower(): value for name, value in query.items() if ":" in name}
         own = {name: value for name, value in query.items() if ":" not in name}
@@ -100,7 +111,7 @@ async def _of_user(meta: Metadata, query: Mapping[str, str], call: Call) -> tupl
         if error.code != "NoSuchEntity":
             raise
         if name == "root":
-            return call.principal.caller, ""
+            return Principal(call.principal.name, "root").caller, ""
         raise Refused("NoSuchUser", f"there is no user {name[:80]!r}") from None
     note = ""
     if all(map(_unusable, listed.keys)):
@@ -113,8 +124,8 @@ async def _of_key(meta: Metadata, query: Mapping[str, str], call: Call) -> Calle
     access_key = query.get("access_key")
     if access_key is None:
         return ANONYMOUS.caller
-    if access_key == call.principal.name:
-        return call.principal.caller
+    if access_key == call.principal.name:  # the id of the account of all administrators
+        return Principal(access_key, "root").caller
     found = await read(meta, GetIdentity(access_key), call)
     return _unusable(found.key) or identity_of(found).caller
 

@@ -21,6 +21,7 @@ from quart_trio.wrappers import TrioRequest, TrioResponse
 from werkzeug.datastructures import Headers
 from werkzeug.routing import BaseConverter, MapAdapter
 
+from api.access.authority import Authority
 from api.access.call import Call
 from api.access.principal import ANONYMOUS, Context, common_facts
 from api.http.messages import Request, Response, parse_query
@@ -36,6 +37,7 @@ class OperatorRequest(TrioRequest):
     """Quart's request. `message` is the same request in the form that the other APIs take, and has the unread body."""
 
     principal = ANONYMOUS
+    administers = False
 
     def __init__(self, message: Request) -> None:
         # Werkzeug would route `get` as `GET`, and `//status` as `/status`.
@@ -49,6 +51,7 @@ class OperatorRequest(TrioRequest):
         )
         del self.body  # nothing fills it, so `get_data` would wait forever
         self.message = message
+        self._authority = Authority[Call]()
 
     def parameters(self, *known: str) -> dict[str, str]:
         """The query parameters. Raises Refused (InvalidArgument) for one that is repeated or not `known`."""
@@ -57,9 +60,17 @@ class OperatorRequest(TrioRequest):
         return query
 
     def call(self, idempotency: str | None = None) -> Call:
-        """The context of the operation that this request starts."""
+        """The context of the operation that this request starts. Its reads and commits confirm the authorization."""
         message = self.message
-        return Call(self.principal, message.deadline, message.request_id, idempotency, notes=message.notes)
+        return Call(
+            self.principal,
+            message.deadline,
+            message.request_id,
+            idempotency,
+            authority=self._authority,
+            notes=message.notes,
+            administers=self.administers,
+        )
 
     def context(self, conditions: dict[str, str] | None = None) -> Context:
         """What policies can test about this request. `conditions` replace or add condition keys."""

@@ -1,7 +1,7 @@
 """The operator API: a Quart application with one blueprint per subject.
 
-Requests need the root key. The key is checked before routing, so that a client without it cannot learn which paths
-exist.
+A request needs the root key, or a policy that allows the action in the `@described` of its route. A path that does not
+exist needs the root key too.
 """
 
 from collections.abc import Awaitable, Callable, Iterable
@@ -9,9 +9,11 @@ from collections.abc import Awaitable, Callable, Iterable
 from quart import Blueprint
 from werkzeug.exceptions import MethodNotAllowed, NotFound
 
+from api.access.administrators import Administrators
 from api.access.bearer import Authenticator
 from api.http.messages import Request
 from api.native.errors import error_response, no_route
+from api.openapi.operations import ANY_KEY, operation_of
 from api.operator.adapter import AdaptedQuart, OperatorResponse, request, to_quart
 from cluster.errors import TrilithError
 
@@ -23,6 +25,7 @@ SUBJECTS: Subjects = {
     b"kms": (b"/kms",),
     b"metrics": (b"/metrics",),
     b"notifications": (b"/notifications/",),
+    b"openapi.json": (b"/openapi.json",),
     b"status": (b"/status",),
     b"targets": (b"/targets",),
     b"users": (b"/users", b"/keys"),
@@ -35,11 +38,12 @@ Each names an operation in the metrics, and maps to the prefixes that a 404 belo
 
 def operator_app(
     authenticator: Authenticator,
+    administrators: Administrators,
     blueprints: Iterable[Blueprint],
     subjects: Subjects,
     is_exempt: Callable[[Request], Awaitable[bool]] | None = None,
 ) -> AdaptedQuart:
-    """The application. `is_exempt` selects the requests that are authenticated by something other than the root key."""
+    """The application. `is_exempt` selects the requests that are authenticated by something other than a key."""
     app = AdaptedQuart()
     for blueprint in blueprints:
         app.register_blueprint(blueprint)
@@ -49,7 +53,13 @@ def operator_app(
         message = request.message
         if is_exempt is not None and await is_exempt(message):
             return
-        request.principal = await authenticator.operator(message)
+        request.principal = await authenticator.sender(message)
+        request.principal.note(message.notes)
+        operation = operation_of(app.view_functions.get(request.endpoint or ""))
+        action = "" if operation is None else operation.action
+        if action != ANY_KEY or request.principal.kind == "anonymous":
+            await administrators.require(action, request.call(), request.context())
+            request.administers = True
         if (subject := _subject(message)) in subjects:
             message.notes.operation, message.notes.user = f"operator:{subject.decode()}", request.principal.display_name
 

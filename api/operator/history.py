@@ -13,6 +13,7 @@ import msgspec
 import trio
 from quart import Blueprint, ResponseReturnValue
 
+from api.openapi.operations import described
 from api.operator.schema import RepairFacts, StatusFacts
 
 STEP_S = 5
@@ -127,6 +128,7 @@ def history_blueprint(events: History, process: str) -> Blueprint:
     blueprint = Blueprint("events", __name__)
 
     @blueprint.get("/events<subpath:_ignored>")
+    @described(action="trilith:ReadStatus")
     async def recent(_ignored: str) -> ResponseReturnValue:
         return {"process": process, "events": events.recent()}
 

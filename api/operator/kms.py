@@ -1,4 +1,4 @@
-"""Named keys on the operator port, as JSON (`api.kms.schema`). Needs the root key:
+"""Named keys on the operator port, as JSON (`api.kms.schema`).
 
 GET /kms                        all keys with their uses
 POST /kms                       {name, users?, vault?}: 201
@@ -15,8 +15,9 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.http.messages import parse_query
 from api.kms.administration import KeyAdministration
 from api.kms.names import KEEP_CLUSTER_KEY
-from api.kms.schema import KeyChangeBody, NewKeyBody
+from api.kms.schema import KeyChangeBody, NamedKeyEntry, NamedKeyList, NewKeyBody
 from api.native.errors import error_response
+from api.openapi.operations import described
 from api.operator.adapter import NO_STORE, request, to_quart
 from api.operator.users import begin, read_body
 from cluster.errors import Refused
@@ -34,11 +35,15 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
         return to_quart(replace(response, status=404) if error.code == "NoSuchNamedKey" else response)
 
     @blueprint.get("/kms")
-    async def list_keys() -> ResponseReturnValue:
+    @described(action="trilith:ReadNamedKeys", returns=NamedKeyList)
+    async def list_named_keys() -> ResponseReturnValue:
+        """All named keys with their uses."""
         return jsonify(await keys.show_all(begin("kms:ListKeys"))), NO_STORE
 
     @blueprint.post("/kms")
-    async def add_key() -> ResponseReturnValue:
+    @described(action="trilith:ManageNamedKeys", body=NewKeyBody, returns=NamedKeyEntry, status=201)
+    async def add_named_key() -> ResponseReturnValue:
+        """Add a key for SSE-KMS."""
         call, body = begin("kms:CreateKey"), await read_body(NewKeyBody, limits)
         call.notes.resource = f"/kms/{body.name[:200]}"
         await keys.add(body, call)
@@ -47,17 +52,23 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
         return jsonify(entry), 201, NO_STORE
 
     @blueprint.get("/kms/<name:name>")
-    async def show_key(name: str) -> ResponseReturnValue:
+    @described(action="trilith:ReadNamedKeys", returns=NamedKeyEntry)
+    async def get_named_key(name: str) -> ResponseReturnValue:
+        """One named key with its uses."""
         return jsonify(await keys.show(name, begin("kms:DescribeKey"))), NO_STORE
 
     @blueprint.put("/kms/<name:name>")
-    async def change_key(name: str) -> ResponseReturnValue:
+    @described(action="trilith:ManageNamedKeys", body=KeyChangeBody, returns=NamedKeyEntry)
+    async def change_named_key(name: str) -> ResponseReturnValue:
+        """Enable or disable a key, or change its users or its place in Vault."""
         call, body = begin("kms:UpdateKey"), await read_body(KeyChangeBody, limits)
         await keys.change(name, body, call)
         return jsonify(await keys.show(name, call)), NO_STORE
 
     @blueprint.post("/kms/<name:name>/rotate")
-    async def rotate_key(name: str) -> ResponseReturnValue:
+    @described(action="trilith:ManageNamedKeys", returns=NamedKeyEntry)
+    async def rotate_named_key(name: str) -> ResponseReturnValue:
+        """Give a key a new version."""
         call = begin("kms:RotateKey")
         warning = await keys.rotate(name, call)
         entry = await keys.show(name, call)
@@ -65,7 +76,9 @@ def kms_blueprint(keys: KeyAdministration, limits: Limits) -> Blueprint:
         return jsonify(entry), NO_STORE
 
     @blueprint.delete("/kms/<name:name>")
-    async def remove_key(name: str) -> ResponseReturnValue:
+    @described(action="trilith:ManageNamedKeys", query=("in_use",))
+    async def remove_named_key(name: str) -> ResponseReturnValue:
+        """Remove a key."""
         call, in_use = begin("kms:DeleteKey", "in_use"), parse_query(request.query_string).get("in_use", "false")
         if in_use not in ("true", "false"):
             raise Refused("InvalidArgument", f"in_use is {in_use[:40]!r}; true and false are allowed")

@@ -1,4 +1,4 @@
-"""The quotas of users on the operator port, as JSON. Needs the root key:
+"""The quotas of users on the operator port, as JSON.
 
 GET /users/{name}/quota   the quota of a user
 PUT /users/{name}/quota   {bytes_max?, objects_max?}; null removes a limit
@@ -9,6 +9,7 @@ from quart import Blueprint, ResponseReturnValue, jsonify
 from api.native.descriptions import quota_entry
 from api.native.quotas import quota_command
 from api.native.schema import QuotaChange, QuotaList
+from api.openapi.operations import described
 from api.operations.quotas import Quotas
 from api.operator.adapter import NO_STORE
 from api.operator.users import begin, read_body
@@ -20,11 +21,15 @@ def quotas_blueprint(quotas: Quotas, limits: Limits) -> Blueprint:
     blueprint = Blueprint("quotas", __name__)
 
     @blueprint.get("/users/<name:name>/quota")
-    async def show_quota(name: str) -> ResponseReturnValue:
+    @described(action="trilith:ReadUsers", returns=QuotaList)
+    async def get_user_quota(name: str) -> ResponseReturnValue:
+        """The quota of a user."""
         return await listed(name, begin("admin:GetQuota").deadline)
 
     @blueprint.put("/users/<name:name>/quota")
-    async def change_quota(name: str) -> ResponseReturnValue:
+    @described(action="trilith:ManageQuotas", body=QuotaChange, returns=QuotaList)
+    async def change_user_quota(name: str) -> ResponseReturnValue:
+        """Change the limits that the body names."""
         call, body = begin("admin:SetQuota"), await read_body(QuotaChange, limits)
         await quotas.set(quota_command("user", name, body), call)
         return await listed(name, call.deadline)

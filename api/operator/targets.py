@@ -1,4 +1,4 @@
-"""Targets and notification rules on the operator port, as JSON. Needs the root key:
+"""Targets and notification rules on the operator port, as JSON.
 
 GET /targets                         all targets, with the lag of each bucket
 POST /targets                        {name, url, blocks?, and the fields of PUT}: 201
@@ -25,10 +25,13 @@ from api.events.notifications.schema import (
     RuleList,
     Skip,
     TargetChange,
+    TargetEntry,
     TargetList,
+    Tested,
 )
 from api.events.notifications.targets import Targets
 from api.events.targets import queue_arn
+from api.openapi.operations import described
 from api.operator.adapter import NO_STORE, request
 from api.operator.users import begin, read_body
 from cluster.errors import Refused
@@ -40,22 +43,30 @@ def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
     blueprint = Blueprint("targets", __name__)
 
     @blueprint.get("/targets")
+    @described(action="trilith:ReadTargets", returns=TargetList)
     async def list_targets() -> ResponseReturnValue:
+        """All targets, with the lag of each bucket."""
         return jsonify(TargetList(await targets.entries(begin("admin:ListTargets")))), NO_STORE
 
     @blueprint.post("/targets")
+    @described(action="trilith:ManageTargets", body=NewTarget, returns=TargetEntry, status=201)
     async def add_target() -> ResponseReturnValue:
+        """Add a target for notifications or replication."""
         call, body = begin("admin:AddTarget"), await read_body(NewTarget, limits)
         call.notes.resource = f"/targets/{body.name}"
         return jsonify(await targets.add(body, call)), 201, NO_STORE
 
     @blueprint.put("/targets/<name:name>")
+    @described(action="trilith:ManageTargets", body=TargetChange, returns=TargetEntry)
     async def change_target(name: str) -> ResponseReturnValue:
+        """Change the fields that the body names."""
         call, body = begin("admin:ChangeTarget"), await read_body(TargetChange, limits)
         return jsonify(await targets.change(name, body, call)), NO_STORE
 
     @blueprint.delete("/targets/<name:name>")
+    @described(action="trilith:ManageTargets", query=("force",))
     async def remove_target(name: str) -> ResponseReturnValue:
+        """Remove a target."""
         call, force = begin("admin:RemoveTarget", "force"), request.parameters("force").get("force", "false")
         if force not in ("true", "false"):
             raise Refused("InvalidArgument", f"force is {force[:40]!r}; true and false are allowed")
@@ -63,16 +74,22 @@ def targets_blueprint(targets: Targets, limits: Limits) -> Blueprint:
         return "", 204
 
     @blueprint.post("/targets/<name:name>/test")
+    @described(action="trilith:ManageTargets", returns=Tested)
     async def test_target(name: str) -> ResponseReturnValue:
+        """Try whether a target responds."""
         return jsonify(await targets.test(name, begin("admin:TestTarget")))
 
     @blueprint.post("/targets/<name:name>/replay")
+    @described(action="trilith:ManageTargets", body=Replay, returns=MovedList)
     async def replay_events(name: str) -> ResponseReturnValue:
+        """Send the events since a time again."""
         call, body = begin("admin:ReplayEvents"), await read_body(Replay, limits)
         return jsonify(MovedList(await targets.replay(name, body.since, body.bucket, call)))
 
     @blueprint.post("/targets/<name:name>/skip")
+    @described(action="trilith:ManageTargets", body=Skip | None, returns=MovedList)
     async def skip_events(name: str) -> ResponseReturnValue:
+        """Give up the oldest waiting event, or all."""
         call, body = begin("admin:SkipEvents"), await read_body(Skip, limits)
         return jsonify(MovedList(await targets.skip(name, body, call)))
 
@@ -84,11 +101,15 @@ def notifications_blueprint(notifications: Notifications, limits: Limits) -> Blu
     blueprint = Blueprint("notifications", __name__, url_prefix="/notifications")
 
     @blueprint.get("/<name:bucket>")
+    @described(action="trilith:ReadTargets", returns=RuleList)
     async def list_rules(bucket: str) -> ResponseReturnValue:
+        """The notification rules of a bucket."""
         return _listed(await notifications.get(bucket, begin("s3:GetBucketNotification")))
 
     @blueprint.post("/<name:bucket>")
+    @described(action="trilith:ManageTargets", body=RuleEntry, returns=RuleList)
     async def set_rule(bucket: str) -> ResponseReturnValue:
+        """Add a notification rule, or replace the one with its id."""
         call, body = begin("s3:PutBucketNotification"), await read_body(RuleEntry, limits)
         filters = tuple((name, value) for name, value in (("prefix", body.prefix), ("suffix", body.suffix)) if value)
         new = Rule(body.id, body.target, queue_arn(body.target), body.events, filters)
@@ -99,7 +120,9 @@ def notifications_blueprint(notifications: Notifications, limits: Limits) -> Blu
         return _listed(await notifications.change(bucket, edit, call))
 
     @blueprint.delete("/<name:bucket>")
+    @described(action="trilith:ManageTargets", returns=RuleList, query=("id",))
     async def remove_rule(bucket: str) -> ResponseReturnValue:
+        """Remove a notification rule."""
         call, rule_id = begin("s3:PutBucketNotification", "id"), request.parameters("id").get("id", "")
 
         def edit(rules: list[Rule]) -> list[Rule]:

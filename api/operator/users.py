@@ -1,4 +1,4 @@
-"""Users and access keys on the operator port, as JSON. Needs the root key:
+"""Users and access keys on the operator port, as JSON.
 
     GET /users?after=&limit=&details=  pages by name, with access keys; details=true: with rights, expiry and last use
     POST /users                        {name, id?, display_name?, email?, and the fields of a key}: 201
@@ -28,6 +28,7 @@ from api.http.timestamps import iso_time, parse_iso_ms
 from api.native.bodies import read_whole
 from api.native.descriptions import quota_entry
 from api.native.headers import idempotency_key, page_limit
+from api.openapi.operations import described
 from api.operations.quotas import all_quotas
 from api.operations.users import NewKey, NewUser, Users
 from api.operator.adapter import NO_STORE, request
@@ -54,12 +55,16 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     blueprint = Blueprint("users", __name__)
 
     @blueprint.get("/users")
+    @described(action="trilith:ReadUsers", returns=UserPage[DetailedUserEntry], query=("limit", "after", "details"))
     async def list_users() -> ResponseReturnValue:
+        """One page of users, by name."""
         call = begin("iam:ListUsers", "limit", "after", "details")
         return jsonify(await _page(users, meta, parse_query(request.query_string), call)), NO_STORE
 
     @blueprint.post("/users")
+    @described(action="trilith:ManageUsers", body=UserBody, returns=KeyAdded, status=201)
     async def add_user() -> ResponseReturnValue:
+        """Add a user with its first key."""
         call, body = begin("iam:CreateUser"), await read_body(UserBody, limits)
         call.notes.resource = f"/users/{body.name}"
         rights = _rights(body)
@@ -69,18 +74,24 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
         return _key_added(key, new.key, rights, **added, arn=user_arn(user))
 
     @blueprint.put("/users/<name:name>")
+    @described(action="trilith:ManageUsers", body=UserChange)
     async def change_user(name: str) -> ResponseReturnValue:
+        """Replace the rights of a user on buckets."""
         call, body = begin("iam:PutUserPolicy"), await read_body(UserChange, limits)
         others = await users.set_rights(name, rights_of(*_grants(body)), call)
         return "", 204, {"x-warning": f"{name} keeps the rights of {', '.join(others)}"} if others else {}
 
     @blueprint.delete("/users/<name:name>")
+    @described(action="trilith:ManageUsers")
     async def remove_user(name: str) -> ResponseReturnValue:
+        """Remove a user and its keys. Its buckets stay."""
         await users.remove(name, begin("iam:DeleteUser"))
         return "", 204
 
     @blueprint.post("/users/<name:name>/keys")
+    @described(action="trilith:ManageUsers", body=KeyBody | None, returns=KeyAdded, status=201)
     async def add_key(name: str) -> ResponseReturnValue:
+        """Add an access key to a user."""
         call, body = begin("iam:CreateAccessKey"), await read_body(KeyBody, limits)
         rights = _rights(body)
         new = _new_key(body, rights)
@@ -90,14 +101,18 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
         return _key_added(key, new, rights, user=name, warning=warning)
 
     @blueprint.put("/keys/<name:access_key>")
+    @described(action="trilith:ManageUsers", body=KeyChange)
     async def change_key(access_key: str) -> ResponseReturnValue:
+        """Activate or deactivate an access key, or change its expiry."""
         call, change = begin("iam:UpdateAccessKey"), await read_body(KeyChange, limits)
         expires_ms = None if change.expires is msgspec.UNSET else _expires_ms(change.expires)
         await users.change_key(access_key, call, active=change.active, expires_ms=expires_ms)
         return "", 204
 
     @blueprint.delete("/keys/<name:access_key>")
+    @described(action="trilith:ManageUsers")
     async def remove_key(access_key: str) -> ResponseReturnValue:
+        """Remove an access key."""
         await users.remove_key(access_key, begin("iam:DeleteAccessKey"))
         return "", 204
 

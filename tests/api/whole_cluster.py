@@ -20,18 +20,10 @@ from api.app import Apps, compose
 from api.process import make_default_bucket
 from api.steward.process import run_steward
 from chunkd.server import ChunkServer
-from cluster.config import (
-    ApiConfig,
-    ChunkdConfig,
-    Config,
-    MemberConfig,
-    MetricsConfig,
-    OidcConfig,
-    S3Config,
-    StewardConfig,
-)
+from cluster.config import ApiConfig, ChunkdConfig, Config, MemberConfig, MetricsConfig, S3Config, StewardConfig
 from cluster.identity import Credentials, NodeIdentity
 from cluster.limits import Limits, Timings
+from cluster.oidc import OidcConfig
 from metaraft.protocol.queries.objects import GetObject
 from metaraft.rows.schema import LEVEL
 from metaraft.server.member import Member

@@ -4,14 +4,16 @@ Sources: Service Authorization Reference, 'Actions defined by Amazon S3', '... b
 references of single operations for actions that it lacks.
 """
 
+from collections.abc import Iterable
 from difflib import get_close_matches
 from functools import cache, lru_cache
 from typing import Literal
 
 from api.access.policies.faults import PolicyFault, shown
 
-type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy", "key", "none", "other"]
-"""`none`: the action has no resource of its own. `other`: access points and more that do not exist here."""
+type ResourceType = Literal["bucket", "object", "user", "group", "role", "policy", "key", "cluster", "none", "other"]
+"""`none`: the action has no resource of its own. `cluster`: its resource is `*` alone. `other`: access points and more
+that do not exist here."""
 
 _TABLE: dict[tuple[str, ResourceType], str] = {
     ("s3", "bucket"): """
@@ -131,12 +133,19 @@ _TABLE: dict[tuple[str, ResourceType], str] = {
     ("sts", "other"): """
         AssumeRoot GetFederationToken SetContext
     """,
+    ("trilith", "cluster"): """
+        ManageNamedKeys ManageQuotas ManageTargets ManageUsers ReadNamedKeys ReadStatus ReadTargets ReadUsers
+    """,
 }
 
 ACTIONS: dict[str, ResourceType] = {
     f"{service}:{name}": resource for (service, resource), names in _TABLE.items() for name in names.split()
 }
 """All actions by their exact names."""
+
+CLUSTER_ACTIONS = frozenset(action for action, resource in ACTIONS.items() if resource == "cluster")
+"""The actions of administrators. They reach beyond an account, so an Allow has them only if it names their service:
+neither `*` nor `NotAction` grants them. A Deny covers them like all others."""
 
 _BY_LOWER = {action.lower(): action for action in ACTIONS}
 
@@ -205,7 +214,12 @@ def actions_of(pattern: str) -> frozenset[str]:
     service, colon, name = lower.partition(":")
     if not colon or not name or "*" in service or "?" in service:
         raise PolicyFault(f"{shown(pattern)} is not an action; write SERVICE:NAME, such as s3:GetObject, or *")
-    return _names_of(service).matching(lower) if service in ("s3", "iam", "kms", "sts") else frozenset()
+    return _names_of(service).matching(lower) if service in ("s3", "iam", "kms", "sts", "trilith") else frozenset()
+
+
+def cluster_actions_in(patterns: Iterable[str]) -> frozenset[str]:
+    """The `CLUSTER_ACTIONS` that strings of `Action` name by their service."""
+    return CLUSTER_ACTIONS & frozenset[str]().union(*(actions_of(pattern) for pattern in patterns if pattern != "*"))
 
 
 def matching_actions(pattern: str) -> frozenset[str]:

@@ -10,7 +10,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
-from api.access.policies.actions import ACTIONS, OTHER_SERVICES, actions_of, matching_actions
+from api.access.policies.actions import (
+    ACTIONS,
+    CLUSTER_ACTIONS,
+    OTHER_SERVICES,
+    actions_of,
+    cluster_actions_in,
+    matching_actions,
+)
 from api.access.policies.condition_keys import known_key, spelling_hint
 from api.access.policies.conditions import Condition
 from api.access.policies.faults import PolicyFault, shown
@@ -117,6 +124,9 @@ class StatementReader:
         if self.strict and not except_actions and not except_resources:
             require_applicable(names, resources, each=self.kind == "bucket")
         matched = frozenset[str]().union(*actions)
+        matched = frozenset(ACTIONS) - matched if except_actions else matched
+        if allows:
+            matched -= CLUSTER_ACTIONS if except_actions else CLUSTER_ACTIONS - cluster_actions_in(names)
         plain, arns = self._compile(resources)
         conditions = self._conditions(given.get("Condition", Object()))
         variables = plain.variables | (arns.variables if arns else frozenset())
@@ -129,7 +139,7 @@ class StatementReader:
             number,
             sid,
             allows,
-            frozenset(ACTIONS) - matched if except_actions else matched,
+            matched,
             principals,
             except_principals,
             plain,
@@ -164,6 +174,8 @@ class StatementReader:
         found = _named("Action", matching_actions if self.strict else actions_of, name)
         if self.kind == "bucket" and name != "*" and not name.lower().startswith("s3:"):
             raise PolicyFault(f"Action: {shown(name)} is not an action of s3, which alone a bucket policy controls")
+        if self.level < 3 and cluster_actions_in([name]):
+            raise PolicyFault(f"Action: {shown(name)} is an action of administrators")
         if self.kind == "trust" and not all(each.startswith("sts:") and ACTIONS[each] == "role" for each in found):
             raise PolicyFault(f"Action: {shown(name)} is not an action that a role's trust policy controls")
         return found

@@ -1,4 +1,4 @@
-"""`trilith notify`: the notification rules of a bucket, and a webhook in one step. Needs the root key."""
+"""`trilith notify`: the notification rules of a bucket, and a webhook in one step."""
 
 import hashlib
 import re

@@ -1,4 +1,4 @@
-"""`trilith target`: the places that the cluster may send events and replicas to. Needs the root key."""
+"""`trilith target`: the places that the cluster may send events and replicas to."""
 
 import os
 import sys

@@ -1,4 +1,4 @@
-"""`trilith key`: access keys of users. Needs the root key.
+"""`trilith key`: access keys of users.
 
 Secrets are read from files or standard input, never from the command line, where other processes can see them. The
 command itself generates the values that the user omits, so that a retry sends the same request. A generated secret is

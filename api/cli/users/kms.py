@@ -1,4 +1,4 @@
-"""`trilith kms`: the named keys that encrypt objects. Needs the root key."""
+"""`trilith kms`: the named keys that encrypt objects."""
 
 import os
 import time

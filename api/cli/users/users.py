@@ -1,4 +1,4 @@
-"""`trilith user`: users and what they may do. Needs the root key."""
+"""`trilith user`: users and what they may do."""
 
 import secrets
 from collections.abc import Iterator

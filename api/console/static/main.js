@@ -6,12 +6,14 @@ import { Changes } from "./pages/objects/changes.js";
 import { Keys } from "./pages/encryption.js";
 import { Objects } from "./pages/objects/objects.js";
 import { Overview } from "./pages/cluster/overview.js";
+import { Groups } from "./pages/access/groups.js";
+import { OwnKeys } from "./pages/access/own_keys.js";
 import { Policies } from "./pages/policies.js";
 import { Settings } from "./pages/settings/settings.js";
-import { SignIn } from "./pages/sign_in.js";
+import { SignIn, isReturning } from "./pages/sign_in.js";
 import { Targets } from "./pages/targets.js";
 import { Users } from "./pages/users.js";
-import { call, onEnd } from "./parts/api.js";
+import { call, may, onEnd } from "./parts/api.js";
 import { Problem, useLoaded } from "./parts/fields.js";
 import { Icon, Logo } from "./parts/icons.js";
 import { Notices, failed } from "./parts/notices.js";
@@ -20,16 +22,18 @@ import { Uploads } from "./uploads/panel.js";
 
 const STATUS_MS = 10000;
 
-// By the first name in the URL. `root`: only the root key may see it.
+// By the first name in the URL. `needs`: the action of administrators that it needs.
 const PAGES = {
-  overview: { title: "Overview", icon: "overview", view: Overview, root: true },
+  overview: { title: "Overview", icon: "overview", view: Overview, needs: "ReadStatus" },
   buckets: { title: "Buckets", icon: "bucket", view: (given) => (given.route.name ? html`<${Objects} ...${given} />` : html`<${Buckets} ...${given} />`) },
   changes: { title: "Changes", view: Changes },
   settings: { title: "Settings", view: Settings },
-  users: { title: "Users", icon: "users", view: Users, root: true },
-  policies: { title: "Policies", icon: "policy", view: Policies, root: true },
-  targets: { title: "Targets", icon: "send", view: Targets, root: true },
-  encryption: { title: "Encryption", icon: "key", view: Keys, root: true },
+  users: { title: "Users", icon: "users", view: Users, needs: "ReadUsers" },
+  groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },
+  policies: { title: "Policies", icon: "policy", view: Policies, needs: "ReadUsers" },
+  targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
+  encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },
+  keys: { title: "My keys", icon: "person", view: OwnKeys },
 };
 
 const NoPage = () => html`
@@ -38,10 +42,10 @@ const NoPage = () => html`
 
 function Frame({ session, onSignOut }) {
   const route = useRoute();
-  const current = route.page || (session.root ? "overview" : "buckets");
+  const current = route.page || (may(session, "ReadStatus") ? "overview" : "buckets");
   const page = PAGES[current];
   const content = useRef();
-  const status = useLoaded((signal) => (session.root ? call("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_MS);
+  const status = useLoaded((signal) => (may(session, "ReadStatus") ? call("GET", "/operator/status", undefined, { signal }) : null), [], STATUS_MS);
   const state = status.error ? "unavailable" : status.data?.state;
   const place = `${route.page}/${route.name}`;
 
@@ -54,8 +58,8 @@ function Frame({ session, onSignOut }) {
     isFirst.current = false;
   }, [place]);
 
-  const shown = Object.entries(PAGES).filter(([, { icon, root }]) => icon && (!root || session.root));
-  const View = page && (!page.root || session.root) ? page.view : NoPage;
+  const shown = Object.entries(PAGES).filter(([, { icon, needs }]) => icon && (!needs || may(session, needs)));
+  const View = page && (!page.needs || may(session, page.needs)) ? page.view : NoPage;
   const isCurrent = (name) => name === current || (name === "buckets" && ["settings", "changes"].includes(current));
   return html`
     <div class="frame">
@@ -72,7 +76,7 @@ function Frame({ session, onSignOut }) {
         </ul>
       </nav>
       <div class="account">
-        <span title=${`Access key ${session.access_key}`}>${session.name}</span>
+        <span title=${session.role ? `${session.name}, with the role ${session.role}` : `Access key ${session.access_key}`}>${session.name}</span>
         <button class="quiet" aria-label="Sign out" title="Sign out" onClick=${onSignOut}><${Icon} name="out" /></button>
       </div>
       <div class="content" id="content" tabindex="0" ref=${content}>
@@ -85,20 +89,23 @@ function Frame({ session, onSignOut }) {
 }
 
 function Console() {
-  const [session, setSession] = useState();
+  const [session, setSession] = useState(isReturning() ? null : undefined);
+  const [ending, setEnding] = useState(); // of the last session: { byUser, role }
   const [error, setError] = useState();
   const load = () => {
     setError(undefined);
     call("GET", "/session").then(setSession, (reason) => (reason.status === 401 ? setSession(null) : setError(reason)));
   };
-  useEffect(() => {
-    onEnd(() => setSession(null));
-    load();
-  }, []);
-  const signOut = () => call("DELETE", "/session").then(() => setSession(null), failed);
+  const end = (byUser) => {
+    if (session) setEnding({ byUser, role: session.role });
+    setSession(null);
+  };
+  onEnd(() => end(false));
+  useEffect(() => { if (session === undefined) load(); }, []);
+  const signOut = () => call("DELETE", "/session").then(() => end(true), failed);
   if (error) return html`<main class="alone"><${Problem} error=${error} retry=${load} /></main>`;
   if (session === undefined) return null;
-  if (session === null) return html`<${SignIn} onSession=${setSession} />`;
+  if (session === null) return html`<${SignIn} ending=${ending} onSession=${setSession} />`;
   return html`<${Frame} key=${session.access_key} session=${session} onSignOut=${signOut} />`;
 }
 

@@ -81,7 +81,7 @@ class Notifications:
         known = {one.name: one for one in await read_targets(self._meta, call.deadline) if one.kind != "s3"}
         for rule in rules:
             target = known.get(rule.target)
-            is_granted = call.principal.kind == "root" or any(old.target == rule.target for old in before)
+            is_granted = call.is_operator or any(old.target == rule.target for old in before)
             if target is None or not (is_granted or is_open_to(target, bucket.owner)):
                 reason = f"there is no target {rule.target!r} that this bucket may use; see `trilith target add`"
                 raise invalid(f"{_UNUSABLE}: {rule.arn}: {reason}", rule.arn, reason)

@@ -1,11 +1,13 @@
 """The managed policies that every account has (`arn:aws:iam::aws:policy/NAME`): those of AWS that are about S3 and IAM,
-as documents of our own with the same effect here. One is stored when it is attached for the first time."""
+as documents of our own with the same effect here, and three of Trilith. One is stored when it is attached for the first
+time."""
 
 import json
 
 from blake3 import blake3
 
 from api.access.identities import compiled
+from api.access.new_policies import parse_new
 from api.access.policies.document import Policy
 from api.iam.protocol.arns import parse_policy_arn
 from api.iam.protocol.request import IamRequest
@@ -17,8 +19,8 @@ from metaraft.protocol.iam.queries import GetEntity, GetPolicyDocument
 _CREATED_MS = 1_767_225_600_000  # 2026-01-01: the day is only shown
 
 
-def _allow(*actions: str) -> str:
-    statement = {"Effect": "Allow", "Action": actions, "Resource": "*"}
+def _allow(*actions: str, on: str | tuple[str, ...] = "*") -> str:
+    statement = {"Effect": "Allow", "Action": actions, "Resource": on}
     return json.dumps({"Version": "2012-10-17", "Statement": [statement]})
 
 
@@ -31,14 +33,25 @@ _POWER_USER = {
     ],
 }
 
+_OWN_USER = ("arn:aws:iam::*:user/${aws:username}", "arn:aws:iam::*:user/*/${aws:username}")
+
 DOCUMENTS: dict[str, tuple[str, str]] = {
     "AWSDenyAll": ("Denies everything.", json.dumps(_DENY_ALL)),
     "AdministratorAccess": ("Everything in the account.", _allow("*")),
     "AmazonS3FullAccess": ("Everything with buckets and objects.", _allow("s3:*")),
     "AmazonS3ReadOnlyAccess": ("Reading buckets and objects.", _allow("s3:Get*", "s3:List*")),
+    "ClusterAdministrator": ("Administering the cluster, and everything in the account.", _allow("*", "trilith:*")),
+    "ClusterReadOnly": (
+        "Looking at the cluster, its users and the names of buckets; no objects.",
+        _allow("trilith:Read*", "iam:Get*", "iam:List*", "s3:ListAllMyBuckets"),
+    ),
     "IAMFullAccess": ("Everything with users, groups, roles and policies.", _allow("iam:*")),
     "IAMReadOnlyAccess": ("Reading users, groups, roles and policies.", _allow("iam:Get*", "iam:List*")),
     "IAMUserChangePassword": ("Changing one's own password.", _allow("iam:ChangePassword")),
+    "ManageOwnKeys": (
+        "Creating, changing and deleting one's own access keys.",
+        _allow("iam:*AccessKey*", on=_OWN_USER),
+    ),
     "PowerUserAccess": ("Everything except changes of users, groups, roles and policies.", json.dumps(_POWER_USER)),
     "ReadOnlyAccess": (
         "Reading everything in the account.",
@@ -88,7 +101,7 @@ def own_policy(request: IamRequest) -> Entity:
 
 
 async def store_aws_policy(request: IamRequest, policy: Entity) -> None:
-    """Store a policy of AWS_ACCOUNT that may not have been attached yet. Raises Refused (NoSuchEntity)."""
+    """Store a policy of AWS_ACCOUNT that may not have been attached yet. Raises Refused (NoSuchEntity, LevelTooLow)."""
     found = aws_policy(policy.name) if policy.account == AWS_ACCOUNT else None
     if found is None:
         return
@@ -97,6 +110,7 @@ async def store_aws_policy(request: IamRequest, policy: Entity) -> None:
     except Refused as error:
         if error.code != "NoSuchEntity":
             raise
+        await parse_new(request.services.meta, DOCUMENTS[policy.name][1], "identity")
         try:
             await request.commit(CreatePolicy(found, DOCUMENTS[policy.name][1]))
         except Refused as other:

@@ -12,7 +12,7 @@ from api.iam.entities.aws_policies import managed_policy, own_policy, read_polic
 from api.iam.protocol.arns import check_name, parse_policy_arn, word_for
 from api.iam.protocol.request import IamRequest, Operations, operation
 from api.iam.protocol.responses import members, tags
-from api.iam.protocol.rights import denies
+from api.iam.protocol.rights import freed_by
 from api.s3.protocol.xml import element, escape
 from cluster.errors import Refused
 from metaraft.protocol.iam.commands import AttachPolicy, SetBoundary, SetInlinePolicy, TagEntity
@@ -53,7 +53,7 @@ async def _freed(request: IamRequest, entity: Entity, inline: str = "") -> list[
         if error.code == "NoSuchEntity":
             return []
         raise
-    return [EVERYTHING] if denies(compiled(found.document, "identity")) else []
+    return freed_by(compiled(found.document, "identity"))
 
 
 async def get_inline(kind: EntityKind, request: IamRequest) -> str:
@@ -131,7 +131,9 @@ async def delete_boundary(kind: EntityKind, request: IamRequest) -> None:
     entity = request.entity(kind)
 
     async def given(found: EntityFound) -> Sequence[Policy]:
-        return [EVERYTHING] if found.boundary is not None else []
+        if found.boundary is None:
+            return []
+        return [EVERYTHING, *await request.services.gate.policies_of(entity, request.call)]  # `*` lacks some actions
 
     await request.authorize(entity, given)
     await request.commit(SetBoundary(entity, None))

@@ -4,13 +4,13 @@ import re
 from collections.abc import Sequence
 
 from api.access.identities import compiled
-from api.access.policies.document import EVERYTHING, Policy
+from api.access.policies.document import Policy
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import DOCUMENTS, aws_policy, own_policy, read_policy
 from api.iam.protocol.arns import check_name, check_path, invalid, new_id, parse_policy_arn
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
-from api.iam.protocol.rights import denies
+from api.iam.protocol.rights import freed_by
 from api.s3.protocol.xml import element, group
 from cluster.errors import Refused
 from metaraft.protocol.iam.commands import ChangePolicyVersion, CreatePolicy, CreatePolicyVersion, DeleteEntity
@@ -134,7 +134,7 @@ async def create_version(request: IamRequest) -> str:
 async def _replacing(request: IamRequest, policy: Entity, document: Policy) -> list[Policy]:
     """What those who have a policy may get when another version becomes the default one."""
     former = compiled((await request.peek(GetPolicyDocument(policy))).document, "identity")
-    return [document, EVERYTHING] if denies(former) else [document]
+    return [document, *freed_by(former)]
 
 
 async def set_default_version(request: IamRequest) -> None:

@@ -7,8 +7,8 @@ from api.access.policies.condition_keys import provider_of, request_tag_keys
 from api.iam.protocol.request import ANY_PARAMETERS, IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members, tags
 from api.s3.protocol.xml import element, escape
-from cluster.config import OidcConfig
 from cluster.errors import Refused
+from cluster.oidc import OidcConfig
 
 _ARN = "OpenIDConnectProviderArn"
 

@@ -3,14 +3,14 @@
 from collections.abc import Sequence
 from functools import partial
 
-from api.access.policies.document import EVERYTHING, Policy
+from api.access.policies.document import Policy
 from api.iam.entities import shown
 from api.iam.entities.aws_policies import store_aws_policy
 from api.iam.protocol.arns import arn, check_name, check_path, new_id, parse_policy_arn
 from api.iam.protocol.authorization import Resource
 from api.iam.protocol.request import IamRequest, Operations, more, operation
 from api.iam.protocol.responses import members
-from api.iam.protocol.rights import denies
+from api.iam.protocol.rights import freed_by
 from api.s3.protocol.xml import element, group
 from metaraft.protocol.iam.commands import (
     CreateGroup,
@@ -137,7 +137,7 @@ async def set_membership(request: IamRequest, *, member: bool) -> None:
 
     async def given(_found: EntityFound) -> Sequence[Policy]:
         policies = await request.services.gate.policies_of(entity, request.call)
-        return policies if member else [EVERYTHING] * any(map(denies, policies))
+        return policies if member else freed_by(*policies)
 
     await request.authorize(entity, given)
     await request.commit(SetMembership(request.account, entity.name, user.name, member))

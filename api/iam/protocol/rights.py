@@ -9,9 +9,9 @@ import re
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
 
-from api.access.policies.actions import ACTIONS
+from api.access.policies.actions import ACTIONS, CLUSTER_ACTIONS, cluster_actions_in
 from api.access.policies.decision import Caller
-from api.access.policies.document import Policy
+from api.access.policies.document import EVERYTHING, Policy, parse
 from api.access.policies.patterns import Glob, Wildcard, split_arn, tokens
 from api.access.policies.statements import Statement, resource_types
 
@@ -22,14 +22,26 @@ _VARIABLE = re.compile(r"\$\{[^}]*\}")
 _MANY, _ONE = "\x00", "\x01"  # the wildcards of a pattern that another one is compared with
 
 
-def denies(policy: Policy) -> bool:
-    """Whether a policy takes rights away."""
-    return any(not statement.allows for statement in policy.statements)
+_ADMINISTRATION = parse('{"Statement": {"Effect": "Allow", "Action": "trilith:*", "Resource": "*"}}', "identity")
+
+
+def freed_by(*policies: Policy) -> list[Policy]:
+    """What somebody may get when these policies no longer apply: everything if one denies something, and the actions of
+    administrators too if a Deny is aimed at those."""
+    denials = [statement for policy in policies for statement in policy.statements if not statement.allows]
+    is_aimed = any(
+        cluster_actions_in(each.written_actions) or each.actions <= CLUSTER_ACTIONS for each in denials if each.actions
+    )
+    return [EVERYTHING, _ADMINISTRATION] if is_aimed else [EVERYTHING] if denials else []
 
 
 def exceeds(caller: Caller, given: Iterable[Policy], *, delegated: bool = False) -> bool:
     """Whether the policies allow what the caller may not do. `delegated`: the caller may give rights that its user or
-    role lacks, so only the limits of its access key and its session count."""
+    role lacks, so only the limits of its access key and its session count. The actions of administrators are
+    never delegated."""
+    given = list(given)
+    if delegated and any(each.allows and each.actions & CLUSTER_ACTIONS for one in given for each in one.statements):
+        delegated = False
     limits = (*caller.session_policies, caller.key_policy, None if delegated else caller.boundary)
     sources = [[limit] for limit in limits if limit is not None]
     if caller.kind != "root" and not delegated:

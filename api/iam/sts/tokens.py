@@ -16,8 +16,8 @@ from joserfc.jws import JWSRegistry
 
 from api.access.policies.condition_keys import Claim, provider_of
 from api.iam.sts.attributes import Attributes, attributes_in
-from cluster.config import OidcConfig
 from cluster.errors import Refused
+from cluster.oidc import OidcConfig
 
 _SIGNATURES = JWSRegistry(algorithms=("RS256", "RS384", "RS512", "ES256", "ES384", "ES512"), strict_check_header=False)
 _SIGNATURES.max_header_length = _SIGNATURES.max_payload_length  # a chain in `x5c` exceeds the library's 512 bytes

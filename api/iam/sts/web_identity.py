@@ -8,7 +8,7 @@ import base64
 import http.client
 import math
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,10 +17,10 @@ from urllib.parse import urlsplit
 import msgspec
 import trio
 
-from cluster.config import JWKS_URL, OidcConfig
 from cluster.errors import Refused
 from cluster.limits import KIB
 from cluster.log import get_logger
+from cluster.oidc import JWKS_URL, OidcConfig
 from cluster.outside_tls import outside_context
 
 if TYPE_CHECKING:
@@ -57,6 +57,14 @@ def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
         if not _BEARER_TOKEN.fullmatch(token):  # the error of http.client would show it
             raise ValueError(f"{token_file} does not contain one token")
         headers["Authorization"] = f"Bearer {token.decode()}"
+    status, body = exchange(url, ca_file, headers)
+    if status != 200:
+        raise ValueError(f"status {status} with {len(body)} bytes; wanted 200")
+    return body
+
+
+def exchange(url: str, ca_file: str, headers: Mapping[str, str], form: bytes | None = None) -> tuple[int, bytes]:
+    """Status and body of the response to a GET, or to the POST of a form. Blocks, and raises as `fetch`."""
     parts = urlsplit(url)
     host = parts.hostname or ""
     if parts.scheme == "https":
@@ -67,34 +75,47 @@ def fetch(url: str, ca_file: str = "", token_file: str = "") -> bytes:
     else:
         connection = http.client.HTTPConnection(host, parts.port, timeout=FETCH_S)
     try:
-        connection.request("GET", f"{parts.path or '/'}{parts.query and '?'}{parts.query}", headers=headers)
+        target = f"{parts.path or '/'}{parts.query and '?'}{parts.query}"
+        connection.request("GET" if form is None else "POST", target, form, headers)
         response = connection.getresponse()
         body = response.read(KEYS_BYTES_MAX + 1)
     finally:
         connection.close()
-    if response.status != 200 or len(body) > KEYS_BYTES_MAX:
-        raise ValueError(f"status {response.status} with {len(body)} bytes; wanted 200 with at most {KEYS_BYTES_MAX}")
-    return body
+    if len(body) > KEYS_BYTES_MAX:
+        raise ValueError(f"the response has more than {KEYS_BYTES_MAX} bytes")
+    return response.status, body
 
 
-class _Discovery(msgspec.Struct):
+class Discovery(msgspec.Struct, frozen=True):
+    """What an issuer publishes. One that only signs tokens, such as Kubernetes, has no endpoints."""
+
     issuer: str
-    jwks_uri: str
+    jwks_uri: str = ""
+    authorization_endpoint: str = ""
+    token_endpoint: str = ""
+    end_session_endpoint: str | None = None
+    token_endpoint_auth_methods_supported: tuple[str, ...] | None = None
+
+
+def discover(get: Fetch, config: OidcConfig) -> Discovery:
+    """The discovery document of an issuer. Blocks, and raises as `fetch`."""
+    document = get(f"{config.issuer.rstrip('/')}/.well-known/openid-configuration", config.ca_file, config.token_file)
+    found = msgspec.json.decode(document, type=Discovery)
+    if found.issuer != config.issuer:
+        raise ValueError(f"the discovery document is that of the issuer {found.issuer[:200]!r}")
+    return found
+
+
+def secure_url(config: OidcConfig, field: str, url: str) -> str:
+    """An address from a discovery document. Raises ValueError unless it has TLS, or is on this host like the issuer."""
+    if not (url.startswith("https://") or (config.issuer.startswith("http://") and JWKS_URL.fullmatch(url))):
+        raise ValueError(f"{field} {url[:200]!r} in the discovery document does not begin with https://")
+    return url
 
 
 def _read_keys(get: Fetch, config: OidcConfig) -> bytes:
     """The key set of an issuer. Blocks, and raises as `fetch`."""
-    url = config.jwks_url
-    if not url:
-        document = get(
-            f"{config.issuer.rstrip('/')}/.well-known/openid-configuration", config.ca_file, config.token_file
-        )
-        found = msgspec.json.decode(document, type=_Discovery)
-        if found.issuer != config.issuer:
-            raise ValueError(f"the discovery document is that of the issuer {found.issuer[:200]!r}")
-        url = found.jwks_uri
-        if not (url.startswith("https://") or (config.issuer.startswith("http://") and JWKS_URL.fullmatch(url))):
-            raise ValueError(f"jwks_uri {url[:200]!r} in the discovery document does not begin with https://")
+    url = config.jwks_url or secure_url(config, "jwks_uri", discover(get, config).jwks_uri)
     return get(url, config.ca_file, config.token_file)
 
 

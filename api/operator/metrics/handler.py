@@ -1,8 +1,8 @@
 """`GET /metrics`: the metrics of the API processes behind this port, of their host and of the cluster.
 
-The request needs the root key, or a token that permits nothing else: `Authorization: Bearer TOKEN`, or HTTP Basic with
-the token as password. The token is either the one in `metrics.token_file`, or one derived from a cluster key, which is
-valid on all hosts. The files are read for each request, so a new token is valid at once.
+The request needs an administrator's key, or a token that permits nothing else: `Authorization: Bearer TOKEN`, or HTTP
+Basic with the token as password. The token is either the one in `metrics.token_file`, or one derived from a cluster
+key, which is valid on all hosts. The files are read for each request, so a new token is valid at once.
 
 The format is Prometheus' text format, or OpenMetrics if the client accepts it. A thread renders the response, because
 that takes some milliseconds.
@@ -17,6 +17,7 @@ from quart import Blueprint, ResponseReturnValue
 
 from api.access.bearer import pair
 from api.http.messages import Request
+from api.openapi.operations import described
 from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE, request
 from api.operator.metrics.process import ProcessMetrics
@@ -40,7 +41,9 @@ def metrics_blueprint(metrics: "Metrics") -> Blueprint:
     blueprint = Blueprint("metrics", __name__)
 
     @blueprint.route("/metrics", methods=["GET", "HEAD"])
-    async def scrape() -> ResponseReturnValue:
+    @described(action="trilith:ReadStatus", returns=str)
+    async def get_metrics() -> ResponseReturnValue:
+        """The metrics for Prometheus. The metrics token permits this call too."""
         body, content_type = await metrics.read(request.message)
         return body, {"content-type": content_type, **NO_STORE}
 

@@ -16,6 +16,7 @@ from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, host_of_disk, is_absent
 from api.feed.news import read_feeds
 from api.kms.problems import KeyProblems
+from api.openapi.operations import described
 from api.operations.quotas import all_quotas
 from api.operator.adapter import NO_STORE
 from api.operator.process import Process
@@ -60,7 +61,9 @@ def status_blueprint(status: "Status") -> Blueprint:
     blueprint = Blueprint("status", __name__)
 
     @blueprint.route("/status", methods=["GET", "HEAD"])
-    async def show() -> ResponseReturnValue:
+    @described(action="trilith:ReadStatus", returns=StatusFacts)
+    async def get_status() -> ResponseReturnValue:
+        """The state of the cluster."""
         return jsonify(await status.read()), NO_STORE
 
     return blueprint

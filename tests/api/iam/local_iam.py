@@ -17,8 +17,8 @@ from api.iam.composition import compose_iam
 from api.iam.protocol.responses import VERSIONS, Service
 from api.iam.sts.web_identity import Fetch, fetch
 from api.s3.protocol import xml
-from cluster.config import OidcConfig
 from cluster.identity import Credentials
+from cluster.oidc import OidcConfig
 from cluster.sealing import Sealer
 from metaraft.rows.schema import LEVEL
 from tests.api.local_metadata import FakeMetadata

@@ -6,8 +6,9 @@ from pathlib import Path
 import pytest
 
 from api.iam.sts.web_identity import Issuers, fetch
-from cluster.config import Config, OidcConfig, dump, load
+from cluster.config import Config, dump, load
 from cluster.errors import Refused
+from cluster.oidc import OidcConfig
 from tests.api.iam.issuer import Issuer, running_issuer, token_of
 from tests.api.whole_cluster import make_config
 from tests.cluster.test_outside_tls import server  # noqa: F401 - a fixture

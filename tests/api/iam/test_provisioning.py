@@ -4,7 +4,7 @@ import botocore.session
 import pytest
 
 from api.iam.entities import absent
-from cluster.config import OidcConfig
+from cluster.oidc import OidcConfig
 from metaraft.snapshot.access_references import wrong_access_rows
 from tests.api.iam.local_iam import LocalIam
 from tests.api.iam.sdk import document, running_sdk, trust

@@ -20,8 +20,8 @@ from joserfc.jwk import ECKey, KeySet, RSAKey
 from api.access.policies.decision import decide
 from api.access.policies.document import parse
 from api.iam.sts.web_identity import KEYS_S, NEW_KEYS_S, Issuers, fetch
-from cluster.config import OidcConfig
 from cluster.errors import Refused
+from cluster.oidc import OidcConfig
 from tests.api.iam.local_iam import LocalIam
 from tests.api.iam.sdk import document, trust
 from tests.http_response import HttpResponse

@@ -1,13 +1,14 @@
 // Policies for users, and the answer to who may do what and why.
 
 import { html, useState } from "../vendor/preact.js";
-import { iam, listed } from "../parts/api.js";
+import { all, iam, listed, may } from "../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
 import { Badge, Waiting, useLoaded } from "../parts/fields.js";
 import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { PolicyEditor, Trial, userNames } from "../parts/policy_editor.js";
 import { go, to } from "../parts/route.js";
+import { Chosen } from "./access/chosen.js";
 
 const VERSIONS_MAX = 5;
 
@@ -15,18 +16,6 @@ const EXAMPLE = JSON.stringify({
   Version: "2012-10-17",
   Statement: [{ Effect: "Allow", Action: ["s3:GetObject", "s3:ListBucket"], Resource: ["arn:aws:s3:::photos", "arn:aws:s3:::photos/*"] }],
 }, null, 2);
-
-// All pages of a list of IAM.
-async function all(action, field, parameters = {}) {
-  const found = [];
-  let Marker;
-  do {
-    const page = await iam(action, { ...parameters, MaxItems: "1000", ...(Marker && { Marker }) });
-    found.push(...listed(page[field]));
-    Marker = page.IsTruncated === "true" ? page.Marker : undefined;
-  } while (Marker);
-  return found;
-}
 
 async function readDocument({ Arn: PolicyArn, DefaultVersionId: VersionId }) {
   const { PolicyVersion } = await iam("GetPolicyVersion", { PolicyArn, VersionId });
@@ -44,37 +33,19 @@ async function saveDocument(PolicyArn, PolicyDocument) {
 }
 
 // Who has a policy, with a field to give it to others.
-function Holders({ policy }) {
+function Holders({ policy, kind, mayChange }) {
   const PolicyArn = policy.Arn;
-  const holders = useLoaded(() => all("ListEntitiesForPolicy", "PolicyUsers", { PolicyArn, EntityFilter: "User" }), [PolicyArn]);
-  const users = useLoaded(() => all("ListUsers", "Users"), []);
-  const change = (action, UserName) => iam(action, { PolicyArn, UserName }).then(holders.reload, failed);
+  const names = (found) => found.map((each) => ({ id: each[`${kind}Name`], name: each[`${kind}Name`] }));
+  const change = (verb) => (name) => iam(`${verb}${kind}Policy`, { PolicyArn, [`${kind}Name`]: name });
   return html`
-    <section>
-      <h3>Users with this policy</h3>
-      <${Waiting} loaded=${holders}>${(found) => {
-        const names = found.map(({ UserName }) => UserName);
-        const others = (users.data ?? []).map(({ UserName }) => UserName).filter((name) => !names.includes(name));
-        return html`
-          <ul class="keys">${names.map((name) => html`
-            <li><span>${name}</span><button class="quiet" aria-label=${`Take the policy from ${name}`} title="Take away" onClick=${() => change("DetachUserPolicy", name)}><${Icon} name="close" /></button></li>
-          `)}</ul>
-          ${others.length > 0 && html`
-            <label><span class="hidden">Give it to</span>
-              <select value="" onChange=${(event) => change("AttachUserPolicy", event.target.value)}>
-                <option value="">Give it to…</option>${others.map((name) => html`<option value=${name}>${name}</option>`)}
-              </select>
-            </label>
-          `}
-          ${!names.length && !others.length && html`<p class="soft">No user can have it: those that own their buckets may do everything with them.</p>`}
-        `;
-      }}<//>
-    </section>
+    <${Chosen} title=${`${kind}s with this policy`} invite=${`Give it to a ${kind.toLowerCase()}`} mayChange=${mayChange}
+      load=${async () => names(await all("ListEntitiesForPolicy", `Policy${kind}s`, { PolicyArn, EntityFilter: kind }))}
+      offered=${async () => names(await all(`List${kind}s`, `${kind}s`))} add=${change("Attach")} remove=${change("Detach")} />
   `;
 }
 
-function Policy({ policy, onChange, onClose }) {
-  const isOwn = !policy.Arn.includes(":aws:policy/");
+function Policy({ policy, mayChange, onChange, onClose }) {
+  const isOwn = mayChange && !policy.Arn.includes(":aws:policy/");
   const saved = useLoaded(() => readDocument(policy), [policy.Arn, policy.DefaultVersionId]);
   const [text, setText] = useState(null);
   const [isEnding, setEnding] = useState(false);
@@ -103,13 +74,14 @@ function Policy({ policy, onChange, onClose }) {
           <button class="secondary" onClick=${() => setEnding(true)}><${Icon} name="trash" /> Delete</button>
         </div>
       ` : html`<pre class="code">${value}</pre>`)}<//>
-      <${Holders} policy=${policy} />
+      ${["User", "Group", "Role"].map((kind) => html`<${Holders} policy=${policy} kind=${kind} mayChange=${mayChange} />`)}
       ${isEnding && html`<${Confirm} title="Delete the policy" action="Delete" onSubmit=${remove} onClose=${() => setEnding(false)}><strong>${policy.PolicyName}</strong> will be gone.<//>`}
     <//>
   `;
 }
 
-export function Policies({ route }) {
+export function Policies({ route, session }) {
+  const mayChange = may(session, "ManageUsers");
   const users = useLoaded(userNames, []);
   const policies = useLoaded(() => all("ListPolicies", "Policies"), []);
   const [draft, setDraft] = useState(null);
@@ -121,7 +93,7 @@ export function Policies({ route }) {
   }
   return html`
     <main>
-      <header class="title"><h1>Policies</h1><button onClick=${() => setDraft(EXAMPLE)}><${Icon} name="plus" /> New policy</button></header>
+      <header class="title"><h1>Policies</h1>${mayChange && html`<button onClick=${() => setDraft(EXAMPLE)}><${Icon} name="plus" /> New policy</button>`}</header>
       <section class="card">
         <h2>Who may do what?</h2>
         <p class="soft">Ask before somebody has to. The answer names the policy that decides.</p>
@@ -142,7 +114,7 @@ export function Policies({ route }) {
           <${PolicyEditor} name="document" value=${draft} onInput=${setDraft} mayCheck />
         <//>
       `}
-      ${open && html`<${Policy} key=${open.Arn} policy=${open} onChange=${policies.reload} onClose=${() => go(["policies"])} />`}
+      ${open && html`<${Policy} key=${open.Arn} policy=${open} mayChange=${mayChange} onChange=${policies.reload} onClose=${() => go(["policies"])} />`}
     </main>
   `;
 }

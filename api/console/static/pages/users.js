@@ -1,14 +1,16 @@
 // Users with their rights and access keys.
 
 import { html, useMemo, useState } from "../vendor/preact.js";
-import { call, query } from "../parts/api.js";
+import { call, iam, may, query } from "../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
-import { Badge, Copied, Empty, Waiting, useLoaded } from "../parts/fields.js";
+import { Badge, Empty, Waiting, useLoaded } from "../parts/fields.js";
 import { ago, fullTime, plural } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
 import { failed, notify } from "../parts/notices.js";
 import { go, to } from "../parts/route.js";
 import { Rows } from "../parts/rows.js";
+import { Groups, Policies } from "./access/attached.js";
+import { NewKey } from "./access/own_keys.js";
 import { Quota } from "./settings/quota.js";
 
 const RIGHTS = [
@@ -37,7 +39,7 @@ const path = (...names) => `/operator/${names.map(encodeURIComponent).join("/")}
 
 // The grants of a form, {} for none.
 function rightsIn(form) {
-  if (form.get("kind") === "all") return {};
+  if (["all", "none"].includes(form.get("kind"))) return {};
   const grants = form.getAll("place").map((place, row) => ({ buckets: [place.includes("/") ? place.trimStart() : place.trim()], rights: form.getAll(`rights-${row}`) }));
   return { grants: grants.filter(({ buckets }) => buckets[0]) };
 }
@@ -45,7 +47,7 @@ function rightsIn(form) {
 const NEW_ROW = { place: "", rights: ["read", "list"] };
 
 // One row for each bucket or folder. `present` has the grants to start from; with it, the choice `all` is not offered.
-function RightsFields({ all, isNarrow = false, present }) {
+function RightsFields({ all, none, isNarrow = false, present }) {
   const [kind, setKind] = useState(isNarrow || present ? "some" : "all");
   const [rows, setRows] = useState(present?.flatMap(({ buckets, rights }) => buckets.map((place) => ({ place, rights }))) ?? [NEW_ROW]);
   return html`
@@ -54,6 +56,7 @@ function RightsFields({ all, isNarrow = false, present }) {
         <legend>May do</legend>
         <label><input type="radio" name="kind" value="all" checked=${kind === "all"} onChange=${() => setKind("all")} /><span>${all}</span></label>
         <label><input type="radio" name="kind" value="some" checked=${kind === "some"} onChange=${() => setKind("some")} /><span>Only some things, in some buckets</span></label>
+        ${none && html`<label><input type="radio" name="kind" value="none" checked=${kind === "none"} onChange=${() => setKind("none")} /><span>${none}</span></label>`}
       </fieldset>
     `}
     ${kind === "some" && html`
@@ -72,16 +75,7 @@ function RightsFields({ all, isNarrow = false, present }) {
 
 // ---- keys
 
-const NewKey = ({ made, onClose }) => html`
-  <${Dialog} title="The new access key" onClose=${onClose}>
-    <${Copied} label="Access key" text=${made.access_key} />
-    <${Copied} label="Secret key" text=${made.secret_key} />
-    <p class="problem"><${Icon} name="alert" /> The secret key is shown only this once.</p>
-    <footer><button onClick=${onClose}>I have stored it</button></footer>
-  <//>
-`;
-
-function Key({ entry, onChange, onRemove }) {
+function Key({ entry, mayChange, onChange, onRemove }) {
   const expired = entry.expires && new Date(entry.expires) < new Date();
   const facts = [
     entry.used ? `used ${ago(entry.used)}` : "never used",
@@ -93,15 +87,20 @@ function Key({ entry, onChange, onRemove }) {
     <li>
       <span><code>${entry.access_key}</code>${!entry.active && html` <${Badge} kind="warn">inactive<//>`}${expired && html` <${Badge} kind="warn">expired<//>`}
         <small>${facts.join(" · ")}</small></span>
-      <button class="link" onClick=${() => onChange({ active: !entry.active })}>${entry.active ? "Deactivate" : "Activate"}</button>
-      <button class="quiet" aria-label=${`Delete the key ${entry.access_key}`} title="Delete" onClick=${onRemove}><${Icon} name="trash" /></button>
+      ${mayChange && html`
+        <button class="link" onClick=${() => onChange({ active: !entry.active })}>${entry.active ? "Deactivate" : "Activate"}</button>
+        <button class="quiet" aria-label=${`Delete the key ${entry.access_key}`} title="Delete" onClick=${onRemove}><${Icon} name="trash" /></button>
+      `}
     </li>
   `;
 }
 
 // ---- one user
 
-function User({ user, onChange, onClose }) {
+const accountOf = (arn) => arn.split(":")[4];
+
+function User({ user, session, onChange, onClose }) {
+  const mayChange = may(session, "ManageUsers");
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   const done = (text) => () => { notify(text); onChange(); };
@@ -116,17 +115,21 @@ function User({ user, onChange, onClose }) {
   return html`
     <${Dialog} side title=${user.name} onClose=${onClose}>
       <section>
-        <h3>May do ${user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("rights")}>Change</button>`}</h3>
-        ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="soft">Nothing yet: <a href="#/policies">give it a policy</a>.</p>`}
+        <h3>May do ${mayChange && user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("rights")}>Change</button>`}</h3>
+        ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="soft">Nothing yet.</p>`}
       </section>
-      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" isRoot /></section>`}
+      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" isRoot=${may(session, "ManageQuotas")} /></section>`}
+      ${accountOf(user.arn) === accountOf(session.arn) && html`
+        <${Policies} kind="User" name=${user.name} mayChange=${mayChange} onChange=${onChange} />
+        <${Groups} user=${user.name} mayChange=${mayChange} onChange=${onChange} />
+      `}
       <section>
-        <h3>Access keys <button class="link" onClick=${() => setDialog("key")}>New key</button></h3>
+        <h3>Access keys ${mayChange && html`<button class="link" onClick=${() => setDialog("key")}>New key</button>`}</h3>
         <ul class="keys">${user.keys.map((entry) => html`
-          <${Key} key=${entry.access_key} entry=${entry} onChange=${(change) => setKey(entry.access_key, change)} onRemove=${() => setDialog({ remove: entry.access_key })} />
+          <${Key} key=${entry.access_key} entry=${entry} mayChange=${mayChange} onChange=${(change) => setKey(entry.access_key, change)} onRemove=${() => setDialog({ remove: entry.access_key })} />
         `)}</ul>
       </section>
-      <footer><button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete the user</button></footer>
+      ${mayChange && html`<footer><button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete the user</button></footer>`}
 
       ${dialog === "rights" && html`
         <${FormDialog} title="Change rights" action="Save" onClose=${close} onSubmit=${async (form) => { await call("PUT", path("users", user.name), rightsIn(form)); onChange(); }}>
@@ -162,7 +165,7 @@ function User({ user, onChange, onClose }) {
 
 const COLUMNS = [{ name: "Name" }, { name: "May do", className: "wide" }, { name: "Keys", className: "number" }, { name: "Last used", className: "time" }];
 
-export function Users({ route }) {
+export function Users({ route, session }) {
   const users = useLoaded(loadUsers, []);
   const [text, setText] = useState("");
   const [dialog, setDialog] = useState(null);
@@ -170,9 +173,12 @@ export function Users({ route }) {
   const open = users.data?.find(({ name }) => name === route.query.show);
 
   async function add(form) {
-    const made = await call("POST", "/operator/users", { name: form.get("name").trim(), ...rightsIn(form) });
+    const name = form.get("name").trim();
+    const isEmpty = form.get("kind") === "none";
+    if (isEmpty) await iam("CreateUser", { UserName: name });
+    const made = await (isEmpty ? call("POST", path("users", name, "keys"), {}) : call("POST", "/operator/users", { name, ...rightsIn(form) }));
     users.reload();
-    setTimeout(setDialog, 0, { made });
+    setTimeout(setDialog, 0, { made, next: isEmpty && name });
   }
   const row = (index) => {
     const { name, rights, keys } = shown[index];
@@ -192,7 +198,7 @@ export function Users({ route }) {
           <label class="search"><span class="hidden">Find a user</span><${Icon} name="search" />
             <input type="search" placeholder="Find a user" value=${text} onInput=${(event) => setText(event.target.value)} /></label>
         `}
-        <button onClick=${() => setDialog("add")}><${Icon} name="plus" /> New user</button>
+        ${may(session, "ManageUsers") && html`<button onClick=${() => setDialog("add")}><${Icon} name="plus" /> New user</button>`}
       </header>
       <${Waiting} loaded=${users}>${(all) => {
         if (!all.length) return html`<${Empty} icon="users" title="No users yet"><p>Give each person and program a user, so that each can be stopped alone.</p><//>`;
@@ -203,11 +209,11 @@ export function Users({ route }) {
       ${dialog === "add" && html`
         <${FormDialog} title="New user" action="Create" onSubmit=${add} onClose=${() => setDialog(null)}>
           <label>Name<input name="name" required maxlength="64" autocapitalize="off" spellcheck="false" autofocus /></label>
-          <${RightsFields} all="Everything in buckets of its own, which it can create" isNarrow />
+          <${RightsFields} all="Everything in buckets of its own, which it can create" none="Nothing yet: it gets policies or groups next" isNarrow />
         <//>
       `}
-      ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${() => setDialog(null)} />`}
-      ${open && html`<${User} key=${open.name} user=${open} onChange=${users.reload} onClose=${() => go(["users"])} />`}
+      ${dialog?.made && html`<${NewKey} made=${dialog.made} onClose=${() => { setDialog(null); go(["users"], { show: dialog.next }); }} />`}
+      ${open && html`<${User} key=${open.name} user=${open} session=${session} onChange=${users.reload} onClose=${() => go(["users"])} />`}
     </main>
   `;
 }

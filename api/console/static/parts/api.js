@@ -49,8 +49,23 @@ const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?
 
 export const iam = (Action, parameters) => call("POST", "/iam", { Action, ...parameters });
 
+// Whether the session may do an action of administrators, such as `ReadStatus`.
+export const may = (session, action) => session.actions.includes(`trilith:${action}`);
+
 // A list from XML: empty ones have no items to tell that they are lists.
 export const listed = (value) => (Array.isArray(value) ? value : []);
+
+// All pages of a list of IAM.
+export async function all(action, field, parameters = {}) {
+  const found = [];
+  let Marker;
+  do {
+    const page = await iam(action, { ...parameters, MaxItems: "1000", ...(Marker && { Marker }) });
+    found.push(...listed(page[field]));
+    Marker = page.IsTruncated === "true" ? page.Marker : undefined;
+  } while (Marker);
+  return found;
+}
 
 const encoded = encodeURIComponent; // also of slashes, because browsers would shorten a/../b
 

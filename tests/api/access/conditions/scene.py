@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, urlencode
 import trio
 
 from api.server.connection_limits import TLS_VERSION
-from cluster.config import OidcConfig
+from cluster.oidc import OidcConfig
 from metaraft.protocol.queries.chunks import GetSpace
 from tests.api.access.conditions.requests import BOUNDARY_ARN, POLICY_ARN, Ask
 from tests.api.iam.issuer import running_issuer, token_of

@@ -1,0 +1,90 @@
+"""Gives the user of an issuer a role. It calls AssumeRoleWithWebIdentity of this process, as any client could."""
+
+import re
+import time
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING
+from urllib.parse import urlencode
+
+import msgspec
+
+from api.access.sessions import Session, open_session
+from api.console.signing import WholeBody
+from api.http.messages import Handler, Request
+from api.iam.protocol.arns import arn_of
+from api.iam.protocol.responses import VERSIONS
+from api.s3.protocol import xml
+from cluster.errors import Refused, Unavailable
+from cluster.oidc import OidcConfig
+from cluster.sealing import Sealer
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.iam.model import Entity, Role
+from metaraft.protocol.iam.queries import GetEntity
+
+if TYPE_CHECKING:
+    from api.iam.sts.tokens import Identity
+
+_ACTION = "AssumeRoleWithWebIdentity"
+_SHOWN_CLAIMS = ("sub", "email", "groups", "roles")
+
+
+@dataclass(frozen=True, slots=True)
+class Roles:
+    """The roles of `account`, which is root's."""
+
+    meta: Metadata
+    iam_api: Handler
+    sealer: Sealer
+    account: str
+
+    async def assume(
+        self, request: Request, config: OidcConfig, token: str, identity: "Identity", lasts_s: int
+    ) -> Session:
+        """A session of the first configured role that trusts the bearer of a token, of at most `lasts_s`. Raises
+        Refused (AccessDenied, SignInFailed), Unavailable."""
+        reasons, name = [], _session_name(identity)
+        for role_name in config.roles:
+            role = await self._find(request, role_name)
+            session = None if role is None else await self._assume(request, role, token, name)
+            if session is not None:
+                return msgspec.structs.replace(session, expires_s=min(session.expires_s, session.issued_s + lasts_s))
+            reasons.append(f"{role_name} {'does not exist' if role is None else 'does not trust this user'}")
+        claims = dict(identity.claims)
+        shown = msgspec.json.encode({each: claims[each] for each in _SHOWN_CLAIMS if each in claims}).decode()
+        request.notes.user = name
+        message = f"{name} has no role here: {', '.join(reasons)}. The issuer sent {shown[:1000]}"
+        raise Refused("AccessDenied", message)
+
+    async def _find(self, request: Request, name: str) -> Role | None:
+        query = GetEntity(Entity("role", self.account, name))
+        try:
+            return (await self.meta.read(query, deadline=request.deadline, trace_id=request.request_id)).role
+        except Refused as error:
+            if error.code != "NoSuchEntity":
+                raise
+            return None
+
+    async def _assume(self, request: Request, role: Role, token: str, name: str) -> Session | None:
+        given = {"Action": _ACTION, "Version": VERSIONS["sts"], "RoleArn": arn_of(role), "RoleSessionName": name}
+        form = urlencode(given | {"WebIdentityToken": token, "DurationSeconds": role.session_s_max}).encode()
+        request.notes.resource = ""  # the logs name the last role that was tried
+        post = replace(request, method="POST", path=b"/", query=b"", body=WholeBody(form), length=len(form))
+        response = await self.iam_api(post)
+        if response.error_code == "AccessDenied":
+            return None
+        if response.status != 200:
+            error = xml.parse(response.body, "ErrorResponse").find("Error")
+            message = f"the role {role.name} could not be assumed: {'' if error is None else error.value('Message')}"
+            raise (Unavailable if response.status >= 500 else Refused)("SignInFailed", message)
+        result = xml.parse(response.body, f"{_ACTION}Response").find(f"{_ACTION}Result")
+        made = None if result is None else result.find("Credentials")
+        assert made is not None, "the action returns credentials"
+        return open_session(self.sealer, made.value("AccessKeyId") or "", made.value("SessionToken") or "", time.time())
+
+
+def _session_name(identity: "Identity") -> str:
+    """How the console and the logs name the user. A user may be able to choose it at the issuer."""
+    claims = dict(identity.claims)
+    named = (claims.get(claim) for claim in ("email", "preferred_username"))
+    name = next((text for text in named if isinstance(text, str) and text), identity.subject)
+    return re.sub(r"[^A-Za-z0-9_+=,.@-]", "_", name)[:64].ljust(2, "_")

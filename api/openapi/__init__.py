@@ -1,0 +1,1 @@
+"""OpenAPI documents of the REST API and the operator API, made from their routes and types."""

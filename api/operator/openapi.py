@@ -1,0 +1,44 @@
+"""`GET /openapi.json`: the OpenAPI document of the operator API, made from the routes of its application."""
+
+import re
+from typing import Any
+
+from quart import Blueprint, Quart, ResponseReturnValue, current_app, jsonify
+
+from api.native.schema import ErrorBody
+from api.openapi.document import Json, Route, document
+from api.openapi.operations import ANY_KEY, described, operation_of
+
+_TEXT = "Administers a Trilith cluster. It is served on the operator port, by default 9001."
+
+_NEEDS = {"": "Needs the root key.", ANY_KEY: "Needs any valid key."}
+
+
+def openapi_blueprint() -> Blueprint:
+    """The route of the document."""
+    blueprint = Blueprint("openapi", __name__)
+
+    @blueprint.get("/openapi.json")
+    @described(action=ANY_KEY, returns=dict[str, Any])
+    async def get_openapi() -> ResponseReturnValue:
+        """This document."""
+        return jsonify(operator_document(current_app))
+
+    return blueprint
+
+
+def operator_document(app: Quart) -> Json:
+    """The document of the described routes of an application."""
+    routes = [
+        Route(
+            method,
+            re.sub(r"<(?:\w+:)?(\w+)>", r"{\1}", rule.rule),
+            operation,
+            rule.endpoint.partition(".")[0],
+            _NEEDS.get(operation.action, f"Needs the root key, or a policy that allows `{operation.action}`."),
+        )
+        for rule in app.url_map.iter_rules()
+        if (operation := operation_of(app.view_functions[rule.endpoint])) is not None
+        for method in sorted(rule.methods or ())
+    ]
+    return document("Trilith operator API", _TEXT, routes, ErrorBody)

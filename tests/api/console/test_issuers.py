@@ -1,0 +1,203 @@
+"""Sign-in by an OpenID Connect issuer: who gets which role, what is refused, and what each refusal says."""
+
+import json
+import time
+from contextlib import asynccontextmanager
+from itertools import cycle
+from types import SimpleNamespace
+from urllib.parse import urlsplit
+
+import msgspec
+import pytest
+import trio
+
+from api.app import compose
+from api.console import issuers, sessions
+from cluster.identity import Credentials, NodeIdentity
+from cluster.oidc import OidcConfig, invalid_oidc
+from tests.api.iam.issuer import running_issuer
+from tests.api.operator.administrators import BUILT_IN, Person, root_of
+from tests.api.whole_cluster import ACCESS, CLUSTER_KEY, SECRET, refused, running_cluster
+
+PAGE = "https://console.example/console/"
+
+
+@pytest.fixture
+def issuer():
+    with running_issuer() as found:
+        found.claims = {"sub": "17", "email": "ann@example.com", "groups": ["staff", "admins"]}
+        yield found
+
+
+@asynccontextmanager
+async def cluster_with(issuer, apis=1, **more):
+    """A cluster whose roles `admins` and `staff` trust the groups of those names. The role `gone` is missing."""
+    roles = ("gone", "admins", "staff")
+    config = OidcConfig(issuer=issuer.url, audiences=("files", "other"), client_id="files", roles=roles, **more)
+    async with running_cluster(chunkds=1, oidc=(config,), apis=apis) as cluster:
+        root, provider = await root_of(cluster), issuer.url.removeprefix("http://")
+        account = (await root.call("GET", "/session")).json["arn"].split(":")[4]
+        for name, attached in (("admins", "ClusterAdministrator"), ("staff", "AmazonS3ReadOnlyAccess")):
+            trust = {
+                "Effect": "Allow",
+                "Principal": {"Federated": f"arn:aws:iam::{account}:oidc-provider/{provider}"},
+                "Action": "sts:AssumeRoleWithWebIdentity",
+                "Condition": {"ForAnyValue:StringEquals": {f"{provider}:groups": name}},
+            }
+            await root.done("CreateRole", RoleName=name, AssumeRolePolicyDocument=json.dumps({"Statement": trust}))
+            await root.done("AttachRolePolicy", RoleName=name, PolicyArn=BUILT_IN + attached)
+        yield cluster
+
+
+async def come_back(person, issuer):
+    """What the page sends after the visit to the issuer."""
+    begun = await person.call("POST", "/issuers/begin", {"issuer": issuer.url, "page": PAGE})
+    assert begun.status == 200, begun.body
+    return {"attempt": begun.json["attempt"], **issuer.authorize(begun.json["url"])}
+
+
+async def sign_in(person, issuer, **changes):
+    answer = await person.call("POST", "/issuers/finish", await come_back(person, issuer) | changes)
+    person.cookie = answer.headers.get("set-cookie", "").partition(";")[0]
+    return answer
+
+
+def failure(answer):
+    assert "set-cookie" not in answer.headers
+    return refused(answer, 400, "SignInFailed")["message"]
+
+
+async def test_a_user_gets_the_first_role_that_trusts_him_and_its_rights_in_all_apis(issuer) -> None:
+    async with cluster_with(issuer, label="Staff") as cluster:
+        ann, bob = Person(cluster), Person(cluster)
+        assert (await ann.call("GET", "/issuers")).json == {"issuers": [{"issuer": issuer.url, "label": "Staff"}]}
+        facts = (await sign_in(ann, issuer)).json
+        assert (facts["name"], facts["role"], facts["root"]) == ("ann@example.com", "admins", False)
+        assert facts == (await ann.call("GET", "/session")).json
+        assert (await ann.call("GET", "/operator/users")).status == 200
+        assert (await ann.call("PUT", "/rest/objects/k", b"text")).status == 201
+        assert (await ann.call("GET", "/s3/default/k?tagging")).status == 200
+        await ann.done("CreateGroup", GroupName="g")
+        link = urlsplit((await ann.call("POST", "/links", {"bucket": "default", "key": "k"})).json["url"])
+        assert (
+            await cluster.call("GET", f"{link.path}?{link.query}", None, {"host": link.netloc}, key=None)
+        ).body == b"text"
+
+        issuer.claims = {"sub": "b ö", "groups": "staff"}
+        assert (await sign_in(bob, issuer)).json["arn"].endswith(":assumed-role/staff/b__")
+        refused(await bob.call("GET", "/operator/users"), 403, "AccessDenied")
+        refused(await bob.call("PUT", "/rest/objects/k", b"x"), 403, "AccessDenied")
+        keys = (await bob.call("GET", "/credentials")).json
+        key = {"authorization": f"Bearer {keys['access_key']}:{keys['secret_key']}"}
+        token = {"x-amz-security-token": keys["session_token"]}
+        assert (await cluster.call("GET", "/objects/k", key=key | token)).body == b"text"
+        for wrong in (key, {"authorization": f"Bearer {keys['access_key']}:guess"} | token):
+            refused(await cluster.call("GET", "/objects/k", key=wrong), 401, "InvalidCredentials")
+        refused(await (await root_of(cluster)).call("GET", "/credentials"), 403, "AccessDenied")
+
+        issuer.claims = {"sub": "eve", "groups": ["guests"]}
+        message = refused(await sign_in(Person(cluster), issuer), 403, "AccessDenied")["message"]
+        assert "gone does not exist, admins does not trust this user" in message
+        assert '"groups":["guests"]' in message
+
+
+async def test_each_request_may_go_to_another_process(issuer) -> None:
+    async with cluster_with(issuer, apis=3) as cluster, trio.open_nursery() as nursery:
+        config, root = cluster.config, Credentials(ACCESS, SECRET)
+        others = [compose(config, n, NodeIdentity(config.cluster_id, n), root, CLUSTER_KEY) for n in ("api-2", "api-3")]
+        for apps in others:
+            await nursery.start(apps.meta.run)
+        turns = cycle([cluster.apps, *others])
+        proxy = SimpleNamespace(operator=lambda *given: next(turns).operator(*given))
+        ann = Person(SimpleNamespace(call=cluster.call, apps=proxy))
+        assert (await sign_in(ann, issuer)).status == 200
+        for _ in range(3):
+            assert (await ann.call("GET", "/operator/users")).status == 200
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_response_or_token_for_something_else_is_refused(issuer, monkeypatch) -> None:
+    async with cluster_with(issuer) as cluster:
+        ann, claims = Person(cluster), issuer.claims
+        other = await come_back(ann, issuer)
+        for change, text in (
+            ({"state": other["state"]}, "another sign-in"),
+            ({"code": other["code"]}, "invalid_grant"),  # by PKCE
+            ({"iss": "https://other.example"}, "is not from"),
+            ({"attempt": "AAAA"}, "not begun by this cluster"),
+            ({"attempt": "ä"}, "not begun by this cluster"),
+        ):
+            assert text in failure(await sign_in(ann, issuer, **change))
+        for change, text in (
+            ({"nonce": "old"}, "nonce"),
+            ({"aud": "other"}, "for the client 'files'"),
+            ({"aud": ["files", "other"], "azp": "other"}, "for the client 'files'"),
+            ({"iss": "https://other.example"}, "not configured"),
+            ({"exp": 1}, "compare the clocks"),
+        ):
+            issuer.claims = claims | change
+            assert text in failure(await sign_in(ann, issuer))
+        issuer.claims = claims
+        once, late = await come_back(ann, issuer), await come_back(ann, issuer)
+        assert (await ann.call("POST", "/issuers/finish", once)).status == 200
+        assert "used already" in failure(await ann.call("POST", "/issuers/finish", once))
+        refused(await ann.visit("POST", "/console/api/issuers/finish", json.dumps(late).encode()), 403, "AccessDenied")
+        monkeypatch.setattr(issuers, "time", SimpleNamespace(time=lambda: time.time() + issuers.ATTEMPT_S))
+        assert "15 minutes" in failure(await ann.call("POST", "/issuers/finish", late))
+
+
+@pytest.mark.parametrize("methods", [["client_secret_post"], ["client_secret_post", "client_secret_basic"]])
+async def test_a_confidential_client_sends_its_secret_as_the_issuer_wants_it(issuer, tmp_path, methods) -> None:
+    issuer.secret, issuer.discovery["token_endpoint_auth_methods_supported"] = "s:e+c ret", methods
+    async with cluster_with(issuer, client_secret_file=str(tmp_path / "secret")) as cluster:
+        ann = Person(cluster)
+        assert "cannot read its oidc.client_secret_file: No such file" in failure(await sign_in(ann, issuer))
+        (tmp_path / "secret").write_text("wrong")
+        assert "(invalid_client); check oidc.client_id" in failure(await sign_in(ann, issuer))
+        (tmp_path / "secret").write_text(f"{issuer.secret}\n")
+        assert (await sign_in(ann, issuer)).status == 200
+
+
+async def test_a_misconfigured_issuer_is_named_before_the_browser_leaves(issuer) -> None:
+    async with cluster_with(issuer) as cluster:
+        ann, right, body = Person(cluster), issuer.discovery, {"issuer": issuer.url, "page": PAGE}
+        for change, text in (
+            ({"issuer": issuer.url.rstrip("/")}, "is that of the issuer"),
+            ({"authorization_endpoint": "javascript:alert(1)"}, "authorization_endpoint"),
+            ({"end_session_endpoint": "javascript:alert(1)"}, "end_session_endpoint"),
+            ({"token_endpoint": ""}, "token_endpoint"),
+            ({"issuer": 5}, "Expected `str`"),
+        ):
+            issuer.discovery = right | change
+            assert text in refused(await ann.call("POST", "/issuers/begin", body), 503, "IssuerUnavailable")["message"]
+        assert "same [[oidc]]" in failure(await ann.call("POST", "/issuers/begin", body | {"issuer": "https://x"}))
+        assert "/console/" in failure(await ann.call("POST", "/issuers/begin", body | {"page": f"{PAGE}x"}))
+
+
+async def test_a_session_ends_with_its_role_and_with_the_time_that_the_role_allows(issuer, monkeypatch) -> None:
+    async with cluster_with(issuer) as cluster:
+        ann, root = Person(cluster), await root_of(cluster)
+        assert "Max-Age=3600;" in (await sign_in(ann, issuer)).headers["set-cookie"]
+        with monkeypatch.context() as later:
+            later.setattr(sessions, "time", SimpleNamespace(time=lambda: time.time() + 3600))
+            refused(await ann.call("GET", "/rest/buckets"), 401, "Unauthorized")
+        await root.done("DetachRolePolicy", RoleName="admins", PolicyArn=f"{BUILT_IN}ClusterAdministrator")
+        refused(await ann.call("GET", "/operator/users"), 403, "AccessDenied")
+        await root.done("DeleteRole", RoleName="admins")
+        assert (await ann.call("GET", "/session")).status == (await ann.call("GET", "/rest/buckets")).status == 401
+
+
+@pytest.mark.parametrize(
+    ("change", "text"),
+    [
+        ({"client_id": ""}, "oidc.client_id of 'https://a.example' is missing"),
+        ({"client_id": "other"}, "must also be one of oidc.audiences"),
+        ({"roles": ()}, "oidc.roles"),
+        ({"roles": ("arn:aws:iam::1:role/a",)}, "oidc.roles"),
+        ({"issuer": "http://a.example", "jwks_url": "https://a.example/keys"}, "for sign-in it must begin with https"),
+    ],
+)
+def test_an_incomplete_section_is_refused_with_the_key_that_is_wrong(change, text) -> None:
+    right = OidcConfig(issuer="https://a.example", audiences=("files",), client_id="files", roles=("admins",))
+    assert invalid_oidc((right,)) is None
+    assert text in invalid_oidc((msgspec.structs.replace(right, **change),))

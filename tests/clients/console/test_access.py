@@ -1,0 +1,40 @@
+"""Chromium uses groups, administrators and an issuer, with three API processes behind one port: runs `access.py`."""
+
+import os
+import subprocess
+import tempfile
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from chaos.harness.processes import Roles
+from cluster.local.create import Shape
+from cluster.oidc import OidcConfig
+from tests.api.iam.issuer import running_issuer
+from tests.clients.environments import environment
+
+HERE = Path(__file__).parent
+
+
+@pytest.mark.clients
+def test_a_browser_manages_access_and_signs_in_by_an_issuer() -> None:
+    python = environment("console", HERE / "requirements.txt")
+    with tempfile.TemporaryDirectory(prefix="trilith-test-") as folder, running_issuer() as issuer:
+        issuer.claims = {"sub": "17", "email": "ann@example.com", "groups": ["storage"]}
+        section = OidcConfig(
+            issuer=issuer.url, audiences=("files",), client_id="files", roles=("admins",), label="Example Login"
+        )
+        roles = Roles(Path(folder, "c"), Shape(members=1, apis=3))
+        roles.configure(msgspec.structs.replace(roles.config, oidc=(section,)))
+        with roles:
+            access = roles.access()
+            done = subprocess.run(
+                [python, HERE / "access.py", f"http://{roles.config.api[0].operator_listen}"],
+                env=os.environ | {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key},
+                capture_output=True,
+                text=True,
+                timeout=900,
+                check=False,
+            )
+    assert done.returncode == 0, done.stdout + done.stderr
