@@ -97,5 +97,5 @@ def test_each_guarantee_on_the_security_page_has_a_test() -> None:
     rows = [int(number) for number in re.findall(r"^\| S(\d+) \|", page, re.MULTILINE)]
     sources = "".join(file.read_text(encoding="utf-8") for file in (ROOT / "tests").rglob("test_*.py"))
     tested = {int(number) for number in re.findall(r"def test_s(\d\d)_", sources)}
-    assert rows == list(range(1, 31))
+    assert rows == list(range(1, 33))
     assert tested == set(rows)

@@ -183,7 +183,13 @@ async def call(client: ChunkClient, method: Method, body: bytes) -> None:
 
 
 async def test_s03_a_name_that_is_no_hash_is_refused_by_each_method_before_a_file_is_opened(tmp_path: Path) -> None:
-    assert set(Method) - BODIES.keys() == {Method.LIST, Method.STATUS, Method.PRESENT, Method.SET_CAPACITY}
+    assert set(Method) - BODIES.keys() == {
+        Method.LIST,
+        Method.STATUS,
+        Method.PRESENT,
+        Method.SET_CAPACITY,
+        Method.HOST_KEYS,
+    }
     disk = FaultyDisk()
     async with daemon(make_config(tmp_path), disk) as (client, _):
         disk.calls.clear()

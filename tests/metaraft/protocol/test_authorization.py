@@ -53,6 +53,11 @@ def test_operators_are_members_and_local_peers_with_the_operator_name(name: str,
     assert refused.value.code == "NotAnOperator"
 
 
+@pytest.mark.parametrize(("role", "may"), [("api.steward", True), ("api", False), ("chunkd", False), ("", False)])
+def test_a_host_without_a_member_operates_with_the_certificate_of_its_steward(role: str, may: bool) -> None:
+    assert PeerAuthorizer(Config(format=1, cluster_id="")).operates(Peer("node-4", TCP, role)) == may
+
+
 async def refusal(config: Config, name: str, method: Method, body: bytes, role: str = "") -> str:
     """The error code of the first member's response."""
     where = address(config.member[0].listen, config.base)
