@@ -21,7 +21,7 @@ import msgspec
 from cluster.errors import Refused
 from cluster.limits import RENAMED, UNIX_PATH_BYTES_MAX, Limits, Timings, invalid_timings
 from cluster.oidc import OidcConfig, invalid_oidc
-from cluster.text import decode_text
+from cluster.text import decode_text, parse_seconds, parse_size
 
 FORMAT = 1
 """Version of the file's format; files of other versions are refused."""
@@ -281,7 +281,7 @@ def load(file: Path) -> Config:
 
 def checked(raw: dict[str, Any], file: Path) -> Config:
     """The configuration with these values, which come from `file`. Raises as `load`."""
-    reason = _use_present_names(raw) or _unknown_key(raw, Config, "")
+    reason = _use_present_names(raw) or _unknown_key(raw, Config, "") or _use_numbers(raw)
     try:
         config = msgspec.convert(raw, Config)
     except msgspec.ValidationError as error:
@@ -402,6 +402,27 @@ def _use_present_names(raw: dict[str, Any]) -> str | None:
                         f"{section}.{former} is the former name of {section}.{present}; only one of them may be there"
                     )
                 given[present] = given.pop(former)
+    return None
+
+
+def _use_numbers(raw: dict[str, Any]) -> str | None:
+    """Replace sizes and durations that have a unit by numbers. The name of a key says which of the two it takes.
+    Returns the error for a text that is not of that kind."""
+    for section in ("limits", "timings"):
+        given = raw.get(section)
+        for key, text in given.items() if isinstance(given, dict) else ():
+            if not isinstance(text, str):
+                continue
+            if "_bytes" in key:
+                number: float | None = parse_size(text.removesuffix("/s") if "_per_s" in key else text)
+                allowed = 'a number of bytes, or a size such as "128 MiB"'
+            elif key.endswith(("_s", "_s_min", "_s_max")) and "_per_s" not in key:
+                number, allowed = parse_seconds(text), 'a number of seconds, or a duration such as "500ms" or "1h"'
+            else:
+                number, allowed = None, "a number, without quotes"
+            if number is None:
+                return f"{section}.{key} is {text!r}; it must be {allowed}"
+            raw[section][key] = number
     return None
 
 

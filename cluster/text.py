@@ -7,6 +7,7 @@ escaped. Counts in messages have the right plural.
 import codecs
 import json
 import re
+from fractions import Fraction
 
 import msgspec
 
@@ -15,6 +16,13 @@ from cluster.errors import UNDECODABLE
 _UTF_16 = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _AT_BYTE = re.compile(r" \(byte (\d+)\)")
 _BEYOND_ASCII = re.compile(r"[^\x00-~]")
+
+_SIZE = re.compile(r"([0-9]{1,15}(?:\.[0-9]{1,9})?)\s*(?:([kmgt])(?:i?b)?|b)?", re.ASCII | re.IGNORECASE)
+_DURATION = re.compile(
+    r"([0-9]{1,9}(?:\.[0-9]{1,9})?)\s*(ms|s|seconds?|m|min|minutes?|h|hours?|d|days?|w|weeks?)",
+    re.ASCII | re.IGNORECASE,
+)
+_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
 
 
 class NotJson(ValueError):
@@ -53,6 +61,24 @@ def printable_json(document: bytes) -> bytes:
 def plural(count: int, one: str, many: str = "") -> str:
     """A count with the words that follow it, such as `1 chunk` or `2 chunks have`. By default `many` adds an s."""
     return f"{count} {one if count == 1 else many or one + 's'}"
+
+
+def parse_size(text: str) -> int | None:
+    """The bytes of a size such as 16777216, 16M or 1.5 GiB, or None. All units are powers of 1024."""
+    match = _SIZE.fullmatch(text)
+    if match is None:
+        return None
+    size = Fraction(match[1]) * 1024 ** " kmgt".index((match[2] or " ").lower())
+    return int(size) if match[2] or size.is_integer() else None
+
+
+def parse_seconds(text: str) -> float | None:
+    """The seconds of a duration such as 500ms, 90s, 1.5h or 2 weeks, or None."""
+    match = _DURATION.fullmatch(text)
+    if match is None:
+        return None
+    unit = match[2].lower()
+    return float(Fraction(match[1]) * (Fraction(1, 1000) if unit == "ms" else _SECONDS[unit[0]]))
 
 
 def _escaped(match: re.Match[str]) -> str:

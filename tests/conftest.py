@@ -94,6 +94,22 @@ def all_folders_removed() -> Iterator[None]:
     wait_removed()
 
 
+@pytest.fixture(scope="session", autouse=True)
+def state_of_all_tests(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Keep what commands remember, such as the clusters that were started, out of the real home."""
+    folder = tmp_path_factory.mktemp("state")
+    os.environ["XDG_STATE_HOME"] = str(folder)
+    return folder
+
+
+@pytest.fixture(autouse=True)
+def state_of_one_test(state_of_all_tests: Path) -> Iterator[None]:
+    """A command must not find the cluster of another test."""
+    os.environ["XDG_STATE_HOME"] = str(state_of_all_tests / secrets.token_hex(8))
+    yield
+    os.environ["XDG_STATE_HOME"] = str(state_of_all_tests)
+
+
 @pytest.fixture(autouse=True)
 def log_restored() -> Iterator[None]:
     """Undo changes of the log's configuration: a command that runs in this process makes it quiet."""

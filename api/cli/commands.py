@@ -32,7 +32,7 @@ _HOST = {
 }
 _DISK = {
     "list": ".nodes.listing:show",
-    "add": ".nodes.add:add",
+    "add": ".nodes.add:add_disk",
     "set": ".nodes.change:change",
     "remove": ".nodes.remove:remove",
     "drain": ".nodes.change:drain",
@@ -45,12 +45,14 @@ _PROCESS = {
     "cert": ".nodes.node:cert",
 }
 _BUCKET = {
+    "list": ".objects.buckets:list_buckets",
     "show": ".objects.buckets:show_bucket",
     "add": ".objects.buckets:mb",
     "set": ".objects.buckets:set_bucket",
     "remove": ".objects.buckets:rb",
 }
 _BACKUP = {
+    "list": ".metadata.backup:show",
     "add": ".metadata.backup:save",
     "verify": ".metadata.backup:verify",
     "restore": ".metadata.restore:restore",
@@ -63,7 +65,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     "Start here": {
         "up": Lazy(".local.up:up", "Run a cluster on this host; the first start creates it."),
         "bucket": _group("List, add and remove buckets; set versioning, quota, access.", _BUCKET),
-        "cp": Lazy(".objects.objects:cp", "Upload, download or copy files and folders."),
+        "cp": Lazy(".objects.copy:cp", "Upload, download or copy files and folders."),
         "ls": Lazy(".objects.buckets:ls", "List buckets, or the objects of a bucket."),
         "status": Lazy(".local.status:status", "Show the health of hosts and disks, and what to do."),
     },
@@ -87,8 +89,8 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "website": Lazy(".objects.website:website", "Publish a folder as a website."),
         "cors": Lazy(".objects.settings:cors", "Let web pages of other sites use a bucket."),
         "watch": Lazy(".objects.watch:watch", "Print the changes of a bucket as they happen."),
-        "notify": Lazy(".events.notify:notify", "Send the events of a bucket to a webhook or a broker."),
-        "replicate": Lazy(".objects.replication:replicate", "Keep a copy of a bucket in another store."),
+        "notification": Lazy(".events.notify:notification", "Send the events of a bucket to a webhook or a broker."),
+        "replication": Lazy(".objects.replication:replication", "Keep a copy of a bucket in another store."),
         "target": Lazy(".events.targets:target", "Manage the webhooks, brokers and stores that these use."),
     },
     "Users and access": {
@@ -140,5 +142,7 @@ PREDECESSORS: dict[str, Entry] = {
         _DISK | _PROCESS | {"add": ".nodes.add:add", "invite": ".hosts.invite:invite"},
     ),
     "snapshot": _backup,
+    "notify": Lazy(".events.notify:notify"),
+    "replicate": Lazy(".objects.replication:replicate"),
 }
 """Commands of earlier releases that have a successor. They work as before, and the help does not list them."""

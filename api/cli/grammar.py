@@ -56,6 +56,22 @@ class Verbs(click.Group):
             raise click.exceptions.NoSuchCommand(error.command_name, message, ctx=ctx) from None
 
 
+def variant(base: click.Command, text: str, *parameters: str | click.Parameter, **fixed: Any) -> click.Command:
+    """Another spelling of `base`, with the help `text`.
+
+    It has these `parameters`, of which a string names one of `base`, and the options of `base` that select the cluster
+    and JSON. The other parameters of `base` have the `fixed` values, or else their defaults.
+    """
+    own = {parameter.name: parameter for parameter in base.params}
+    chosen = [own[each] if isinstance(each, str) else each for each in parameters]
+    chosen += [each for each in base.params if each.opts[0] in ("--dir", "--endpoint", "--json")]
+
+    def run(**given: Any) -> None:
+        click.get_current_context().invoke(base, **given, **fixed)
+
+    return click.Command(base.name, callback=run, params=chosen, help=text)
+
+
 class Renamed(click.Option):
     """An option that also accepts its former name. Help, completion and errors show only the present name."""
 

@@ -1,7 +1,6 @@
 """Options that several commands share."""
 
 import functools
-import re
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -11,26 +10,22 @@ import click
 
 from api.cli.grammar import Renamed, Verbs
 from api.cli.shell.names import complete_folder
-from api.client.endpoint import directory_of, find
+from api.client.endpoint import existing_directory, find
 from api.client.http import Client
 from api.client.names import without_scheme
 from cluster.config import FILE_NAME, Config, load
 from cluster.errors import Refused
+from cluster.text import parse_seconds, parse_size
 
 if TYPE_CHECKING:
     from cluster.local.create import Shape
-
-_SIZE = re.compile(r"(\d{1,15})\s*(?:([kmgt])(?:i?b)?|b)?", re.ASCII | re.IGNORECASE)
-_DURATION = re.compile(r"([0-9]{1,9})\s*(s|seconds?|m|min|minutes?|h|hours?|d|days?|w|weeks?)")
-_SECONDS = {"s": 1, "m": 60, "h": 3600, "d": 86_400, "w": 604_800}
-_UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30, "t": 1 << 40}
 
 
 def dir_option[F: Callable[..., Any]](
     what: str = "the cluster, on one of its hosts", name: str = "directory"
 ) -> Callable[[F], F]:
     """The option --dir, for the folder of `what`."""
-    text = f"Folder of {what} (or TRILITH_DIR; default ./data)."
+    text = f"Folder of {what} (or TRILITH_DIR)."
     return click.option("--dir", name, shell_complete=complete_folder, help=text)
 
 
@@ -42,9 +37,14 @@ bypass_option = click.option(
 yes_option = click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
 
 
+def version_option[F: Callable[..., Any]](text: str = "This version, not the current one.") -> Callable[[F], F]:
+    """The option --version-id, for the parameter `version`."""
+    return click.option("--version-id", "version", cls=Renamed, formerly="--version", metavar="ID", help=text)
+
+
 def config_of(directory: str | None) -> Config:
     """The configuration in the folder that --dir names. Raises Refused (BadConfig)."""
-    return load(directory_of(directory) / FILE_NAME)
+    return load(existing_directory(directory) / FILE_NAME)
 
 
 class Size(click.ParamType[int]):
@@ -54,10 +54,10 @@ class Size(click.ParamType[int]):
 
     def convert(self, value: str | int, param: click.Parameter | None, ctx: click.Context | None) -> int:
         """Parse the value."""
-        match = _SIZE.fullmatch(str(value))
-        if match is None:
+        size = parse_size(str(value))
+        if size is None:
             self.fail(f"{value!r} is not a size such as 16M or 16777216", param, ctx)
-        return int(match[1]) * _UNITS[(match[2] or "").lower()]
+        return size
 
 
 class Duration(click.ParamType[int]):
@@ -73,11 +73,11 @@ class Duration(click.ParamType[int]):
         text = str(value).strip().lower()
         if self._never and text == "never":
             return 0
-        match = _DURATION.fullmatch(text)
-        if match is None or int(match[1]) == 0:
+        seconds = parse_seconds(text)
+        if not seconds or not seconds.is_integer():
             others = ", or never" if self._never else ""
             self.fail(f"{value!r} is not a duration such as 15m, 12h or 30d{others}", param, ctx)
-        return int(match[1]) * _SECONDS[match[2][0]]
+        return int(seconds)
 
 
 class Text(click.ParamType[str]):

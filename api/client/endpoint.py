@@ -6,6 +6,7 @@
 4. For commands that use the object port: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or `endpoint_url` of AWS_PROFILE, with
    the keys of the environment. That endpoint may be another store, which must not receive the secret key: the client
    first checks that Trilith answers there.
+5. The cluster that this user has started on this host, if there is only one. The command then prints its folder.
 
 If the endpoint of 4 is that of the cluster of TRILITH_DIR or `./data`, the keys of the environment replace the root
 key. Whoever exported them expects to have that user's rights, as with any S3 client.
@@ -20,6 +21,10 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import click
+
+from api.client import known_clusters
+from api.client.progress import shown
 from cluster.config import FILE_NAME, Config, TcpAddress, address, load
 from cluster.errors import Refused, Unavailable
 from cluster.local.endpoints import read_endpoints
@@ -68,6 +73,23 @@ def directory_of(option: str | None) -> Path:
     return Path(option or os.environ.get("TRILITH_DIR") or DEFAULT_DIRECTORY)
 
 
+def existing_directory(option: str | None) -> Path:
+    """As `directory_of`, for a command that needs a cluster. If nothing names one, this is the only cluster that the
+    user has started. Raises Refused (WhichCluster) if there are several."""
+    folder = directory_of(option)
+    if option or os.environ.get("TRILITH_DIR") or (folder / FILE_NAME).exists():
+        return folder
+    started = known_clusters.known()
+    if len(started) > 1:
+        choices = " or ".join(f"--dir {shlex.quote(str(each))}" for each in started)
+        raise Refused("WhichCluster", f"you have started several clusters; add {choices}, or set TRILITH_DIR")
+    context = click.get_current_context(silent=True)
+    if started and context is not None and not context.meta.get(__name__):  # once for each command
+        context.meta[__name__] = True
+        click.echo(f"using the cluster in {shown(str(started[0]))} (--dir or TRILITH_DIR names another)", err=True)
+    return started[0] if started else folder
+
+
 def find(directory: str | None, endpoint: str | None, *, operator: bool = False) -> Access:
     """The access for a command. Raises Refused (TwoClusters, BadEndpoint, NoKeys, ...) or Unavailable (NotRunning)."""
     if directory is not None and endpoint is not None:
@@ -80,6 +102,7 @@ def find(directory: str | None, endpoint: str | None, *, operator: bool = False)
         url, source = _exported_endpoint()
         if url:
             return replace(with_environment_keys(url, source), confirmed=False)
+    folder = existing_directory(directory)
     try:
         endpoints = read_endpoints(folder)
     except Unavailable as error:

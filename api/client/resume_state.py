@@ -60,10 +60,15 @@ class ResumeFile:
         os.ftruncate(self._descriptor, 0)
 
 
+def state_folder() -> Path:
+    """The folder of all that commands remember for this user."""
+    base = os.environ.get("XDG_STATE_HOME", "")  # the specification ignores relative paths
+    return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "trilith"
+
+
 def folder() -> Path:
     """The folder of all states."""
-    base = os.environ.get("XDG_STATE_HOME", "")  # the specification ignores relative paths
-    return (Path(base) if os.path.isabs(base) else Path.home() / ".local" / "state") / "trilith" / "uploads"
+    return state_folder() / "uploads"
 
 
 @contextlib.contextmanager

@@ -32,7 +32,7 @@ def read_endpoints(directory: Path) -> Endpoints:
         raise Unavailable(
             "NotRunning",
             f"no cluster is ready in {directory}; `trilith up {shlex.quote(str(directory))}` starts one, "
-            "and --endpoint URL names one elsewhere",
+            "--dir FOLDER names one in another folder, and --endpoint URL one on another host",
         ) from None
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise Refused("BadEndpoints", f"{file} was not written by `trilith up`: {error}") from error

@@ -1,4 +1,4 @@
-"""`trilith notify`: the notification rules of a bucket, and a webhook in one step."""
+"""`trilith notification`: the notification rules of a bucket, and a webhook in one step."""
 
 import hashlib
 import re
@@ -17,6 +17,7 @@ from api.cli.events.targets import (
     target_path,
     try_target,
 )
+from api.cli.grammar import Verbs, variant
 from api.cli.options import BUCKET, TEXT, operator_client, reaches_operator
 from api.cli.output import command, print_json, say
 from api.cli.users.keys import send
@@ -92,6 +93,28 @@ def notify(
         click.echo(shown(f"{one.id}: {', '.join(one.events)}{keys} -> {one.target}"))
     if not found.rules:
         click.echo(f"{shown(bucket)} sends no notifications")
+
+
+_NOT_OF_ADD = ("remove", "directory", "endpoint", "as_json")
+notification = Verbs(
+    help="Send the events of a bucket to a webhook or a broker.",
+    commands={
+        "list": variant(notify, "List the notification rules of BUCKET.", "bucket"),
+        "add": variant(
+            notify,
+            """Send the events of BUCKET to a URL or a target.
+
+            A new URL becomes a target, whose signing secret is shown only once.
+            """,
+            "bucket",
+            click.Argument(["place"], metavar="URL|TARGET", type=TEXT),
+            *(each for each in notify.params if isinstance(each, click.Option) and each.name not in _NOT_OF_ADD),
+        ),
+        "remove": variant(
+            notify, "Remove the rule ID of BUCKET.", "bucket", click.Argument(["remove"], metavar="ID", type=TEXT)
+        ),
+    },
+)
 
 
 def _target(client: Client, place: str, credentials: dict[str, Any]) -> tuple[TargetEntry, bool]:

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import Renamed, Verbs
 from api.cli.options import BUCKET, TEXT, Duration, Size, operator_client, reaches_operator, read_document
 from api.cli.output import command, human_bytes, human_seconds, print_json, say
 from api.cli.users.keys import send
@@ -31,11 +31,16 @@ def takes_credentials[**P, R](function: Callable[P, R]) -> Callable[P, R]:
         click.option("--ca", metavar="FILE", help="The authorities to trust instead of the system's (PEM)."),
         click.option("--signing-secret-file", metavar="FILE", help="A webhook's whsec_... (default: generated)."),
         click.option(
-            "--secret-file",
+            "--password-file",
+            "secret_file",
+            cls=Renamed,
+            formerly="--secret-file",
             metavar="FILE",
-            help=f"The user's password or secret key, or else a token; - for standard input (or {_SECRET_VARIABLE}).",
+            help=f"Its password or secret key, or else a token; - for standard input (or {_SECRET_VARIABLE}).",
         ),
-        click.option("--user", type=TEXT, help="A login name, or an access key."),
+        click.option(
+            "--login", "user", cls=Renamed, formerly="--user", type=TEXT, help="The name or access key at the target."
+        ),
     ):
         function = option(function)
     return function

@@ -13,7 +13,7 @@ import msgspec
 from api.cli.class_table import class_table
 from api.cli.options import json_option
 from api.cli.output import command, describe_space, human_bytes, human_seconds, print_json
-from api.client.endpoint import directory_of, find
+from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.operator.schema import ChunkdFacts, MemberFacts, RepairFacts, StatusFacts
 from cluster.config import FILE_NAME, Address, ChunkdConfig, MemberConfig, address, load
@@ -66,11 +66,11 @@ def _show(folder: str | None, endpoint: str | None, *, as_json: bool) -> dict[st
         with Client(find(folder, endpoint, operator=True)) as client:
             facts = decode(client.call("GET", "/status"), dict[str, Any])
     except Unavailable:
-        if endpoint is None and not as_json and (directory_of(folder) / FILE_NAME).exists():
-            _print_processes(list(processes(directory_of(folder))))  # known without the API
+        if endpoint is None and not as_json and (existing_directory(folder) / FILE_NAME).exists():
+            _print_processes(list(processes(existing_directory(folder))))  # known without the API
         raise
     if endpoint is None:
-        facts["processes"] = list(processes(directory_of(folder)))
+        facts["processes"] = list(processes(existing_directory(folder)))
     if as_json:
         print_json(facts)  # undecoded, so that fields of newer servers are printed too
     else:

@@ -15,6 +15,7 @@ import click
 import msgspec
 import trio
 
+from api.cli.grammar import Renamed
 from api.cli.local import foreground
 from api.cli.local.first_start import (
     advice_for_clients,
@@ -27,6 +28,7 @@ from api.cli.local.first_start import (
 from api.cli.local.new_node import add_node, plan_node
 from api.cli.options import directory_argument, shape_of, shape_options
 from api.cli.output import command, say
+from api.client import known_clusters
 from api.client.endpoint import directory_of
 from cluster.config import FILE_NAME, Config, address, load
 from cluster.errors import Refused, TrilithError, Unavailable
@@ -155,6 +157,7 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
         whole = _config(folder, shape)
         config = local_nodes_only(whole)
         foreground.check_startable(whole, config)
+        known_clusters.remember(folder)
         if not config.member and not config.chunkd:
             say("no member and no chunk daemon has an address of this host; if one was just added, start this again")
         _say_advice(whole)
@@ -171,7 +174,15 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
 
 @click.command()
 @directory_argument()
-@click.option("--user", default="", help="Run as this user (default: the owner of DIRECTORY).")
+@click.option(
+    "--run-as",
+    "user",
+    cls=Renamed,
+    formerly="--user",
+    metavar="ACCOUNT",
+    default="",
+    help="Run as this Unix user (default: the owner of DIRECTORY).",
+)
 @command
 def service(directory: str | None, user: str) -> None:
     """Print a systemd unit that runs `trilith up DIRECTORY`.
@@ -349,7 +360,11 @@ def down(directory: str | None) -> None:
 
     If the cluster has several hosts, this stops only the nodes of this one.
     """
-    stop_cluster(directory_of(directory))
+    folder = directory_of(directory)
+    stop_cluster(folder)
+    if directory is None and not (folder / FILE_NAME).exists():  # stopping is too drastic for a guess
+        for other in known_clusters.known():
+            say(f"`{program()} down {shlex.quote(str(other))}` stops the one that you have started there")
 
 
 def stop_cluster(folder: Path) -> None:

@@ -1,4 +1,4 @@
-"""`trilith snapshot`: the group of commands for backups of the metadata, with `save` and `verify`."""
+"""`trilith backup add`, `list` and `verify`: files with the metadata of a cluster."""
 
 import sys
 from datetime import UTC, datetime
@@ -11,9 +11,10 @@ from api.cli.metadata.verified import KEYS_SHOWN_MAX, Verified, needed_cluster_k
 from api.cli.options import config_of, dir_option, json_option
 from api.cli.output import command, human_bytes, meter, print_json, say
 from api.client.progress import shown
+from cluster.errors import TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
-from metaraft.snapshot.backup_file import Manifest
+from metaraft.snapshot.backup_file import Manifest, read_manifest
 
 _FILE = click.Path(path_type=Path, dir_okay=False)
 
@@ -25,7 +26,11 @@ _FILE = click.Path(path_type=Path, dir_okay=False)
 @json_option
 @command
 def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
-    """Save the metadata of a running cluster to FILE, with all writes acknowledged so far, and verify the file."""
+    """Save the metadata of a running cluster to FILE, with all writes acknowledged so far, and verify the file.
+
+    The metadata has the buckets, the users and the names of all objects. To copy the contents of objects, use `trilith
+    sync` or `trilith replication`.
+    """
     config = config_of(directory)
     with meter() as progress:
         manifest = save_snapshot(config, file, progress, replace=force)
@@ -36,13 +41,36 @@ def save(file: Path, directory: str | None, force: bool, as_json: bool) -> None:
         click.echo(f"cluster {manifest.cluster_id} at index {manifest.index}, {_when(manifest)}")
 
 
-@click.command(short_help="Verify every byte and row of a snapshot FILE, and describe it.")
+@click.command()
+@click.argument("folder", default=".", type=click.Path(exists=True, file_okay=False, path_type=Path))
+@json_option
+@command
+def show(folder: Path, as_json: bool) -> None:
+    """List the backups in FOLDER, the oldest first. This does not verify them."""
+    found: list[tuple[Path, Manifest]] = []
+    for file in sorted(filter(Path.is_file, folder.iterdir())):
+        try:
+            found.append((file, read_manifest(file)))
+        except (TrilithError, OSError) as error:
+            if not isinstance(error, TrilithError) or error.code != "NotASnapshot":
+                say(f"warning: {shown(str(error))}")
+    found.sort(key=lambda each: each[1].state_time_ms)
+    if as_json:
+        print_json({"backups": [{"file": str(file), "snapshot": manifest} for file, manifest in found]})
+        return
+    for file, manifest in found:
+        click.echo(f"{_when(manifest)}  {human_bytes(manifest.size):>10}  {manifest.cluster_id}  {shown(str(file))}")
+    if not found:
+        say(f"{shown(str(folder))} has no backup; `trilith backup add FILE` makes one")
+
+
+@click.command(short_help="Verify every byte and row of a backup FILE, and describe it.")
 @click.argument("file", type=_FILE)
 @click.option("--cluster-key-file", type=_FILE, help="Check which keys in it this cluster key decrypts.")
 @json_option
 @command
 def verify(file: Path, cluster_key_file: Path | None, as_json: bool) -> None:
-    """Verify every byte and every row of a snapshot FILE, and show what it contains."""
+    """Verify every byte and every row of a backup FILE, and show what it contains."""
     found = verify_backup(file, cluster_key_file)
     if as_json:
         print_json(found)

@@ -6,10 +6,11 @@ import trio
 from api.cli.options import config_of, dir_option
 from api.cli.output import command
 from api.cli.session import operate_members
-from cluster.errors import OutcomeUnknown, Unavailable
+from cluster.errors import OutcomeUnknown, Refused, Unavailable
 from metaraft.members.operator import CHANGE_S, Member, Operator
 from metaraft.protocol.client import MetaClient
 from metaraft.protocol.commands.steward import RaiseLevel
+from metaraft.rows.schema import LEVEL
 
 _NEXT = 0
 """The value of `--raise` without a level, which means the next level. No real level is 0, because the first is 1."""
@@ -56,6 +57,11 @@ async def raise_to(client: MetaClient, level: int) -> None:
     """Raise the level by one, to `level`. Raises Refused (UnknownLevel), Unavailable, OutcomeUnknown."""
     try:
         await client.commit(RaiseLevel(level), deadline=trio.current_time() + CHANGE_S)
+    except Refused as error:
+        if error.code != "UnknownLevel" or level <= LEVEL:
+            raise
+        message = f"level {LEVEL} is the highest of this release, so there is no level {level} to raise the cluster to"
+        raise Refused(error.code, message) from error
     except OutcomeUnknown as error:
         message = f"{error.message}. `trilith level --raise {level}` completes it, and does nothing if it was done"
         raise OutcomeUnknown(error.code, message) from error

@@ -11,7 +11,7 @@ from api.cli.monitoring.dashboard import dashboard as build_dashboard
 from api.cli.monitoring.targets import Node, find_targets, hosts_of, unreachable
 from api.cli.options import dir_option
 from api.cli.output import command, print_json, say
-from api.client.endpoint import directory_of, find
+from api.client.endpoint import existing_directory, find
 from api.client.http import Client, decode
 from api.operator.metrics.token import PREFIX, derived_tokens
 from api.operator.schema import StatusFacts
@@ -57,7 +57,7 @@ def alerts(docs: str) -> None:
 def scrape_config(directory: str | None) -> None:
     """Print the scrape configuration for Prometheus (YAML), with all hosts. Creates the token for it, if there is
     none."""
-    folder = directory_of(directory)
+    folder = existing_directory(directory)
     running = urlsplit(read_endpoints(folder).operator)
     config = load(folder / FILE_NAME)
     token = config.path(config.metrics.token_file)

@@ -15,6 +15,7 @@ import click
 import msgspec
 import trio
 
+from api.cli.grammar import Renamed, variant
 from api.cli.local.new_node import add_node, has_disk, plan_node
 from api.cli.nodes.change import WEIGHT
 from api.cli.nodes.movement import deadline, rebalancing, warn_of_zones
@@ -47,8 +48,17 @@ _LEVEL = 2
 @click.option("--directory", help="Folder of its disk (default: NAME, beside cluster.toml).")
 @click.option("--zone", help="Its failure zone (default: that of this host; on a single machine, a new one).")
 @click.option("--weight", type=WEIGHT, default=100, help="Its share of the chunks (default 100).")
-@click.option("--listen", metavar="ADDRESS", help="tcp:HOST:PORT or unix:PATH (default: like the other nodes here).")
-@click.option("--remote", metavar="ADDRESS", help="Register NAME, which runs at this address of another host.")
+@click.option(
+    "--socket",
+    "listen",
+    cls=Renamed,
+    formerly="--listen",
+    metavar="SOCKET",
+    help="Where its process listens: tcp:HOST:PORT or unix:PATH (default: like the others here).",
+)
+@click.option(
+    "--remote", metavar="SOCKET", help="Only register the named disk, which is at this socket of another host."
+)
 @plan_option
 @dir_option(name="directory_option")
 @command
@@ -69,11 +79,30 @@ def add(
     config = config_of(directory_option)
     if remote is not None:
         if name is None:
-            raise click.UsageError("--remote needs the NAME of the node")
+            raise click.UsageError("--remote needs the name of the disk")
         zone = zone or _zone_at(config, remote) or name
         _register(config, ChunkdConfig(name=name, disk_id="", listen=remote, directory="", zone=zone, weight=weight))
     else:
         add_daemon(config, name, listen, zone, directory=directory, weight=weight, plan=plan)
+
+
+def _disk_folder(_ctx: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    if text is not None and "/" not in text and not Path(text).is_dir():
+        raise click.BadParameter(f"there is no folder {text!r}; write ./{text} to create it, or --name {text}")
+    return text and str(Path(text).absolute())
+
+
+add_disk = variant(
+    add,
+    """Add a disk of this host, while the cluster runs.
+
+    FOLDER is an empty folder on the disk, such as /mnt/disk-2; by default a new one in the cluster's folder. The data
+    spreads to the disk by itself. If the command was interrupted, run it again.
+    """,
+    click.Argument(["directory"], required=False, metavar="[FOLDER]", callback=_disk_folder),
+    click.Option(["--name"], help="Name of the disk (default: the next free chunk-N)."),
+    *("zone", "weight", "listen", "remote", "plan"),
+)
 
 
 def add_daemon(

@@ -19,6 +19,7 @@ import msgspec
 import trio
 
 from api.cli.check.consistency import ConsistencyCheck, Report
+from api.cli.grammar import Renamed
 from api.cli.nodes.last_replicas import removed_disks, restore_if_needed
 from api.cli.nodes.movement import Movement, deadline, leaving
 from api.cli.options import config_of, dir_option
@@ -64,7 +65,9 @@ class Plan(msgspec.Struct, frozen=True):
 @click.command(short_help="Replace the lost disk of a chunk daemon by a new one.")
 @click.argument("name")
 @dir_option()
-@click.option("--disk", "disk_id", help="Id of the disk to replace, if several are registered under NAME.")
+@click.option(
+    "--disk-id", cls=Renamed, formerly="--disk", help="Id of the disk to replace, if several are registered under NAME."
+)
 @click.option("--lose-chunks", is_flag=True, help="Replace it even if chunks are lost that are on no other disk.")
 @click.option("--plan", "plan_only", is_flag=True, help="Print what would happen, and change nothing.")
 @command

@@ -1,4 +1,4 @@
-"""`trilith mb`, `rb`, `ls`, `versioning` and `bucket`: buckets and listings."""
+"""`trilith bucket` and `trilith ls`: buckets and listings."""
 
 from itertools import groupby
 from typing import Any
@@ -6,6 +6,7 @@ from typing import Any
 import click
 import msgspec
 
+from api.cli.grammar import variant
 from api.cli.objects.bucket_encryption import describe_encryption, set_encryption, takes_default_encryption
 from api.cli.objects.rewrites import describe_rewriting, encrypt_existing, show_plan, takes_rewrite
 from api.cli.objects.watch import describe_feed, switch_feed
@@ -44,7 +45,7 @@ def put_json(client: Client, path: str, query: dict[str, str] | None = None, /, 
 def mb(
     bucket: str, copies: int | None, coded: str | None, directory: str | None, endpoint: str | None, as_json: bool
 ) -> None:
-    """Make a bucket."""
+    """Create a bucket. It is private until `trilith bucket set --access` opens it."""
     scheme = _scheme_body(copies, coded)
     with client_of(directory, endpoint) as client:
         path = bucket_path(bucket)
@@ -114,9 +115,12 @@ def _empty(client: Client, bucket: names.Name, locked: Skipped, *, bypass: bool)
 @click.argument("name", default="", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="List all levels below, not only this one.")
 @click.option("--versions", is_flag=True, help="List versions and delete markers, the newest of a key first.")
+@click.option("-l", "--long", is_flag=True, help="Also show the storage class.")
 @reaches_cluster
 @command
-def ls(name: str, recursive: bool, versions: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+def ls(
+    name: str, recursive: bool, versions: bool, long: bool, directory: str | None, endpoint: str | None, as_json: bool
+) -> None:
     """List buckets, or the objects of BUCKET[/PREFIX]."""
     name = names.without_scheme(name)
     if versions and not name:
@@ -127,9 +131,12 @@ def ls(name: str, recursive: bool, versions: bool, directory: str | None, endpoi
             return
         where, delimiter = names.parse(name), "" if recursive else "/"
         if versions:
-            _list_versions(client, where, delimiter, as_json=as_json)
+            _list_versions(client, where, delimiter, long=long, as_json=as_json)
         else:
-            _list_objects(client, where, delimiter, as_json=as_json)
+            _list_objects(client, where, delimiter, long=long, as_json=as_json)
+
+
+list_buckets = variant(ls, "List the buckets.")
 
 
 def _list_buckets(client: Client, *, as_json: bool) -> None:
@@ -140,7 +147,13 @@ def _list_buckets(client: Client, *, as_json: bool) -> None:
         click.echo(f"{bucket.created}  {bucket.name}")
 
 
-def _list_objects(client: Client, where: names.Name, delimiter: str, *, as_json: bool) -> None:
+def _class_column(entry: ObjectEntry | VersionEntry | None, *, long: bool) -> str:
+    is_stored = entry is not None and not (isinstance(entry, VersionEntry) and entry.delete_marker)
+    name = (entry.storage_class or "STANDARD") if entry is not None and is_stored else ""
+    return f"{shown(name):<19}  " if long else ""
+
+
+def _list_objects(client: Client, where: names.Name, delimiter: str, *, long: bool, as_json: bool) -> None:
     objects: list[ObjectEntry] = []
     prefixes: list[str] = []
     for page in listings.objects(client, where, delimiter):
@@ -149,14 +162,14 @@ def _list_objects(client: Client, where: names.Name, delimiter: str, *, as_json:
             prefixes += page.prefixes
             continue
         for prefix in page.prefixes:
-            click.echo(f"{'':<24}  {'':>12}  {shown(prefix)}")
+            click.echo(f"{'':<24}  {'':>12}  {_class_column(None, long=long)}{shown(prefix)}")
         for entry in page.objects:
-            click.echo(f"{entry.created:<24}  {entry.size:>12}  {shown(entry.key)}")
+            click.echo(f"{entry.created:<24}  {entry.size:>12}  {_class_column(entry, long=long)}{shown(entry.key)}")
     if as_json:
         print_json({"objects": objects, "prefixes": prefixes})
 
 
-def _list_versions(client: Client, where: names.Name, delimiter: str, *, as_json: bool) -> None:
+def _list_versions(client: Client, where: names.Name, delimiter: str, *, long: bool, as_json: bool) -> None:
     versions: list[VersionEntry] = []
     prefixes: list[str] = []
     for page in listings.versions(client, where, delimiter):
@@ -165,10 +178,11 @@ def _list_versions(client: Client, where: names.Name, delimiter: str, *, as_json
             prefixes += page.prefixes
             continue
         for prefix in page.prefixes:
-            click.echo(f"{'':<24}  {'':>12}  {'':<16}  {shown(prefix)}")
+            click.echo(f"{'':<24}  {'':>12}  {'':<16}  {_class_column(None, long=long)}{shown(prefix)}")
         for entry in page.versions:
             size = "deleted" if entry.delete_marker else str(entry.size)
-            click.echo(f"{entry.created:<24}  {size:>12}  {entry.version_id:<16}  {shown(entry.key)}")
+            facts = f"{entry.created:<24}  {size:>12}  {entry.version_id:<16}"
+            click.echo(f"{facts}  {_class_column(entry, long=long)}{shown(entry.key)}")
     if as_json:
         print_json({"versions": versions, "prefixes": prefixes})
 
@@ -187,7 +201,7 @@ def versioning(bucket: str, change: str | None, directory: str | None, endpoint:
     print_json({"bucket": bucket, **found}) if as_json else click.echo(f"versioning is {shown(found['versioning'])}")
 
 
-@click.command("show")
+@click.command("show", short_help="Show the size and the settings of a bucket.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @reaches_cluster
 @command
@@ -245,11 +259,17 @@ def describe_lock(found: dict[str, Any]) -> str:
     return shown(f"object lock is on; new versions get {default['mode'].lower()} retention for {period}")
 
 
-@click.command("set")
+@click.command("set", short_help="Change public access, versioning, quota, encryption, copies.")
 @click.argument("name", type=BUCKET, shell_complete=complete_bucket)
 @click.option("--copies", type=_COPIES, help="Replicas of each object, new or old.")
 @_takes_coding
 @click.option("--access", type=click.Choice(_MODES), help="Who may list and read it besides those with other rights.")
+@click.option(
+    "--versioning/--no-versioning",
+    "versioned",
+    default=None,
+    help="Keep the old version when an object is replaced or deleted.",
+)
 @click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
 @takes_default_encryption
 @takes_rewrite
@@ -261,6 +281,7 @@ def set_bucket(
     copies: int | None,
     coded: str | None,
     access: str | None,
+    versioned: bool | None,
     feed: bool | None,
     encrypt: bool | None,
     key: str | None,
@@ -272,7 +293,7 @@ def set_bucket(
     endpoint: str | None,
     as_json: bool,
 ) -> None:
-    """Change the copies or the coding of bucket NAME, its encryption, its quota, or who may read it.
+    """Change public access, versioning, quota, encryption or copies of bucket NAME.
 
     public-read: everybody, without a key. authenticated-read: every user. ACLs and other statements of the policy
     stay; the output names those that keep the bucket public.
@@ -284,7 +305,7 @@ def set_bucket(
         with client_of(directory, endpoint) as client:
             show_plan(client, name, {**scheme, "encrypt": "true" if existing else None}, as_json=as_json)
         return
-    if not scheme and encrypt is None and access is None and feed is None and not limits:
+    if not scheme and encrypt is None and access is None and feed is None and versioned is None and not limits:
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
     found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
@@ -294,6 +315,9 @@ def set_bucket(
             found["encryption"] = set_encryption(client, name, encrypt=encrypt, key=key)
         if access is not None:
             found |= decode(put_json(client, f"{bucket_path(name)}/access", access=access), dict[str, Any])
+        if versioned is not None:
+            state = _STATES["enable" if versioned else "suspend"]
+            found |= decode(put_json(client, f"{bucket_path(name)}/versioning", versioning=state), dict[str, Any])
         if feed is not None:
             found["feed"] = msgspec.to_builtins(switch_feed(client, name, on=feed))
         if scheme:
@@ -308,6 +332,8 @@ def _print_changes(name: str, found: dict[str, Any]) -> None:
     if found.get("quotas") == []:
         click.echo("  no quota")
     _print_quotas(found)
+    if "versioning" in found:
+        click.echo(f"  versioning {shown(found['versioning'])}")
     _print_feed(found)
     if "encryption" in found:
         click.echo(f"  {describe_encryption(found['encryption'])}")

@@ -1,17 +1,18 @@
 """`trilith lifecycle`: the rules by which the objects, old versions and uploads of a bucket expire or move."""
 
 import itertools
+import sys
 from collections import Counter
 from collections.abc import Callable, Iterator
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any
 
 import click
 import msgspec
 
-from api.cli.grammar import Verbs
-from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document
-from api.cli.output import command, human_bytes, print_json, say
+from api.cli.grammar import Renamed, Verbs
+from api.cli.options import BUCKET, TEXT, Size, client_of, reaches_cluster, read_document, yes_option
+from api.cli.output import command, confirm, human_bytes, print_json, say
 from api.cli.shell.names import complete_bucket, complete_file
 from api.client.http import Client, Response
 from api.client.paths import bucket_path
@@ -68,24 +69,37 @@ def _rule_options[**P](function: Callable[P, None]) -> Callable[P, None]:
         click.option("--tag", "tags", type=TEXT, multiple=True, metavar="KEY=VALUE", help="Only with this tag."),
         click.option("--larger-than", type=Size(), help="Only objects above this size."),
         click.option("--smaller-than", type=Size(), help="Only objects below this size."),
-        click.option("--id", "rule_id", type=TEXT, help="Name of the rule (default: made from its conditions)."),
+        click.option(
+            "--rule",
+            "rule_id",
+            cls=Renamed,
+            formerly="--id",
+            metavar="NAME",
+            type=TEXT,
+            help="Name of the rule (default: made from its conditions).",
+        ),
     )
     for option in reversed(options):
         function = option(function)
     return function
 
 
-@click.group(cls=Verbs)
+@click.group(cls=Verbs, former={"show": "list", "add": "set"})
 def lifecycle() -> None:
-    """Expire or move objects and old versions by rules."""
+    """Delete or move objects and old versions after some days.
+
+    \b
+    trilith lifecycle set logs --expire-days 30
+    """
 
 
 @lifecycle.command("set")
 @_bucket
 @_rule_options
+@yes_option
 @reaches_cluster
 @command
-def set_rules(bucket: str, directory: str | None, endpoint: str | None, as_json: bool, **given: Any) -> None:
+def set_rules(bucket: str, yes: bool, directory: str | None, endpoint: str | None, as_json: bool, **given: Any) -> None:
     """Add a rule to BUCKET, or replace all its rules by those in FILE.
 
     A new rule replaces the one of the same name, and so by default the one for the same objects. FILE (or standard
@@ -95,6 +109,10 @@ def set_rules(bucket: str, directory: str | None, endpoint: str | None, as_json:
     new = _given(**given)
     if new is None:
         raise click.UsageError("give a FILE, or an action such as --expire-days 30")
+    if given["expire_date"] is not None and given["expire_date"].date() <= datetime.now(UTC).date():
+        say(f"warning: --expire-date has passed, so all objects of {shown(bucket)} that match are deleted at once")
+        if not yes and sys.stdin.isatty():
+            confirm()
     with client_of(directory, endpoint) as client:
         revision = None
         if isinstance(new, Rule):
@@ -111,7 +129,7 @@ def set_rules(bucket: str, directory: str | None, endpoint: str | None, as_json:
         click.echo("\n".join([f"{shown(bucket)} has {_count(len(new.rules), 'rule')}:", *map(_describe, new.rules)]))
 
 
-@lifecycle.command()
+@lifecycle.command("list")
 @_bucket
 @reaches_cluster
 @command
@@ -133,7 +151,9 @@ def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool
 
 @lifecycle.command("remove")
 @_bucket
-@click.option("--id", "rule_id", type=TEXT, help="Only the rule of this name.")
+@click.option(
+    "--rule", "rule_id", cls=Renamed, formerly="--id", metavar="NAME", type=TEXT, help="Only the rule of this name."
+)
 @reaches_cluster
 @command
 def remove(bucket: str, rule_id: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:

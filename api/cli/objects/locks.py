@@ -8,7 +8,7 @@ import click
 
 from api.cli.grammar import Verbs
 from api.cli.objects.buckets import describe_lock, put_json
-from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster, yes_option
+from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster, version_option, yes_option
 from api.cli.output import Skipped, command, confirm, print_json, say
 from api.cli.shell.names import complete_bucket, complete_name
 from api.client import listings, names, objects
@@ -19,7 +19,7 @@ from api.http.timestamps import iso_time, parse_iso_ms
 from cluster.errors import Refused
 from metaraft.protocol.locks import DAYS_MAX, YEARS_MAX, DefaultRetention, Mode
 
-_version = click.option("--version", metavar="ID", help="This version, not the current one.")
+_version = version_option()
 _recursive = click.option("-r", "--recursive", is_flag=True, help="All versions of the keys below BUCKET/PREFIX.")
 _days = click.option("--days", type=click.IntRange(1, DAYS_MAX), help="Length of the retention in days.")
 _years = click.option("--years", type=click.IntRange(1, YEARS_MAX), help="Length of the retention in years.")
@@ -211,7 +211,7 @@ def _mode(compliance: bool) -> Mode:
 
 def _target(name: str, version: str | None, *, recursive: bool) -> names.Name:
     if recursive and version is not None:
-        raise click.UsageError("--version selects one version of one key; leave out --recursive")
+        raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
     return names.parse(name) if recursive else names.with_key(name, version)
 
 

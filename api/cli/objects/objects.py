@@ -1,4 +1,4 @@
-"""`trilith put`, `get`, `cat`, `cp`, `rm` and `stat`: objects."""
+"""`trilith put`, `get`, `cat`, `rm` and `stat`: objects."""
 
 import contextlib
 import errno
@@ -10,7 +10,7 @@ from typing import Any
 import click
 
 from api.cli.objects.encryption_options import encryption_options
-from api.cli.options import Size, bypass_option, client_of, reaches_cluster
+from api.cli.options import Size, bypass_option, client_of, reaches_cluster, version_option
 from api.cli.output import Skipped, command, human_bytes, meter, print_json, say
 from api.cli.shell.names import complete_file, complete_name
 from api.client import comparison, listings, multipart, names, objects, parts
@@ -25,7 +25,7 @@ from cluster.limits import KEY_BYTES_MAX
 _ONE_FILE = frozenset({errno.EACCES, errno.EPERM, errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL, errno.EFBIG})
 """Errors that concern one file. After others, such as a full disk, the next file would fail too."""
 
-_class_option = click.option(
+class_option = click.option(
     "--class", "storage_class", metavar="NAME", default="", help="The storage class (default: STANDARD)."
 )
 
@@ -40,7 +40,7 @@ _class_option = click.option(
     "--jobs", type=click.IntRange(1, 64), default=parts.JOBS, show_default=True, help="Parts stored in parallel."
 )
 @click.option("--no-resume", is_flag=True, help="Abort an interrupted upload, and start from scratch.")
-@_class_option
+@class_option
 @encryption_options(writes=True)
 @reaches_cluster
 @command
@@ -64,17 +64,31 @@ def put(
     has changed. With --recursive, files that are stored already are left out, and a file whose name cannot be a key
     does not stop the others; the exit code is 8 then.
     """
+    access = access_of(directory, endpoint, encryption, storage_class)
+    options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
+    upload(access, source, target, content_type, options, recursive=recursive, as_json=as_json)
+
+
+def upload(
+    access: Access,
+    source: str,
+    target: str,
+    content_type: str | None,
+    options: multipart.UploadOptions,
+    *,
+    recursive: bool,
+    as_json: bool,
+) -> None:
+    """Do what `trilith put` does."""
     if recursive and source == "-":
         raise click.UsageError("standard input (-) is no folder; leave out --recursive")
     headers = {"Content-Type": content_type} if content_type else {}
-    options = multipart.UploadOptions(part_size, jobs, resume=not no_resume)
     stored: list[dict[str, Any]] = []
     notes: list[str] = []
     equal: list[str] = []
     skipped = Skipped()
-    access = _access(directory, endpoint, encryption, storage_class)
     with (
-        _report(lambda: _stored_lines(stored), notes, quiet=as_json),
+        report(lambda: _stored_lines(stored), notes, quiet=as_json),
         Client(access) as client,
         meter(quiet=as_json) as progress,
     ):
@@ -107,7 +121,10 @@ def put(
     skipped.finish()
 
 
-def _access(directory: str | None, endpoint: str | None, encryption: dict[str, str], storage_class: str = "") -> Access:
+def access_of(
+    directory: str | None, endpoint: str | None, encryption: dict[str, str], storage_class: str = ""
+) -> Access:
+    """The access that these options name."""
     return replace(find(directory, endpoint), encryption=tuple(encryption.items()), storage_class=storage_class)
 
 
@@ -157,7 +174,7 @@ def files_below(folder: Path, target: names.Name, skipped: Skipped) -> tuple[lis
 @click.argument("source", shell_complete=complete_name)
 @click.argument("target", default=".", shell_complete=complete_file)
 @click.option("-r", "--recursive", is_flag=True, help="SOURCE is a prefix; TARGET a folder.")
-@click.option("--version", metavar="ID", help="This version, not the current one.")
+@version_option()
 @encryption_options()
 @reaches_cluster
 @command
@@ -178,17 +195,22 @@ def get(
     With --recursive, an object that cannot be read, or whose key cannot be a file, does not stop the others; the
     exit code is 8 then.
     """
+    download(access_of(directory, endpoint, encryption), source, target, version, recursive=recursive, as_json=as_json)
+
+
+def download(access: Access, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool) -> None:
+    """Do what `trilith get` does."""
     name = names.parse(source)
     if recursive and target == "-":
         raise click.UsageError("standard output (-) is no folder; leave out --recursive")
     if not (recursive or name.key or target == "-"):
         raise click.UsageError(f"{source!r} names no key; write BUCKET/KEY, or fetch the whole bucket with -r")
-    _refuse_version_of_many(version, recursive=recursive)
+    refuse_version_of_many(version, recursive=recursive)
     fetched: list[dict[str, Any]] = []
     skipped = Skipped()
     with (
-        _report(lambda: _fetched_lines(fetched), quiet=as_json),
-        Client(_access(directory, endpoint, encryption)) as client,
+        report(lambda: _fetched_lines(fetched), quiet=as_json),
+        Client(access) as client,
         meter(quiet=as_json) as progress,
     ):
         if target == "-":
@@ -292,13 +314,14 @@ def _fetched_lines(files: list[dict[str, Any]]) -> Iterator[str]:
         yield f"fetched {shown(each['file'])} {human_bytes(each['size'])}"
 
 
-def _refuse_version_of_many(version: str | None, *, recursive: bool) -> None:
+def refuse_version_of_many(version: str | None, *, recursive: bool) -> None:
+    """Raises click.UsageError if both are given."""
     if recursive and version is not None:
-        raise click.UsageError("--version selects one version of one key; leave out --recursive")
+        raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
 
 
 @contextlib.contextmanager
-def _report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, quiet: bool) -> Iterator[None]:
+def report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, quiet: bool) -> Iterator[None]:
     """Print what was done, even if the rest fails, and then the notes."""
     try:
         yield
@@ -311,7 +334,7 @@ def _report(lines: Callable[[], Iterator[str]], notes: Sequence[str] = (), *, qu
 
 @click.command()
 @click.argument("name", shell_complete=complete_name)
-@click.option("--version", metavar="ID", help="This version, not the current one.")
+@version_option()
 @encryption_options()
 @reaches_cluster
 @command
@@ -324,70 +347,14 @@ def cat(
     as_json: bool,
 ) -> None:
     """Print the contents of BUCKET/KEY, like `get BUCKET/KEY -`."""
-    with Client(_access(directory, endpoint, encryption)) as client, meter(quiet=as_json) as progress:
+    with Client(access_of(directory, endpoint, encryption)) as client, meter(quiet=as_json) as progress:
         objects.get_stream(client, names.with_key(name, version), progress)
-
-
-@click.command()
-@click.argument("source", shell_complete=complete_name)
-@click.argument("target", shell_complete=complete_name)
-@click.option("-r", "--recursive", is_flag=True, help="All keys below SOURCE, to names below TARGET.")
-@click.option("--version", metavar="ID", help="This version of SOURCE, not the current one.")
-@_class_option
-@encryption_options(writes=True, copies=True)
-@reaches_cluster
-@command
-def cp(
-    source: str,
-    target: str,
-    recursive: bool,
-    version: str | None,
-    storage_class: str,
-    encryption: dict[str, str],
-    directory: str | None,
-    endpoint: str | None,
-    as_json: bool,
-) -> None:
-    """Copy BUCKET/KEY to BUCKET/KEY inside the store.
-
-    With --recursive BUCKET/a/ to BUCKET/b gives a/x the name b/x, and BUCKET/a to BUCKET/b the name b/a/x.
-    """
-    _refuse_version_of_many(version, recursive=recursive)
-    copied: list[dict[str, Any]] = []
-    pairs: list[tuple[names.Name, names.Name]] = []
-
-    def lines() -> Iterator[str]:
-        for origin, goal in pairs[: len(copied)]:
-            yield f"copied {shown(str(origin))} to {shown(str(goal))}"
-
-    with _report(lines, quiet=as_json), Client(_access(directory, endpoint, encryption, storage_class)) as client:
-        if recursive:
-            pairs += _copies_below(client, names.parse(source), names.parse(target))
-            if not pairs:
-                require_objects_below(client, names.parse(source))
-        else:
-            pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
-        require_encryption(client, names.parse(target).bucket)
-        for origin, goal in pairs:
-            copied.append(objects.copy(client, origin, goal))
-    if as_json:
-        print_json({"copied": copied})
-
-
-def _copies_below(client: Client, origin: names.Name, goal: names.Name) -> Iterator[tuple[names.Name, names.Name]]:
-    prefix = names.as_folder(goal.key)
-    for entry in listings.keys(client, origin):
-        key = prefix + names.relative_to(origin.key, entry.key)
-        if key:
-            yield names.Name(origin.bucket, entry.key), names.Name(goal.bucket, key)
-        else:
-            say(f"left out: {shown(entry.key)} (it would have no name)")
 
 
 @click.command()
 @click.argument("name", shell_complete=complete_name)
 @click.option("-r", "--recursive", is_flag=True, help="All keys that begin with BUCKET/PREFIX.")
-@click.option("--version", metavar="ID", help="Delete this version permanently.")
+@version_option("Delete this version permanently.")
 @bypass_option
 @reaches_cluster
 @command
@@ -401,7 +368,7 @@ def rm(
     as_json: bool,
 ) -> None:
     """Delete BUCKET/KEY; a missing key is no error. With versioning, former versions stay."""
-    _refuse_version_of_many(version, recursive=recursive)
+    refuse_version_of_many(version, recursive=recursive)
     removed: list[str] = []
     with client_of(directory, endpoint) as client:
         if recursive:
@@ -420,7 +387,7 @@ def rm(
 
 @click.command()
 @click.argument("name", shell_complete=complete_name)
-@click.option("--version", metavar="ID", help="This version, not the current one.")
+@version_option()
 @encryption_options()
 @reaches_cluster
 @command
@@ -433,7 +400,7 @@ def stat(
     as_json: bool,
 ) -> None:
     """Show the metadata of BUCKET/KEY, or of BUCKET."""
-    with Client(_access(directory, endpoint, encryption)) as client:
+    with Client(access_of(directory, endpoint, encryption)) as client:
         facts = objects.stat(client, names.parse(name) if version is None else names.with_key(name, version))
     if as_json:
         print_json(facts)

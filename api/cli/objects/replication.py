@@ -1,4 +1,4 @@
-"""`trilith replicate`: keep a copy of a bucket in another store, and show how far that copy is behind."""
+"""`trilith replication`: keep a copy of a bucket in another store, and show how far that copy is behind."""
 
 import time
 
@@ -6,6 +6,7 @@ import click
 import msgspec
 from msgspec.structs import replace
 
+from api.cli.grammar import Verbs, variant
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
 from api.cli.output import command, human_bytes, print_json, say
 from api.cli.shell.names import complete_bucket
@@ -70,6 +71,32 @@ def replicate(
         click.echo("\n".join(map(shown, _lines(bucket, found, failures))))
     if wait and (failed := sum(link.failed for link in found.links)):
         raise Refused("ReplicationFailed", f"{plural(failed, 'version')} of {bucket!r} could not be replicated")
+
+
+replication = Verbs(
+    help="Keep a copy of a bucket in another store.",
+    commands={
+        "list": variant(replicate, "Show the rules of BUCKET, and how far each target is behind.", "bucket", "wait"),
+        "add": variant(
+            replicate,
+            """Replicate BUCKET to TARGET.
+
+            TARGET is a bucket in another store, which `trilith target add` has defined. Replication needs versioning,
+            so the command enables it.
+            """,
+            "bucket",
+            click.Argument(["target"], type=TEXT),
+            *("prefix", "no_existing", "no_deletes", "wait"),
+        ),
+        "remove": variant(
+            replicate,
+            "Stop replicating BUCKET, to TARGET or to all. The replicas stay.",
+            "bucket",
+            "target",
+            remove=True,
+        ),
+    },
+)
 
 
 def _advances(link: LinkState) -> bool:

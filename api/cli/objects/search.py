@@ -8,6 +8,7 @@ from typing import Any
 
 import click
 
+from api.cli.grammar import Renamed
 from api.cli.options import Duration, Size, client_of, reaches_cluster
 from api.cli.output import command, human_bytes, print_json
 from api.cli.shell.names import complete_name
@@ -19,7 +20,14 @@ from api.native.schema import ObjectEntry
 
 @click.command()
 @click.argument("where", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
-@click.option("--name", "pattern", metavar="PATTERN", help="Keys whose last part matches, such as '*.jpg'.")
+@click.option(
+    "--match",
+    "pattern",
+    cls=Renamed,
+    formerly="--name",
+    metavar="PATTERN",
+    help="Keys whose last part matches, such as '*.jpg'.",
+)
 @click.option("--path", metavar="PATTERN", help="Whole keys that match, such as '2026/*/cat.*'.")
 @click.option("--larger", type=Size(), metavar="SIZE", help="Larger than 16M, 1G, ...")
 @click.option("--smaller", type=Size(), metavar="SIZE", help="Smaller than this.")

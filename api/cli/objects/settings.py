@@ -8,7 +8,7 @@ import msgspec
 
 from api.cli.grammar import Verbs
 from api.cli.objects import s3_documents
-from api.cli.options import BUCKET, TEXT, reaches_cluster, read_document
+from api.cli.options import BUCKET, TEXT, reaches_cluster, read_document, version_option
 from api.cli.output import command, print_json
 from api.cli.shell.names import complete_bucket, complete_file, complete_name
 from api.client import names
@@ -16,7 +16,7 @@ from api.client.endpoint import find
 from api.client.progress import shown
 from cluster.errors import UNDECODABLE, Refused
 
-_version = click.option("--version", metavar="ID", help="Of this version, not the current one.")
+_version = version_option("Of this version, not the current one.")
 
 
 @click.group(cls=Verbs)

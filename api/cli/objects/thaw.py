@@ -3,7 +3,7 @@
 import click
 import msgspec
 
-from api.cli.options import client_of, reaches_cluster
+from api.cli.options import client_of, reaches_cluster, version_option
 from api.cli.output import command, print_json
 from api.cli.shell.names import complete_name
 from api.client import listings, names
@@ -21,7 +21,7 @@ from metaraft.protocol.commands.lifecycle import RESTORE_DAYS_MAX
     "--days", type=click.IntRange(1, RESTORE_DAYS_MAX), default=7, show_default=True, help="How long it is readable."
 )
 @click.option("-r", "--recursive", is_flag=True, help="All archived objects below BUCKET/PREFIX.")
-@click.option("--version", metavar="ID", help="This version, not the current one.")
+@version_option()
 @reaches_cluster
 @command
 def thaw(
@@ -35,7 +35,7 @@ def thaw(
 ) -> None:
     """Make an object in an archive readable for some days."""
     if recursive and version is not None:
-        raise click.UsageError("--version selects one version of one key; leave out --recursive")
+        raise click.UsageError("--version-id selects one version of one key; leave out --recursive")
     where = names.parse(name) if recursive else names.with_key(name, version)
     with client_of(directory, endpoint) as client:
         count, until = _restore_below(client, where, days) if recursive else (1, _restore(client, where, days))

@@ -11,9 +11,9 @@ from api.client.paths import upload_path
 from api.client.progress import shown
 
 
-@click.group(cls=Verbs)
+@click.group(cls=Verbs, former={"abort": "remove"})
 def uploads() -> None:
-    """List or abort multipart uploads in progress."""
+    """List and remove unfinished multipart uploads."""
 
 
 @uploads.command("list")
@@ -31,7 +31,7 @@ def ls(name: str, directory: str | None, endpoint: str | None, as_json: bool) ->
             click.echo(f"{each.created}  {each.upload_id}  {shown(each.key)}")
 
 
-@uploads.command()
+@uploads.command("remove")
 @click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
 @click.argument("key")
 @click.argument("upload_id", metavar="ID")

@@ -15,6 +15,7 @@ WHICH_CLUSTER = (
     "the folder ./data, if it has a cluster",
     "for buckets and objects: AWS_ENDPOINT_URL_S3, AWS_ENDPOINT_URL, or the endpoint_url of the profile AWS_PROFILE, "
     "with the keys as for --endpoint",
+    "the cluster that you have started on this host, if there is only one",
 )
 """The ways to select a cluster, in order of precedence (`api.client.endpoint`)."""
 

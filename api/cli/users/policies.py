@@ -2,7 +2,7 @@
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import Renamed, Verbs
 from api.cli.options import (
     BUCKET,
     TEXT,
@@ -91,8 +91,8 @@ def check(
 @policy.command()
 @click.option("--action", type=TEXT, required=True, help="Such as s3:GetObject.")
 @click.option("--resource", type=TEXT, default="", metavar="BUCKET[/KEY]", help="What the request is about.")
-@click.option("--user", type=TEXT, help="Who sends it, or root. Without --user and --key: somebody without a key.")
-@click.option("--key", "access_key", type=TEXT, help="The access key that signs it.")
+@click.option("--user", type=TEXT, help="Who sends it, or root. Without this and --access-key: somebody without a key.")
+@click.option("--access-key", cls=Renamed, formerly="--key", type=TEXT, help="The access key that signs it.")
 @click.option("--policy", "file", help="As if this file were the policy of the bucket.")
 @click.option(
     "--context", type=TEXT, multiple=True, metavar="KEY=VALUE", help="A condition key, such as aws:SourceIp=10.0.0.1."

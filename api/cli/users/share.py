@@ -9,7 +9,7 @@ from urllib.parse import urlsplit
 
 import click
 
-from api.cli.options import Duration, dir_option, json_option
+from api.cli.options import Duration, dir_option, json_option, version_option
 from api.cli.output import command, print_json, say
 from api.cli.shell.names import complete_name
 from api.client import names, objects
@@ -24,7 +24,7 @@ from cluster.config import FILE_NAME, load
 @click.argument("name", shell_complete=complete_name)
 @click.option("--expires", type=Duration(), default="1h", metavar="TIME", help="Default 1h, at most 7d.")
 @click.option("--put", is_flag=True, help="A link to upload the object: curl -T FILE LINK")
-@click.option("--version", metavar="ID", help="This version, not the current one.")
+@version_option()
 @json_option
 @click.option(
     "--endpoint",
@@ -44,7 +44,7 @@ def share(
 ) -> None:
     """Print a link to BUCKET/KEY that works without a key until it expires."""
     if put and version is not None:
-        raise click.UsageError("--put stores a new version; leave out --version")
+        raise click.UsageError("--put stores a new version; leave out --version-id")
     if expires > EXPIRES_S_MAX:
         raise click.UsageError(
             "a link works for at most 7d; for longer, add a key (`trilith key add`), or let everybody read the bucket "

@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import click
 
-from api.cli.grammar import Verbs
+from api.cli.grammar import Renamed, Verbs
 from api.cli.options import TEXT, operator_client, reaches_operator
 from api.cli.output import command, print_json, say
 from api.cli.quotas import describe_quota, quota_body, takes_quota
@@ -39,7 +39,13 @@ user.add_command(key)
 @user.command(cls=PairsRights)
 @click.argument("name", type=TEXT)
 @takes_key
-@click.option("--id", "canonical_id", type=TEXT, help="Canonical id, recorded as owner (default: generated).")
+@click.option(
+    "--canonical-id",
+    cls=Renamed,
+    formerly="--id",
+    type=TEXT,
+    help="Canonical id, recorded as owner (default: generated).",
+)
 @click.option("--display-name", type=TEXT, help="Name shown to other users (default: NAME).")
 @click.option("--email", type=TEXT, help="Email address.")
 @reaches_operator

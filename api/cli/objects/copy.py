@@ -1,0 +1,178 @@
+"""`trilith cp`: uploads, downloads, and copies inside the store.
+
+`s3://NAME` is in the store, and `./NAME` or `/NAME` is a file. A name without either is in the store if it begins with
+a bucket that exists. So a command that copies inside the store does so whatever files the current folder has.
+"""
+
+import os
+from collections.abc import Iterator
+from typing import Any, Literal
+
+import click
+
+from api.cli.objects.encryption_options import encryption_options
+from api.cli.objects.objects import (
+    access_of,
+    class_option,
+    download,
+    refuse_version_of_many,
+    report,
+    require_objects_below,
+    upload,
+)
+from api.cli.options import reaches_cluster, version_option
+from api.cli.output import command, print_json, say
+from api.cli.shell.names import complete_name_or_file
+from api.client import listings, multipart, names, objects, parts
+from api.client.encryption import require_encryption
+from api.client.endpoint import Access
+from api.client.http import Client
+from api.client.paths import bucket_path
+from api.client.progress import shown
+from cluster.errors import Refused
+
+type Direction = Literal["upload", "download", "inside"]
+
+
+@click.command()
+@click.argument("source", shell_complete=complete_name_or_file)
+@click.argument("target", shell_complete=complete_name_or_file)
+@click.option("-r", "--recursive", is_flag=True, help="Everything below SOURCE, to names below TARGET.")
+@version_option("This version of SOURCE, not the current one.")
+@class_option
+@encryption_options(writes=True, copies=True)
+@reaches_cluster
+@command
+def cp(
+    source: str,
+    target: str,
+    recursive: bool,
+    version: str | None,
+    storage_class: str,
+    encryption: dict[str, str],
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+) -> None:
+    """Upload, download or copy files and folders.
+
+    \b
+    trilith cp cat.jpg s3://photos/              upload
+    trilith cp -r holiday s3://photos/2026/      upload what is in a folder
+    trilith cp s3://photos/cat.jpg .             download
+    trilith cp s3://photos/cat.jpg s3://backup/  copy inside the store
+
+    s3:// may be left out: a name that begins with an existing bucket is in the store. A name that begins with ./ or /
+    is always a file, and - is standard input or output.
+
+    With --recursive, BUCKET/a/ to BUCKET/b gives a/x the name b/x, and BUCKET/a to BUCKET/b the name b/a/x.
+    """
+    refuse_version_of_many(version, recursive=recursive)
+    with Client(access_of(directory, endpoint, {})) as client:
+        direction = _direction(client, source, target, recursive=recursive)
+    access = access_of(directory, endpoint, encryption, storage_class)
+    has_source_key = any("copy-source" in header.lower() for header in encryption)
+    if direction == "upload":
+        if version is not None or has_source_key:
+            raise click.UsageError(f"{source!r} is a file; --version-id and --source-customer-key are for objects")
+        options = multipart.UploadOptions(None, parts.JOBS, resume=True)
+        upload(access, source, target, None, options, recursive=recursive, as_json=as_json)
+    elif direction == "download":
+        if storage_class or has_source_key or any("customer" not in header.lower() for header in encryption):
+            raise click.UsageError(f"{target!r} is a file; of the options for keys and classes, give --customer-key")
+        download(access, source, target, version, recursive=recursive, as_json=as_json)
+    else:
+        _copy(access, source, target, version, recursive=recursive, as_json=as_json)
+
+
+def _direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
+    """Raises click.UsageError for two files, Refused (NoSuchBucket) for a name that is neither file nor bucket."""
+    if _is_path(source) and _is_path(target):
+        raise click.UsageError(f"{source!r} and {target!r} are both files; write s3://BUCKET/KEY for one of them")
+    if _is_path(target):
+        return "download"
+    if _is_path(source):
+        return "upload"
+    if not _is_url(source):
+        is_here = os.path.lexists(source)
+        could_be_object = recursive or bool(names.parse(source).key)
+        if not (could_be_object and _has_bucket(client, source)):
+            if is_here:
+                return "upload"
+            if not _has_bucket(client, source):
+                raise _neither(source, f"there is no file {source!r}")
+        elif is_here:
+            _say_ambiguous(source)
+    if _is_url(target):
+        return "inside"
+    if _has_bucket(client, target):
+        if os.path.lexists(target):
+            _say_ambiguous(target)
+        return "inside"
+    folder, slash, _ = target.rpartition("/")
+    if os.path.lexists(folder if slash else target) or (not slash and ("." in target or _is_url(source))):
+        return "download"
+    raise _neither(target, f"to download to a new file or folder, write ./{target}")
+
+
+def _is_path(text: str) -> bool:
+    """No bucket's name begins like this."""
+    return text == "-" or text.startswith(("/", "."))
+
+
+def _is_url(text: str) -> bool:
+    return names.without_scheme(text) != text
+
+
+def _has_bucket(client: Client, text: str) -> bool:
+    """Whether a name begins with a bucket. A user may have rights to objects of a bucket that it may not look at."""
+    try:
+        client.call("GET", bucket_path(names.parse(text).bucket)).body()
+    except Refused as error:
+        if error.code in ("NoSuchBucket", "InvalidBucketName", "InvalidKey"):
+            return False
+        if error.code != "AccessDenied":
+            raise
+    return True
+
+
+def _neither(text: str, advice: str) -> Refused:
+    bucket = text.partition("/")[0]
+    return Refused("NoSuchBucket", f"there is no bucket {bucket!r}, and {advice}", detail={"status": "404"})
+
+
+def _say_ambiguous(text: str) -> None:
+    name = shown(text)
+    say(f"warning: {name} is here and in the store; using s3://{name}. Write ./{name} for the file or folder")
+
+
+def _copy(access: Access, source: str, target: str, version: str | None, *, recursive: bool, as_json: bool) -> None:
+    copied: list[dict[str, Any]] = []
+    pairs: list[tuple[names.Name, names.Name]] = []
+
+    def lines() -> Iterator[str]:
+        for origin, goal in pairs[: len(copied)]:
+            yield f"copied {shown(str(origin))} to {shown(str(goal))}"
+
+    with report(lines, quiet=as_json), Client(access) as client:
+        if recursive:
+            pairs += _copies_below(client, names.parse(source), names.parse(target))
+            if not pairs:
+                require_objects_below(client, names.parse(source))
+        else:
+            pairs.append((names.with_key(source, version), names.target_for(names.parse(target), source)))
+        require_encryption(client, names.parse(target).bucket)
+        for origin, goal in pairs:
+            copied.append(objects.copy(client, origin, goal))
+    if as_json:
+        print_json({"copied": copied})
+
+
+def _copies_below(client: Client, origin: names.Name, goal: names.Name) -> Iterator[tuple[names.Name, names.Name]]:
+    prefix = names.as_folder(goal.key)
+    for entry in listings.keys(client, origin):
+        key = prefix + names.relative_to(origin.key, entry.key)
+        if key:
+            yield names.Name(origin.bucket, entry.key), names.Name(goal.bucket, key)
+        else:
+            say(f"left out: {shown(entry.key)} (it would have no name)")

@@ -1,0 +1,34 @@
+"""The folders in which this user has started a cluster, so that a command finds one without `--dir`.
+
+Each is a link in `$XDG_STATE_HOME/trilith/clusters/`. The links are a convenience: an error in writing or reading them
+is ignored, and a link counts only while its folder has a cluster.
+"""
+
+import hashlib
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from api.client.resume_state import state_folder
+from cluster.config import FILE_NAME
+
+
+def remember(folder: Path) -> None:
+    """Add a folder, and forget those that are gone. An account without a home, such as a service's, keeps none."""
+    if not (os.environ.get("XDG_STATE_HOME") or os.environ.get("HOME")):
+        return
+    with suppress(OSError):
+        links, folder = state_folder() / "clusters", folder.resolve()
+        links.mkdir(mode=0o700, parents=True, exist_ok=True)
+        for link in links.iterdir():
+            if not (link / FILE_NAME).exists():
+                link.unlink(missing_ok=True)
+        (links / hashlib.sha256(os.fsencode(folder)).hexdigest()[:32]).symlink_to(folder)
+
+
+def known() -> list[Path]:
+    """The remembered folders that still have a cluster."""
+    with suppress(OSError, RuntimeError):  # RuntimeError: there is no home
+        links = (state_folder() / "clusters").iterdir()
+        return sorted({link.resolve() for link in links if (link / FILE_NAME).exists()})
+    return []
