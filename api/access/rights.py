@@ -36,6 +36,9 @@ _ARN = "arn:aws:s3:::"
 _SPECIAL = re.compile(r"[*?$]")
 _ESCAPED = re.compile(r"\$\{([*?$])\}")
 
+POLICY_NAME = "rights"
+"""The inline policy that has the rights of a user or a group."""
+
 
 class Grant(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The same rights on each of several places."""

@@ -95,8 +95,9 @@ SECTIONS: dict[str, dict[str, Entry]] = {
     },
     "Users and access": {
         "user": Lazy(".users.users:user", "List, add and remove users, and give them rights."),
+        "group": Lazy(".users.groups:group", "Give several users the same rights."),
         "key": Lazy(".users.keys:key", "Manage the access keys of users and of root."),
-        "policy": Lazy(".users.policies:policy", "Manage policies, and explain who may do what."),
+        "policy": Lazy(".users.policies:policy", "Attach and set policies; explain who may do what."),
         "kms": Lazy(".users.kms:kms", "Manage the keys that encrypt objects."),
     },
     "Hosts and disks": {

@@ -23,15 +23,25 @@ class Verbs(click.Group):
     `remove`.
 
     `sources` has further verbs, as arguments of `load`; each is imported only when it is needed. `former` maps unlisted
-    names of verbs to the listed ones.
+    names of verbs to the listed ones. `unlisted` has commands that are listed elsewhere.
     """
 
     def __init__(
-        self, *args: Any, sources: Mapping[str, str] = {}, former: Mapping[str, str] = {}, **others: Any
+        self,
+        *args: Any,
+        sources: Mapping[str, str] = {},
+        former: Mapping[str, str] = {},
+        unlisted: Mapping[str, click.Command] = {},
+        **others: Any,
     ) -> None:
         super().__init__(*args, **others)
         self._sources = sources
-        self.synonyms = {**_SYNONYMS, **former}
+        self._synonyms = {**_SYNONYMS, **former}
+        self._unlisted = unlisted
+
+    def other_names(self) -> list[str]:
+        """The names that may work although they are not listed."""
+        return [*self._synonyms, *self._unlisted]
 
     def list_commands(self, _ctx: click.Context) -> list[str]:
         """The verbs: the common ones, then the others in the order of their definition."""
@@ -40,8 +50,10 @@ class Verbs(click.Group):
 
     def get_command(self, _ctx: click.Context, cmd_name: str) -> click.Command | None:
         """The command of a verb."""
-        verb = self.synonyms.get(cmd_name, cmd_name)
-        return load(self._sources[verb]) if verb in self._sources else self.commands.get(verb)
+        verb = self._synonyms.get(cmd_name, cmd_name)
+        if verb in self._sources:
+            return load(self._sources[verb])
+        return self.commands.get(verb) or self._unlisted.get(verb)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

@@ -5,7 +5,7 @@ given are generated. A removed key is refused from the next request on. At featu
 the key for up to `api.access.keyring.CACHE_S` longer.
 
 A user with `rights` on buckets is an IAM user in the account that owns those buckets, and has one inline policy. A user
-without `rights` is an account of its own.
+without `rights` is an account of its own, which it loses if it gets rights later.
 """
 
 import re
@@ -18,7 +18,7 @@ from api.access.identities import identity_of
 from api.access.keyring import ACCESS_KEY, Keyring
 from api.access.new_policies import parse_new
 from api.access.principal import Context
-from api.access.rights import Grant, Right, Rights, policy_of
+from api.access.rights import POLICY_NAME, Grant, Right, Rights, policy_of
 from api.operations.commits import commit, read
 from api.operations.names import may_exist
 from cluster.errors import Refused
@@ -29,13 +29,14 @@ from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AddUser,
     ChangeAccessKey,
+    JoinAccount,
     RemoveAccessKey,
     RemoveUser,
     SetInlinePolicy,
 )
 from metaraft.protocol.iam.model import INLINE_CHARACTERS_MAX, POLICY_CHARACTERS_MAX, AccessKey, Entity, User
 from metaraft.protocol.iam.queries import GetEntity, GetIdentity
-from metaraft.protocol.queries.buckets import GetBucket
+from metaraft.protocol.queries.buckets import GetBucket, ListBuckets
 from metaraft.protocol.queries.users import ListUsers, UsersFound
 
 DISPLAY_NAME_CHARS_MAX = 64
@@ -54,9 +55,6 @@ _MAIN_ACTIONS: dict[Right, str] = {
     "delete": "s3:DeleteObject",
     "list": "s3:ListBucket",
 }
-
-POLICY_NAME = "rights"
-"""The inline policy of a user that was added with rights."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +86,8 @@ class NewUser:
     display_name: str | None = None
     email: str | None = None
     rights: Rights | None = None
+    own_account: bool = True
+    """If False, a user without `rights` is in the root key's account and may do nothing."""
 
 
 class Users:
@@ -107,12 +107,13 @@ class Users:
         """Add a user with a first key. Raises Refused (InvalidArgument, UserExists, KeyExists, TooManyUsers,
         NoSuchBucket)."""
         document = "" if new.rights is None else _document(new.rights, INLINE_CHARACTERS_MAX["user"])
+        account = "" if new.own_account else self._root
         user = User(
             name=new.name,
             canonical_id=secrets.token_hex(32) if new.canonical_id is None else new.canonical_id,
             display_name=new.name if new.display_name is None else new.display_name,
             email=new.email or "",
-            account="" if new.rights is None else await self._owner(new.rights.buckets, call),
+            account=account if new.rights is None else await self._owner(new.rights.buckets, call),
         )
         reason = invalid_user(user)
         if reason is not None:
@@ -127,14 +128,14 @@ class Users:
             await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", new.name, document))
         return user, key
 
-    async def set_rights(self, name: str, rights: Rights, call: Call) -> list[str]:
-        """Replace the rights of a user that was added with rights. Returns its other policies and its groups, which
-        stay in force.
+    async def set_rights(self, name: str, rights: Rights | None, call: Call) -> str:
+        """Replace the rights of a user. Returns a warning about what else holds, or an empty string.
 
-        Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument).
+        A user with an account of its own moves into the account that owns the buckets. Without `rights`, it only moves
+        into the root key's account. Raises Refused (NoSuchUser, NoSuchBucket, InvalidArgument, DeleteConflict).
         """
         _check_may_exist(name)
-        document = _document(rights, INLINE_CHARACTERS_MAX["user"])
+        document = "" if rights is None else _document(rights, INLINE_CHARACTERS_MAX["user"])
         try:
             found = await read(self._meta, GetEntity(Entity("user", "", name)), call)
         except Refused as error:
@@ -142,22 +143,47 @@ class Users:
                 Refused("NoSuchUser", f"there is no user {name!r}") if error.code == "NoSuchEntity" else error
             ) from None
         assert found.user is not None
-        account = found.user.account
-        if not account:
-            message = f"{name!r} may do everything in an account of its own; add another user for fewer rights"
+        account = self._root if rights is None else await self._owner(rights.buckets, call)
+        if not found.user.account:
+            await self._join(found.user, account, call)
+        elif found.user.account != account:
+            what = "the root key" if rights is None else repr(rights.buckets[0])
+            message = f"{what} belongs to another account than the user {name!r}; add another user for it"
             raise Refused("InvalidArgument", message)
-        if await self._owner(rights.buckets, call) != account:
-            message = (
-                f"{rights.buckets[0]!r} belongs to another account than the user {name!r}; add another user for it"
-            )
-            raise Refused("InvalidArgument", message)
-        rule = SetInlinePolicy(Entity("user", account, name), POLICY_NAME, document)
-        await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", name, document))
-        return [
+        if document:
+            rule = SetInlinePolicy(Entity("user", account, name), POLICY_NAME, document)
+            await commit(self._meta, rule, call, call.commit_key("SetInlinePolicy", "", name, document))
+        if not found.user.account:
+            return f"{name} had an account of its own, in which it could create buckets; it keeps only its keys"
+        others = [
             *(f"policy {inline}" for inline in found.inline if inline != POLICY_NAME),
             *(f"policy {policy.name}" for policy in found.attached),
             *(f"group {group.name}" for group in found.groups),
         ]
+        return f"{name} keeps the rights of {', '.join(others)}" if others else ""
+
+    async def _join(self, user: User, account: str, call: Call) -> None:
+        """End the account of a root user, who becomes an IAM user without rights. Raises Refused (InvalidArgument) if
+        that account has a bucket, which the user would lose."""
+        after: str | None = ""
+        while after is not None:
+            page = await read(self._meta, ListBuckets(after, owner=user.canonical_id), call)
+            if page.buckets:
+                raise Refused(
+                    "InvalidArgument",
+                    f"{user.name!r} may do everything in an account of its own, which has the bucket "
+                    f"{page.buckets[0].name!r}; add another user, or allow more by `trilith policy set BUCKET FILE`",
+                )
+            after = page.next_after if page.more else None
+        command = JoinAccount(user.name, account, secrets.token_hex(32))
+        try:
+            await commit(self._meta, command, call)
+        except Refused as error:
+            if error.code != "LevelTooLow":
+                raise
+            message = f"{user.name!r} has an account of its own, which it can leave from feature level 3 on"
+            raise Refused("InvalidArgument", f"{message}; add another user, with rights or --no-rights") from error
+        self._keyring.forget()
 
     async def add_key(self, name: str, new: NewKey, call: Call) -> Credentials:
         """Add a key to a user. Raises Refused (InvalidArgument, NoSuchUser, KeyExists, TooManyKeys, NoSuchBucket,

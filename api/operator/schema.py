@@ -347,23 +347,30 @@ class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=T
 
 
 class UserBody(KeyBody, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """The body of a request that adds a user."""
+    """The body of a request that adds a user. A user without rights gets an account of its own, or with `own_account`
+    false belongs to the root key's account and may do nothing."""
 
     name: str
     id: str | None = None
     display_name: str | None = None
     email: str | None = None
+    own_account: bool = True
 
 
 class UserChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The body of a request that changes the rights of a user."""
+    """The body of a request that changes the rights of a user. `own_account` false alone moves a user from an account
+    of its own into that of the root key."""
 
     buckets: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     rights: tuple[Right, ...] | msgspec.UnsetType = msgspec.UNSET
     grants: tuple[Grant, ...] | msgspec.UnsetType = msgspec.UNSET
+    own_account: bool | msgspec.UnsetType = msgspec.UNSET
 
     def __post_init__(self) -> None:
-        if self.grants is msgspec.UNSET and msgspec.UNSET in (self.buckets, self.rights):
+        if self.own_account is True:
+            raise ValueError("only a new user can get an account of its own")
+        lacks_rights = self.grants is msgspec.UNSET and msgspec.UNSET in (self.buckets, self.rights)
+        if lacks_rights and self.own_account is msgspec.UNSET:
             raise ValueError("it needs buckets and rights, or grants")
 
 

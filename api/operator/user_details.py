@@ -1,10 +1,9 @@
 """Describes the rights of users in a few words, and their access keys with expiry and last use."""
 
 from api.access.call import Call
-from api.access.rights import Grant, rights_in
+from api.access.rights import POLICY_NAME, Grant, rights_in
 from api.http.timestamps import iso_time
 from api.operations.commits import read
-from api.operations.users import POLICY_NAME
 from api.operator.schema import KeyDetails
 from cluster.errors import Refused
 from metaraft.protocol.client import AccessMetadata

@@ -1,8 +1,8 @@
 """Users and access keys on the operator port, as JSON.
 
     GET /users?after=&limit=&details=  pages by name, with access keys; details=true: with rights, expiry and last use
-    POST /users                        {name, id?, display_name?, email?, and the fields of a key}: 201
-    PUT /users/{name}                  {buckets, rights}: 204; replaces the rights of a user that was added with some
+    POST /users                        {name, id?, display_name?, email?, own_account?, and the fields of a key}: 201
+    PUT /users/{name}                  {buckets, rights}: 204; replaces its rights. Or {own_account: false}
     DELETE /users/{name}               204; also deletes its keys, but not its buckets
     POST /users/{name}/keys            {access_key?, secret_key?, expires?, description?, buckets?, rights?, policy?}:
                                        201
@@ -68,7 +68,7 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
         call, body = begin("iam:CreateUser"), await read_body(UserBody, limits)
         call.notes.resource = f"/users/{body.name}"
         rights = _rights(body)
-        new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights)
+        new = NewUser(body.name, _new_key(body, None), body.id, body.display_name, body.email, rights, body.own_account)
         user, key = await users.add(new, call)
         added = {"name": user.name, "id": user.canonical_id, "display_name": user.display_name, "email": user.email}
         return _key_added(key, new.key, rights, **added, arn=user_arn(user))
@@ -78,8 +78,9 @@ def users_blueprint(users: Users, meta: AccessMetadata, limits: Limits) -> Bluep
     async def change_user(name: str) -> ResponseReturnValue:
         """Replace the rights of a user on buckets."""
         call, body = begin("iam:PutUserPolicy"), await read_body(UserChange, limits)
-        others = await users.set_rights(name, rights_of(*_grants(body)), call)
-        return "", 204, {"x-warning": f"{name} keeps the rights of {', '.join(others)}"} if others else {}
+        only_moves = body.own_account is False and not _grants(body)
+        warning = await users.set_rights(name, None if only_moves else rights_of(*_grants(body)), call)
+        return "", 204, {"x-warning": warning} if warning else {}
 
     @blueprint.delete("/users/<name:name>")
     @described(action="trilith:ManageUsers")

@@ -66,9 +66,9 @@ class LocalCluster:
 
     def up(self) -> None:
         """Start the cluster (again) with its first options, and wait until it is ready."""
-        done = self.command(
-            "up", str(self.folder), "--detach", "--port", "0", "--admin-port", "0", *self._options, check=False
-        )
+        line = ("up", str(self.folder), "--detach", "--port", "0", "--admin-port", "0", *self._options)
+        state = {"XDG_STATE_HOME": os.devnull}  # the user's own commands must not find this cluster
+        done = self.command(*line, check=False, env=os.environ | state)
         if done.returncode != 0:
             self.command("down", str(self.folder), check=False)  # it may still be starting
             raise RuntimeError(f"the cluster did not start: {done.stderr}{self.logs()}")

@@ -204,6 +204,7 @@ _FUNCTIONS: dict[type[Any], Callable[[Counters, int, Any], Result]] = {
     commands.named_keys.SetObjectKey: _in_bucket(rewrapping.set_object_key),
     access.AddUser: users.add_user,
     access.RemoveUser: users.remove_user,
+    access.JoinAccount: users.join_account,
     access.CreateUser: users.create_user,
     access.AddAccessKey: access_keys.add_access_key,
     access.RemoveAccessKey: access_keys.remove_access_key,

@@ -57,7 +57,7 @@ def commands(command: click.Command = main, name: str = "") -> Iterator[tuple[st
     yield name, command
     if not isinstance(command, click.Group):
         return
-    unlisted = PREDECESSORS if command is main else getattr(command, "synonyms", ())
+    unlisted = PREDECESSORS if command is main else getattr(command, "other_names", list)()
     for inner in sorted({*command.list_commands(context), *unlisted}):
         if (found := command.get_command(context, inner)) is not None:
             yield from commands(found, f"{name} {inner}".strip())

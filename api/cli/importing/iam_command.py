@@ -14,7 +14,7 @@ from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import quote
 
 import click
 import msgspec
@@ -30,6 +30,7 @@ from api.cli.importing.iam_export import (
 )
 from api.cli.options import dir_option, json_option
 from api.cli.output import command, print_json
+from api.cli.users.iam import call_iam
 from api.cli.users.keys import send
 from api.client.endpoint import Access, find
 from api.client.http import Client
@@ -129,9 +130,7 @@ class Creation:
         return True
 
     def _call(self, action: str, **parameters: str) -> xml.Node:
-        body = urlencode({"Action": action, "Version": "2010-05-08", **parameters}).encode()
-        answer = self._client.send("POST", "/", body, {}, _FORM).body()
-        return xml.parse(answer, root_of(answer))
+        return call_iam(self._client, action, **parameters)
 
     def _account(self, access_key: str | None = None, secret_key: str | None = None) -> str:
         """The number of the account of an access key, by default the root key. Raises Refused if the key is wrong."""

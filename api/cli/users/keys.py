@@ -8,7 +8,7 @@ printed once. A secret that the user gave is never printed.
 import re
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from itertools import pairwise
 from pathlib import Path
@@ -23,6 +23,7 @@ from api.cli.options import TEXT, Duration, config_of, dir_option, operator_clie
 from api.cli.output import command, print_json
 from api.client.http import Client, decode
 from api.client.progress import shown
+from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 from cluster.errors import Refused
 from cluster.identity import random_credentials
 from cluster.local.key_files import replace_root_secret
@@ -99,7 +100,25 @@ def takes_key[**P, R](function: Callable[P, R]) -> Callable[P, R]:
 
 @click.group(cls=Verbs)
 def key() -> None:
-    """Add, change and remove access keys."""
+    """List, add, change and remove access keys."""
+
+
+@key.command("list")
+@click.argument("name", metavar="[USER]", type=TEXT, required=False)
+@reaches_operator
+@command
+def show(name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the access keys of USER, or of all users."""
+    with operator_client(directory, endpoint) as client:
+        users = [each for each in all_users(client) if name in (None, each.name)]
+    if name is not None and not users:
+        raise Refused("NoSuchUser", f"there is no user {name!r}", detail={"status": "404"})
+    keys = [(user.name, each) for user in users for each in user.keys]
+    if as_json:
+        print_json({"keys": [{"user": user, **msgspec.structs.asdict(each)} for user, each in keys]})
+        return
+    for user, each in keys:
+        click.echo(shown("  ".join((user, *key_facts(each)))))
 
 
 @key.command(cls=PairsRights)
@@ -237,6 +256,31 @@ def print_created(made: dict[str, Any], body: dict[str, Any], secret_key_file: s
     for name, value in made.items():
         if value and name != "warning":
             click.echo(f"{name.replace('_', ' '):<13} {shown(value)}")
+
+
+def key_facts(access_key: KeyDetails) -> Iterator[str]:
+    """The words that describe a key in a listing."""
+    yield access_key.access_key
+    if not access_key.active:
+        yield "inactive"
+    if access_key.rights is not None:
+        yield f"only {access_key.rights}"
+    if access_key.expires is not None:
+        yield f"expires {access_key.expires}"
+    if access_key.used is not None:
+        yield f"last used {access_key.used}"
+    if access_key.description:
+        yield f"({access_key.description})"
+
+
+def all_users(client: Client) -> Iterator[DetailedUserEntry]:
+    """The users with their rights and keys, by name."""
+    after: str | None = ""
+    while after is not None:
+        query = {"details": "true"} | ({"after": after} if after else {})
+        page = decode(client.call("GET", "/users", query=query), UserPage[DetailedUserEntry])
+        yield from page.users
+        after = page.next
 
 
 def _path(access_key: str) -> str:

@@ -1,4 +1,7 @@
-"""`trilith policy`: manages the policies of buckets, and explains why a request is allowed or denied."""
+"""`trilith policy`: policies of buckets, named policies, and why a request is allowed or denied."""
+
+from collections.abc import Callable
+from typing import Any
 
 import click
 
@@ -14,6 +17,8 @@ from api.cli.options import (
 )
 from api.cli.output import command, print_json
 from api.cli.shell.names import complete_bucket, complete_file
+from api.cli.users.iam import Iam
+from api.cli.users.named_policies import add, attach, detach, document_of, remove_policy, show_all
 from api.client.http import decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
@@ -21,9 +26,23 @@ from api.operator.schema import Explanation, PolicyChecked
 from cluster.text import printable_json
 
 
-@click.group(cls=Verbs)
+@click.group(cls=Verbs, commands={"list": show_all, "add": add, "attach": attach, "detach": detach})
 def policy() -> None:
-    """Set and check policies of buckets, and explain who may do what."""
+    """Attach and set policies, and explain who may do what.
+
+    A named policy is given to users and groups: see `list`, `add` and `attach`. A bucket has one policy of its own: see
+    `set`.
+    """
+
+
+def _bucket_or_name[F: Callable[..., Any]](function: F) -> F:
+    bucket = click.argument("bucket", type=BUCKET, required=False, shell_complete=complete_bucket)
+    return bucket(click.option("--name", type=TEXT, help="This named policy, in place of a bucket's.")(function))
+
+
+def _require_one(bucket: str | None, name: str | None) -> None:
+    if (bucket is None) == (name is None):
+        raise click.UsageError("give either BUCKET, or --name and a named policy")
 
 
 @policy.command("set")
@@ -46,22 +65,33 @@ def set_policy(
 
 
 @policy.command()
-@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@_bucket_or_name
 @reaches_cluster
 @command
-def show(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Print the policy of BUCKET, as it was set."""
-    with client_of(directory, endpoint) as client:
-        document = client.call("GET", _path(bucket)).body()
+def show(bucket: str | None, name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Print the policy of BUCKET, or a named policy."""
+    _require_one(bucket, name)
+    if bucket is None:
+        with Iam(directory, endpoint) as iam:
+            document = document_of(iam, name or "").encode()
+    else:
+        with client_of(directory, endpoint) as client:
+            document = client.call("GET", _path(bucket)).body()
     click.echo(printable_json(document if as_json else document.rstrip(b"\n")))
 
 
 @policy.command("remove")
-@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@_bucket_or_name
 @reaches_cluster
 @command
-def rm(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """Remove the policy of BUCKET."""
+def rm(bucket: str | None, name: str | None, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove the policy of BUCKET, or a named policy."""
+    _require_one(bucket, name)
+    if bucket is None:
+        with Iam(directory, endpoint) as iam:
+            remove_policy(iam, name or "")
+        print_json({"name": name, "removed": True}) if as_json else click.echo(shown(f"removed the policy {name}"))
+        return
     with client_of(directory, endpoint) as client:
         client.call("DELETE", _path(bucket)).body()
     print_json({"bucket": bucket, "removed": True}) if as_json else click.echo(f"removed the policy of {shown(bucket)}")

@@ -1,7 +1,6 @@
 """`trilith user`: users and what they may do."""
 
 import secrets
-from collections.abc import Iterator
 from typing import Any
 from urllib.parse import quote
 
@@ -13,8 +12,10 @@ from api.cli.output import command, print_json, say
 from api.cli.quotas import describe_quota, quota_body, takes_quota
 from api.cli.users.keys import (
     PairsRights,
+    all_users,
     key,
     key_body,
+    key_facts,
     post,
     print_created,
     rights_body,
@@ -22,23 +23,25 @@ from api.cli.users.keys import (
     takes_key,
     takes_rights,
 )
-from api.client.http import Client, decode
+from api.client.http import decode
 from api.client.progress import shown
 from api.native.schema import QuotaList
-from api.operator.schema import DetailedUserEntry, KeyDetails, UserPage
 
 
-@click.group(cls=Verbs)
+@click.group(cls=Verbs, unlisted={"key": key})
 def user() -> None:
-    """Users and their keys."""
+    """List, add and remove users, and give them rights.
 
-
-user.add_command(key)
+    \b
+    trilith user add ann
+    trilith user set ann --bucket photos --rights read,list
+    """
 
 
 @user.command(cls=PairsRights)
 @click.argument("name", type=TEXT)
 @takes_key
+@click.option("--no-rights", is_flag=True, help="It may do nothing until it gets rights, a policy or a group.")
 @click.option(
     "--canonical-id",
     cls=Renamed,
@@ -52,6 +55,7 @@ user.add_command(key)
 @command
 def add(
     name: str,
+    no_rights: bool,
     canonical_id: str | None,
     display_name: str | None,
     email: str | None,
@@ -63,9 +67,12 @@ def add(
     """Create a user with a key. A generated secret is shown only once.
 
     With --bucket and --rights, the user may do that and nothing else. Without, it has an account of its own: it may
-    create buckets, and do everything with them.
+    create buckets, and do everything with them. As long as it has no bucket, `trilith user set`, `trilith group` and
+    `trilith policy attach` can give it other rights in place of that account.
     """
-    body = key_body(**options)
+    if no_rights and (options["buckets"] or options["rights"]):
+        raise click.UsageError("--no-rights excludes --bucket and --rights")
+    body = key_body(**options) | ({"own_account": False} if no_rights else {})
     body |= {"name": name, "id": secrets.token_hex(32) if canonical_id is None else canonical_id}
     body |= {key: value for key, value in (("display_name", display_name), ("email", email)) if value is not None}
     with operator_client(directory, endpoint) as client:
@@ -91,8 +98,8 @@ def change(
 ) -> None:
     """Change the rights or the quota of user NAME.
 
-    --bucket and --rights replace the rights of a user that was added with them. Policies and groups that it got through
-    IAM stay in force, and a warning names them. A quota is for all buckets of a user with an account of its own.
+    --bucket and --rights replace the user's rights. Its policies and groups stay in force, and a warning names them. A
+    quota is for all buckets of a user with an account of its own.
     """
     body, limits = rights_body(buckets, rights), quota_body(quota, quota_objects)
     if bool(body) == bool(limits):
@@ -121,7 +128,7 @@ def change(
 def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
     """List users with their rights, ARNs and access keys."""
     with operator_client(directory, endpoint) as client:
-        found = _users(client)
+        found = all_users(client)
         if as_json:
             print_json({"users": list(found)})
             return
@@ -132,7 +139,7 @@ def ls(directory: str | None, endpoint: str | None, as_json: bool) -> None:
             if each.quota is not None:
                 click.echo(f"  {describe_quota(each.quota)}")
             for access_key in each.keys:
-                click.echo(shown(f"  {'  '.join(_facts(access_key))}"))
+                click.echo(shown(f"  {'  '.join(key_facts(access_key))}"))
 
 
 @user.command("remove")
@@ -144,26 +151,3 @@ def rm(name: str, directory: str | None, endpoint: str | None, as_json: bool) ->
     with operator_client(directory, endpoint) as client:
         client.call("DELETE", f"/users/{quote(name, safe='')}").body()
     print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
-
-
-def _facts(access_key: KeyDetails) -> Iterator[str]:
-    yield access_key.access_key
-    if not access_key.active:
-        yield "inactive"
-    if access_key.rights is not None:
-        yield f"only {access_key.rights}"
-    if access_key.expires is not None:
-        yield f"expires {access_key.expires}"
-    if access_key.used is not None:
-        yield f"last used {access_key.used}"
-    if access_key.description:
-        yield f"({access_key.description})"
-
-
-def _users(client: Client) -> Iterator[DetailedUserEntry]:
-    after: str | None = ""
-    while after is not None:
-        query = {"details": "true"} | ({"after": after} if after else {})
-        page = decode(client.call("GET", "/users", query=query), UserPage[DetailedUserEntry])
-        yield from page.users
-        after = page.next

@@ -42,6 +42,18 @@ class RemoveUser(Command[Done], frozen=True, tag="remove_user"):
     level_min, heavy, grows = 1, False, False
 
 
+class JoinAccount(Command[Done], frozen=True, tag="join_account"):
+    """Replace a root user by an IAM user of `account` with the id `canonical_id`, and the same name and access keys.
+    The former account ends as with RemoveUser. Refused: NoSuchUser, BadUser (it is an IAM user), UserExists,
+    DeleteConflict."""
+
+    name: str
+    account: str
+    canonical_id: str
+
+    level_min, heavy, grows = 3, False, False
+
+
 class AddAccessKey(Command[Done], frozen=True, tag="add_access_key"):
     """Add a key to a user, who must belong to `account` if that is not empty. Refused: NoSuchUser, KeyExists, BadUser,
     TooManyKeys."""
@@ -286,6 +298,7 @@ class ReplaceSealedSecrets(Command[Done], frozen=True, tag="replace_sealed_secre
 type AccessCommand = (
     AddUser
     | RemoveUser
+    | JoinAccount
     | AddAccessKey
     | RemoveAccessKey
     | CreateUser

@@ -35,7 +35,7 @@ def changed_subjects(command: AnyCommand) -> Subjects:
             return (edge_subject(name),)
         case access.AddUser(user=user, key=key):
             return user_subject(user.name), key_subject(key.access_key)
-        case access.RemoveUser(name=name) | access.SetMembership(user=name):
+        case access.RemoveUser(name=name) | access.JoinAccount(name=name) | access.SetMembership(user=name):
             return (user_subject(name),)
         case (
             access.AddAccessKey(key=AccessKey(access_key=name))

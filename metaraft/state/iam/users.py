@@ -7,7 +7,7 @@ that id as their owner.
 
 import msgspec
 
-from metaraft.protocol.iam.commands import AddUser, CreateUser, RemoveUser
+from metaraft.protocol.iam.commands import AddUser, CreateUser, JoinAccount, RemoveUser
 from metaraft.protocol.iam.model import NAME_CHARACTERS_MAX, Entity, User
 from metaraft.protocol.results import Failed, Result, refused
 from metaraft.rows.access import (
@@ -126,13 +126,38 @@ def remove_user(writer: Writer, space: int, command: RemoveUser) -> Result:
     if failed is not None:
         return failed
     drop_keys(writer, user.name)
+    _drop_all_but_keys(writer, space, user)
+    return changed(writer, space)
+
+
+def join_account(writer: Writer, space: int, command: JoinAccount) -> Result:
+    """Turn a root user into an IAM user of another account."""
+    old = find(writer, Entity("user", "", command.name))
+    if not isinstance(old, User):
+        return refused("NoSuchUser", f"there is no user {command.name!r}")
+    if old.account or command.account in ("", old.canonical_id, command.canonical_id):
+        return refused("BadUser", f"only a user with an account of its own can join another one, and not {old.name!r}")
+    new = User(old.name, command.canonical_id, old.display_name, old.email, account=command.account)
+    if reason := _invalid_user(writer, new):
+        return refused("BadUser", reason)
+    if taken := namesakes(writer, new):
+        return refused("UserExists", f"the account has a user {taken[0]!r} already")
+    if writer.rows.get(user_id_key(new.canonical_id)) is not None:
+        return refused("UserExists", f"the canonical id {new.canonical_id!r} is or was another user's")
+    if (failed := account_in_use(writer, old)) is not None:
+        return failed
+    _drop_all_but_keys(writer, space, old)
+    _insert_user(writer, new)
+    return changed(writer, space)
+
+
+def _drop_all_but_keys(writer: Writer, space: int, user: User) -> None:
     for group_id in user.groups:
         writer.rows.delete(members_key(group_id) + user.canonical_id.encode())
     release_policies(writer, user)
     drop_user(writer, user)
     if writer.rows.get(quota := account_quota_key(space, user.canonical_id)) is not None:
         writer.rows.delete(quota)
-    return changed(writer, space)
 
 
 def account_in_use(writer: Writer, user: User) -> Failed | None:

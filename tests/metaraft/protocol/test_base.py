@@ -87,6 +87,7 @@ RewrapKeys            3  heavy  never      none
 SetObjectKey          3  light  never      one
 AddUser               1  light  always     all
 RemoveUser            1  light  never      all
+JoinAccount           3  light  never      all
 AddAccessKey          1  light  always     all
 RemoveAccessKey       1  light  never      all
 CreateUser            2  light  always     all

@@ -22,6 +22,7 @@ from metaraft.protocol.iam.commands import (
     AddAccessKey,
     AddUser,
     CreateProfile,
+    JoinAccount,
     RemoveAccessKey,
     RemoveUser,
     SetProfileRole,
@@ -93,7 +94,7 @@ Which revision
 FIELD_NAMES_OF_1 = {name: fields for name, *fields in map(str.split, FIELDS_OF_1.strip().splitlines())}
 
 ACCESS_COMMANDS = set(typing.get_args(AccessCommand.__value__)) - {AddUser, RemoveUser, AddAccessKey, RemoveAccessKey}
-ACCESS_COMMANDS -= {CreateProfile, SetProfileRole}
+ACCESS_COMMANDS -= {CreateProfile, SetProfileRole, JoinAccount}
 
 FIELDS_OF_2 = {
     "CreateBucket": ["region"],
@@ -179,6 +180,7 @@ FIELDS_OF_3 = {
     "Rewrite": ["bucket", "key", "revision", "attempt", "encryption", "inline", "epoch"],
     "NoteRewriteError": ["bucket", "key", "revision", "code", "message", "epoch"],
     "CreateProfile": ["profile"],
+    "JoinAccount": ["name", "account", "canonical_id"],
     "SetProfileRole": ["profile", "role", "member"],
     "InstanceProfile": ["profile_id", "account", "name", "path", "created_ms", "role", "tags"],
     "AddNamedKey": ["name", "key_id", "version", "vault", "users"],

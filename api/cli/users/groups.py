@@ -1,0 +1,157 @@
+"""`trilith group`: groups of users, who all have the group's rights and policies."""
+
+from collections.abc import Sequence
+from typing import Any
+from urllib.parse import unquote
+
+import click
+import msgspec
+
+from api.access.rights import POLICY_NAME, Grant, policy_of, rights_in, rights_of
+from api.cli.grammar import Verbs
+from api.cli.options import TEXT, client_of, reaches_cluster
+from api.cli.output import command, print_json
+from api.cli.users.iam import Iam
+from api.cli.users.keys import PairsRights, rights_body, takes_rights
+from api.client.paths import bucket_path
+from api.client.progress import shown
+
+_name = click.argument("name", type=TEXT)
+
+
+@click.group(cls=Verbs)
+def group() -> None:
+    """Give several users the same rights.
+
+    \b
+    trilith group add editors ann ben --bucket photos --rights read,write,list
+    trilith group set editors --add-user carl
+    """
+
+
+@group.command("list")
+@reaches_cluster
+@command
+def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the groups with their rights and users."""
+    with Iam(directory, endpoint) as iam:
+        found = [_facts(iam, name) for name in iam.values("ListGroups", "Groups", "GroupName")]
+    if as_json:
+        print_json({"groups": found})
+        return
+    for each in found:
+        _print(each)
+
+
+@group.command(cls=PairsRights)
+@_name
+@click.argument("users", metavar="[USER]...", type=TEXT, nargs=-1)
+@takes_rights
+@reaches_cluster
+@command
+def add(
+    name: str, users: tuple[str, ...], directory: str | None, endpoint: str | None, as_json: bool, **rights: Any
+) -> None:
+    """Create the group NAME, with these users and rights."""
+    document = _document(directory, endpoint, **rights)
+    with Iam(directory, endpoint) as iam:
+        iam.call("CreateGroup", GroupName=name)
+        try:
+            facts = _change(iam, name, document, users, ())
+        except Exception:
+            _remove(iam, name)  # so that the corrected command can be repeated
+            raise
+    print_json(facts) if as_json else _print(facts)
+
+
+@group.command("set", cls=PairsRights)
+@_name
+@click.option("--add-user", "added", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
+@click.option("--remove-user", "removed", type=TEXT, multiple=True, metavar="USER", help="Repeat it for several.")
+@takes_rights
+@reaches_cluster
+@command
+def change(
+    name: str,
+    added: tuple[str, ...],
+    removed: tuple[str, ...],
+    directory: str | None,
+    endpoint: str | None,
+    as_json: bool,
+    **rights: Any,
+) -> None:
+    """Change the users of group NAME, or replace its rights.
+
+    Policies that `trilith policy attach` gave it stay in force.
+    """
+    document = _document(directory, endpoint, **rights)
+    if not (document or added or removed):
+        raise click.UsageError("nothing to change; give --add-user, --remove-user, or --bucket and --rights")
+    with Iam(directory, endpoint) as iam:
+        iam.call("GetGroup", GroupName=name)  # before a user's account is changed
+        facts = _change(iam, name, document, added, removed)
+    print_json(facts) if as_json else _print(facts)
+
+
+@group.command()
+@_name
+@reaches_cluster
+@command
+def remove(name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Remove the group NAME. Its users stay, without its rights."""
+    with Iam(directory, endpoint) as iam:
+        _remove(iam, name)
+    print_json({"name": name, "removed": True}) if as_json else click.echo(f"removed {shown(name)}")
+
+
+def _document(
+    directory: str | None, endpoint: str | None, buckets: tuple[str, ...], rights: tuple[list[str], ...]
+) -> str:
+    """The policy for these rights; empty without any. Raises Refused (NoSuchBucket)."""
+    if not (body := rights_body(buckets, rights)):
+        return ""
+    granted = rights_of(*msgspec.convert(body.get("grants", [body]), list[Grant]))
+    with client_of(directory, endpoint) as client:
+        for bucket in granted.buckets:
+            client.call("GET", bucket_path(bucket)).body()
+    return policy_of(granted)
+
+
+def _change(iam: Iam, name: str, document: str, added: Sequence[str], removed: Sequence[str]) -> dict[str, Any]:
+    for user in removed:  # first, so that these users never get the new rights
+        iam.call("RemoveUserFromGroup", GroupName=name, UserName=user)
+    if document:
+        iam.call("PutGroupPolicy", GroupName=name, PolicyName=POLICY_NAME, PolicyDocument=document)
+    for user in added:
+        iam.admit(user)
+        iam.call("AddUserToGroup", GroupName=name, UserName=user)
+    return _facts(iam, name)
+
+
+def _remove(iam: Iam, name: str) -> None:
+    for user in iam.values("GetGroup", "Users", "UserName", GroupName=name):
+        iam.call("RemoveUserFromGroup", GroupName=name, UserName=user)
+    for arn in iam.values("ListAttachedGroupPolicies", "AttachedPolicies", "PolicyArn", GroupName=name):
+        iam.call("DetachGroupPolicy", GroupName=name, PolicyArn=arn)
+    for inline in _inline(iam, name):
+        iam.call("DeleteGroupPolicy", GroupName=name, PolicyName=inline)
+    iam.call("DeleteGroup", GroupName=name)
+
+
+def _inline(iam: Iam, name: str) -> list[str]:
+    return [each.text for each in iam.listed("ListGroupPolicies", "PolicyNames", GroupName=name)]
+
+
+def _facts(iam: Iam, name: str) -> dict[str, Any]:
+    rights = []
+    for inline in _inline(iam, name):
+        document = iam.call("GetGroupPolicy", GroupName=name, PolicyName=inline).value("PolicyDocument")
+        rights.append(str(rights_in(unquote(document or "")) or f"policy {inline}"))
+    attached = iam.values("ListAttachedGroupPolicies", "AttachedPolicies", "PolicyName", GroupName=name)
+    rights += (f"policy {policy}" for policy in attached)
+    return {"name": name, "rights": rights, "users": iam.values("GetGroup", "Users", "UserName", GroupName=name)}
+
+
+def _print(facts: dict[str, Any]) -> None:
+    click.echo(shown(f"{facts['name']}  {'; '.join(facts['rights']) or 'no rights'}"))
+    click.echo(shown(f"  {', '.join(facts['users']) or 'no users'}"))

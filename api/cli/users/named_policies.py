@@ -1,0 +1,166 @@
+"""The commands of `trilith policy` for named policies, which users and groups get. IAM calls them managed policies."""
+
+from contextlib import suppress
+from urllib.parse import unquote
+
+import click
+
+from api.cli.options import TEXT, reaches_cluster, read_document
+from api.cli.output import command, print_json
+from api.cli.shell.names import complete_file
+from api.cli.users.iam import Iam
+from api.client.progress import shown
+from api.s3.protocol import xml
+from cluster.errors import Refused
+from cluster.text import decode_text, plural
+from metaraft.protocol.iam.model import POLICY_VERSIONS_MAX
+
+_BUILT_IN = "arn:aws:iam::aws:"
+
+
+@click.command()
+@reaches_cluster
+@command
+def show_all(directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """List the named policies, and who has them."""
+    with Iam(directory, endpoint) as iam:
+        found = [(each, _holders(iam, each)) for each in _policies(iam)]
+    if as_json:
+        print_json({"policies": [{"name": _name(each), "arn": _arn(each), "attached": held} for each, held in found]})
+        return
+    width = max(len(_name(each)) for each, _ in found)
+    for each, holders in found:
+        notes = ["built in"] * _arn(each).startswith(_BUILT_IN) + [f"attached to {', '.join(holders)}"] * bool(holders)
+        click.echo(shown(f"{_name(each):<{width}}  {'; '.join(notes)}".rstrip()))
+
+
+@click.command()
+@click.argument("name", type=TEXT)
+@click.argument("file", shell_complete=complete_file)
+@click.option("--force", is_flag=True, help="Replace the policy NAME if it exists, for all who have it.")
+@reaches_cluster
+@command
+def add(name: str, file: str, force: bool, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Store FILE as the named policy NAME.
+
+    FILE (or standard input, -) is an IAM policy in JSON. `trilith policy attach` gives it to users and groups.
+    """
+    try:
+        document = decode_text(read_document(file, "policy"))
+    except ValueError as error:
+        raise Refused("MalformedPolicy", f"{file} is not text: {error}") from None
+    with Iam(directory, endpoint) as iam:
+        try:
+            iam.call("CreatePolicy", PolicyName=name, PolicyDocument=document)
+        except Refused as error:
+            if error.code != "EntityAlreadyExists":
+                raise
+            if not force:
+                raise Refused(error.code, f"there is a policy {name!r} already; --force replaces it") from None
+            arn = _arn(_find(iam, name))
+            _drop_old_versions(iam, arn, keep=POLICY_VERSIONS_MAX - 2)
+            iam.call("CreatePolicyVersion", PolicyArn=arn, PolicyDocument=document, SetAsDefault="true")
+    print_json({"name": name, "set": True}) if as_json else click.echo(f"stored the policy {shown(name)}")
+
+
+def _attachment(verb: str, text: str) -> click.Command:
+    @click.command(help=text)
+    @click.argument("name", type=TEXT)
+    @click.option("--user", "users", type=TEXT, multiple=True, help="A user. Repeat it for several.")
+    @click.option("--group", "groups", type=TEXT, multiple=True, help="A group. Repeat it for several.")
+    @reaches_cluster
+    @command
+    def run(
+        name: str,
+        users: tuple[str, ...],
+        groups: tuple[str, ...],
+        directory: str | None,
+        endpoint: str | None,
+        as_json: bool,
+    ) -> None:
+        if not users and not groups:
+            raise click.UsageError("give --user or --group")
+        with Iam(directory, endpoint) as iam:
+            arn = _arn(_find(iam, name))
+            for kind, holder in [*(("Group", each) for each in groups), *(("User", each) for each in users)]:
+                if (verb, kind) == ("Attach", "User"):
+                    iam.admit(holder)
+                iam.call(f"{verb}{kind}Policy", PolicyArn=arn, **{f"{kind}Name": holder})
+                if not as_json:
+                    has = "has" if verb == "Attach" else "no longer has"
+                    click.echo(shown(f"the {kind.lower()} {holder} {has} the policy {name}"))
+        if as_json:
+            print_json({"name": name, "arn": arn, "users": users, "groups": groups, "attached": verb == "Attach"})
+
+    return run
+
+
+attach = _attachment(
+    "Attach",
+    """Give the policy NAME to users or groups.
+
+    \b
+    trilith policy attach AmazonS3ReadOnlyAccess --user ann
+
+    NAME is built in, or was stored by `trilith policy add`; `trilith policy list` shows both kinds.
+    """,
+)
+detach = _attachment("Detach", "Take the policy NAME from users or groups.")
+
+
+def document_of(iam: Iam, name: str) -> str:
+    """The document that is in force. Raises Refused (NoSuchPolicy)."""
+    policy = _find(iam, name)
+    found = iam.call("GetPolicyVersion", PolicyArn=_arn(policy), VersionId=policy.value("DefaultVersionId") or "")
+    return unquote(xml.required_child(found, "PolicyVersion").value("Document") or "")
+
+
+def remove_policy(iam: Iam, name: str) -> None:
+    """Raises Refused (NoSuchPolicy, DeleteConflict), and changes nothing then."""
+    policy = _find(iam, name)
+    if holders := _holders(iam, policy):
+        message = f"{plural(len(holders), 'holder')} of {name!r} would lose it: {', '.join(holders)}"
+        raise Refused("DeleteConflict", f"{message}; `trilith policy detach` takes it from them first")
+    _drop_old_versions(iam, _arn(policy), keep=0)
+    iam.call("DeletePolicy", PolicyArn=_arn(policy))
+
+
+def _policies(iam: Iam) -> list[xml.Node]:
+    """Those of the account, then those that are built in."""
+    return sorted(iam.listed("ListPolicies", "Policies"), key=lambda each: _arn(each).startswith(_BUILT_IN))
+
+
+def _find(iam: Iam, name: str) -> xml.Node:
+    """The policy with this name or ARN. As in IAM, the name's letter case does not count."""
+    policies = _policies(iam)
+    for same in (str, str.lower):
+        with suppress(StopIteration):
+            return next(each for each in policies if same(name) in (same(_name(each)), _arn(each)))
+    advice = "`trilith policy list` shows the policies, and `trilith policy add NAME FILE` stores a file as one"
+    raise Refused("NoSuchPolicy", f"there is no policy {name!r}; {advice}", detail={"status": "404"})
+
+
+def _holders(iam: Iam, policy: xml.Node) -> list[str]:
+    if policy.value("AttachmentCount") == policy.value("PermissionsBoundaryUsageCount") == "0":
+        return []
+    return [
+        f"{kind.lower()} {name}"
+        for kind in ("User", "Group", "Role")
+        for name in iam.values("ListEntitiesForPolicy", f"Policy{kind}s", f"{kind}Name", PolicyArn=_arn(policy))
+    ]
+
+
+def _drop_old_versions(iam: Iam, arn: str, *, keep: int) -> None:
+    """Delete the versions that are not in force, except the newest `keep`."""
+    versions = iam.listed("ListPolicyVersions", "Versions", PolicyArn=arn)
+    old = [each.value("VersionId") or "" for each in versions if each.value("IsDefaultVersion") != "true"]
+    for version in sorted(old, key=lambda version: -int(version.removeprefix("v")))[keep:]:
+        iam.call("DeletePolicyVersion", PolicyArn=arn, VersionId=version)
+
+
+def _name(policy: xml.Node) -> str:
+    return policy.value("PolicyName") or ""
+
+
+def _arn(policy: xml.Node) -> str:
+    return policy.value("Arn") or ""
