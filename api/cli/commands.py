@@ -120,7 +120,9 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "level": Lazy(".metadata.level:level", "Show the feature level, or raise it after an upgrade."),
         "clock": Lazy(".metadata.clock:clock", "Show or confirm the time by which retention ends."),
         "cluster-key": Lazy(".users.cluster_key:cluster_key", "Replace the key that encrypts all other keys."),
-        "process": _group("Restart, stop and start single processes of this host.", _PROCESS),
+        "process": _group(
+            "Restart, stop and start single processes of this host.\n\n`trilith status` shows their names.", _PROCESS
+        ),
         "member": Lazy(".metadata.member:member", "Manage the processes that keep the metadata."),
     },
     "Tools": {

@@ -162,7 +162,7 @@ def client_of(directory: str | None, endpoint: str | None) -> Client:
 
 
 def shape_options[**P, R](
-    chunkds: str = "Chunk daemons (default 3).", *, has_own_listen: bool = False
+    chunkds: str = "Disks in the cluster's folder (default 3).", *, has_own_listen: bool = False
 ) -> Callable[[Callable[P, R]], Callable[P, R]]:
     """Options for each field of a `Shape`, for commands that create a cluster. `chunkds` is the help text of that
     option. `has_own_listen` is for a command in which --listen is more than the former name of --s3-listen."""
@@ -178,7 +178,7 @@ def shape_options[**P, R](
         click.option(
             "--transport",
             type=click.Choice(["unix", "tcp"]),
-            help="Between nodes: Unix sockets (default), or loopback TCP with mutual TLS.",
+            help="Between processes: Unix sockets (default), or loopback TCP with mutual TLS.",
         ),
         click.option(
             "--port", type=click.IntRange(0, 65535), help="S3 and native objects (default 9000; 0: any free one)."

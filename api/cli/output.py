@@ -82,7 +82,7 @@ def command[**P](function: Callable[P, None]) -> Callable[P, None]:
 _WAYS_OUT = {
     "CursorExpired": "`--since start` begins with the oldest change that the feed has",
     "FeedOff": "`trilith bucket set NAME --feed` switches it on",
-    "NoSuchBucket": "`trilith mb NAME` makes a bucket, `trilith ls` lists yours",
+    "NoSuchBucket": "`trilith bucket add NAME` makes a bucket, `trilith ls` lists yours",
     "InvalidCredentials": "`trilith user add NAME` on a host of the cluster creates a key and prints its secret",
 }
 """Advice for errors of the server, by code. It is added here, because the server does not know the commands."""

@@ -49,7 +49,7 @@ def describe_quota(quota: QuotaEntry) -> str:
         share = 100 * quota.bytes // quota.bytes_max
         limits.append(f"{human_bytes(quota.bytes)} of {human_bytes(quota.bytes_max)} ({share} %)")
         if quota.upload_bytes:
-            limits.append(f"of which {human_bytes(quota.upload_bytes)} in unfinished uploads (`trilith uploads ls`)")
+            limits.append(f"of which {human_bytes(quota.upload_bytes)} in unfinished uploads (`trilith uploads list`)")
     if quota.objects_max:
         share = 100 * quota.objects // quota.objects_max
         limits.append(f"{quota.objects:,} of {quota.objects_max:,} objects ({share} %)")

@@ -136,7 +136,7 @@ def _advice_while_supervised(folder: Path) -> str | None:
             config, quoted = load(folder / FILE_NAME), shlex.quote(str(folder))
             for api in config.api:
                 if (config.path(config.run) / f"{api.name}{STOPPED_SUFFIX}").exists():
-                    return f"{api.name} was stopped, and `trilith node start {api.name} --dir {quoted}` starts it"
+                    return f"{api.name} was stopped, and `trilith process start {api.name} --dir {quoted}` starts it"
             return f"its processes are starting or have failed, and `trilith status {quoted}` shows which"
     return None
 

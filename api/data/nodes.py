@@ -437,7 +437,7 @@ class Nodes:
     async def _commit(self, disk: Disk) -> None:
         """Register a disk with its daemon's address, or at level 1 without it.
 
-        `trilith node add` may have registered the disk meanwhile. Without the address, processes that were started
+        `trilith disk add` may have registered the disk meanwhile. Without the address, processes that were started
         earlier would not find the daemon.
         """
         deadline = trio.current_time() + self._timings.metadata_deadline_s

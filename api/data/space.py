@@ -81,7 +81,7 @@ class SpaceView:
 
 # ---- the disk of a chunk daemon
 #
-# The configuration names a daemon's first disk. A replacement disk has a new id, which `trilith node replace` registers
+# The configuration names a daemon's first disk. A replacement disk has a new id, which `trilith disk replace` registers
 # in the metadata under the daemon's name. Daemons that were added later are found through their registered disks.
 
 

@@ -67,7 +67,7 @@ def resealed(sealer: Sealer, key: NamedKey) -> NamedKey:
 
 
 def sealed_with(key: NamedKey) -> list[str]:
-    """The hashes of the cluster keys that a key needs, as `trilith cluster-key ls` shows them."""
+    """The hashes of the cluster keys that a key needs, as `trilith cluster-key list` shows them."""
     secrets = [version.sealed for version in key.versions] if key.vault is None else [key.vault.sealed]
     return sorted({sealing_key_id(sealed).hex() for sealed in secrets})
 

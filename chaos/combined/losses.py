@@ -180,7 +180,7 @@ async def _is_elsewhere(site: Site, name: str) -> bool:
 
 
 async def _replace(site: Site, name: str) -> None:
-    """Run `trilith node replace`, and start the daemon when its disk is prepared."""
+    """Run `trilith disk replace`, and start the daemon when its disk is prepared."""
     async with trio.open_nursery() as nursery:
         nursery.start_soon(_start_prepared, site, name)
         # DiskInUse: an earlier attempt has failed after its commit

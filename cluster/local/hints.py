@@ -13,7 +13,7 @@ def program() -> str:
 
 def replace_disk(node: str, folder: str) -> str:
     """The command that takes a chunk daemon's new disk into use."""
-    return f"`{program()} node replace {node} --dir {shlex.quote(folder)}`"
+    return f"`{program()} disk replace {node} --dir {shlex.quote(folder)}`"
 
 
 def replace_host(host: str, folder: str) -> str:
@@ -23,7 +23,7 @@ def replace_host(host: str, folder: str) -> str:
 
 def set_zone(node: str, zone: str, folder: str) -> str:
     """The command that puts a disk into another zone."""
-    return f"`{program()} node set {node} --zone {shlex.quote(zone)} --dir {shlex.quote(folder)}`"
+    return f"`{program()} disk set {node} --zone {shlex.quote(zone)} --dir {shlex.quote(folder)}`"
 
 
 def check(folder: str, *options: str) -> str:

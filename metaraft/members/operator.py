@@ -93,7 +93,7 @@ class Operator:
                     "NoQuorum",
                     f"no leader in {patience_s:.0f} s; of {len(self.config.member)} members these respond: {there}. "
                     "Start those that still have their disks; if a majority has lost theirs, create a new cluster from "
-                    "a snapshot (`trilith snapshot restore FILE DIRECTORY`)",
+                    "a snapshot (`trilith backup restore FILE DIRECTORY`)",
                 )
             await trio.sleep(PAUSE_S)
 

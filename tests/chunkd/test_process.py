@@ -106,10 +106,10 @@ def test_an_empty_disk_that_replaces_another_gets_a_new_id(config: Config) -> No
         shutil.rmtree(Path(config.base, "n1"))
         code, log = run(config)
         assert (code, log[0]["code"]) == (78, "NoDisk")
-        assert f"trilith node replace n1 --dir {config.base}`" in str(log[0]["reason"])
+        assert f"trilith disk replace n1 --dir {config.base}`" in str(log[0]["reason"])
         code, log = run(config, "--prepare")
         assert (code, log[0]["event"], log[0]["disk"]) == (0, "prepared", format_of(config)["disk_id"])
-        assert f"trilith node replace n1 --dir {config.base}`" in str(log[0]["next"])
+        assert f"trilith disk replace n1 --dir {config.base}`" in str(log[0]["next"])
         assert log[0]["disk"] not in seen
         seen.add(str(log[0]["disk"]))
     with running(config):

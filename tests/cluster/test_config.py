@@ -265,3 +265,33 @@ def test_a_webhook_that_cannot_be_posted_to_is_refused_without_its_password(url:
 @pytest.mark.parametrize("url", ["http://logs", "https://ann:p%2Fw@logs:8443/a%20b?c=d", "http://[::1]:80/"])
 def test_a_webhook_may_have_a_password_a_port_and_a_query(url: str) -> None:
     assert invalid(config(audit=AuditConfig(webhook=url))) is None
+
+
+def test_sizes_and_durations_may_have_units(tmp_path: Path) -> None:
+    sections = """
+[limits]
+transfer_memory_bytes_max = "128 MiB"
+repair_bytes_per_s = "1.5G/s"
+keep_alive_s = "2 minutes"
+[timings]
+trash_s = "1h"
+slow_replica_s = "250ms"
+"""
+    found = load(written(tmp_path, dump(config()) + sections))
+    assert found.limits == Limits(transfer_memory_bytes_max=128 << 20, repair_bytes_per_s=3 << 29, keep_alive_s=120)
+    assert found.timings == Timings(trash_s=3600, slow_replica_s=0.25)
+
+
+@pytest.mark.parametrize(
+    ("line", "says"),
+    [
+        ('inline_bytes = "1h"', "a size such as"),
+        ('inline_bytes = "1.5"', "a size such as"),
+        ('inline_bytes = "-1K"', "a size such as"),
+        ('keep_alive_s = "1 MiB"', "a duration such as"),
+        ('connections_max = "1K"', "without quotes"),
+    ],
+)
+def test_a_unit_of_the_wrong_kind_is_refused(tmp_path: Path, line: str, says: str) -> None:
+    message = refusal(tmp_path, f"{dump(config())}\n[limits]\n{line}\n")
+    assert (f"limits.{line.split(maxsplit=1)[0]} is" in message, says in message) == (True, True)

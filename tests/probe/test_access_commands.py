@@ -69,7 +69,7 @@ def test_the_documented_commands_work_as_written(cluster: LocalCluster, tmp_path
 
 
 def test_a_user_with_rights_may_do_that_until_its_key_is_deactivated(cluster: LocalCluster, tmp_path: Path) -> None:
-    shell(cluster, tmp_path, "trilith mb box; echo hello > file; trilith put file box")
+    shell(cluster, tmp_path, "trilith bucket add box; echo hello > file; trilith put file box")
     made = json.loads(shell(cluster, tmp_path, "trilith user add reader --bucket box --rights read,list --json"))
     key = (made["access_key"], made["secret_key"])
     assert as_user(cluster, key, "get", "box/file", "-") == "hello\n"
@@ -81,7 +81,7 @@ def test_a_user_with_rights_may_do_that_until_its_key_is_deactivated(cluster: Lo
 
 
 def test_links_to_any_key_work_with_curl_until_they_expire(cluster: LocalCluster, tmp_path: Path) -> None:
-    shell(cluster, tmp_path, "trilith mb links; trilith versioning links enable; echo old > file")
+    shell(cluster, tmp_path, "trilith bucket add links; trilith bucket set links --versioning; echo old > file")
     for key in (
         "a b",
         "ü😀",
@@ -109,5 +109,5 @@ def test_links_to_any_key_work_with_curl_until_they_expire(cluster: LocalCluster
         assert "SignatureDoesNotMatch" in refused.stdout
     old = json.loads(shell(cluster, tmp_path, "trilith put file links/v --json"))["stored"][0]["version_id"]
     shell(cluster, tmp_path, "echo new > file; trilith put file links/v")
-    script = f'curl -sS --fail-with-body "$(trilith share links/v --version {old})"'
+    script = f'curl -sS --fail-with-body "$(trilith share links/v --version-id {old})"'
     assert shell(cluster, tmp_path, script) == "old\n"

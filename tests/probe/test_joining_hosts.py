@@ -158,7 +158,7 @@ def test_the_status_names_the_host_of_each_process_and_what_the_layout_survives(
 def test_a_stopped_api_or_steward_is_shown_on_the_other_hosts(hosts: Hosts) -> None:
     names = sorted(file.stem for kind in ("api", "steward") for file in hosts.folders[3].glob(f"run/{kind}-*.pid"))
     assert len(names) == 2
-    for name in reversed(names):  # the API last, because `node stop` asks it
+    for name in reversed(names):  # the API last, because `process stop` asks it
         hosts.run(3, "node", "stop", name)
     block_until(lambda: hosts.status(1), lambda found: found["reasons"] == [f"{name} is down" for name in names])
     for name in names:

@@ -119,7 +119,7 @@ async def use_keys_of(config: Config, me: NodeIdentity) -> list[str]:
 def test_nodes_are_added_while_clients_write(folder: Path, transport: str) -> None:
     with Nodes(folder, "--transport", transport) as cluster:
         with writing(cluster, "a") as stored:
-            assert "trilith node add" in cluster.command("up", str(folder), "--chunkds", "4", check=False).stderr
+            assert "trilith disk add" in cluster.command("up", str(folder), "--chunkds", "4", check=False).stderr
             assert "chunk-4 would use" in cluster.node("add", "--plan")
             assert "chunk-4 is part of the cluster" in cluster.node("add")
             assert "chunk-5 is part of the cluster" in cluster.node("add", "chunk-5", "--zone", "far")
@@ -164,11 +164,13 @@ def test_a_node_is_set_up_on_a_host_without_other_keys_and_registered_from_anoth
         (host.folder / "tls").mkdir(parents=True, mode=0o700)
         for name in ("cluster.toml", "tls/ca.pem", "tls/chunk-9.pem", "tls/chunk-9.key"):
             shutil.copy(folder / name, host.folder / name)
-        *_, register = host.node("add", "chunk-9", "--zone", "far").partition("trilith node ")
+        *_, register = host.node("add", "chunk-9", "--zone", "far").partition("trilith ")
         line = role_command("chunkd", host.folder / "cluster.toml", "chunk-9")
         with subprocess.Popen(line, stderr=subprocess.DEVNULL) as daemon:
             try:
-                assert "chunk-9 is part of the cluster" in cluster.node(*register.split())
+                assert (
+                    "chunk-9 is part of the cluster" in cluster.command(*register.split(), "--dir", str(folder)).stdout
+                )
                 cluster.wait_for_nodes(3)
             finally:
                 daemon.terminate()

@@ -107,7 +107,7 @@ def test_a_corrupt_member_is_replaced(folder: Path) -> None:
 
 def test_a_lost_quorum_is_restored_from_a_backup(folder: Path) -> None:
     with site(folder) as cluster:
-        cluster.run("trilith snapshot save metadata.snapshot")
+        cluster.run("trilith backup add metadata.snapshot")
         for name in ("meta-1", "meta-2", "meta-3"):
             shutil.rmtree(cluster.folder / name)
         restored = folder.with_name("r")
@@ -154,15 +154,15 @@ def test_clients_switch_to_the_second_site_and_back(folder: Path) -> None:
     wait, target, back = commands("Switch to the second site")
     with Site(patient(folder)) as first, Site(patient(folder.parent / "b")) as second:
         for cluster in (first, second):
-            cluster.run("trilith mb photos && trilith versioning photos enable")
+            cluster.run("trilith bucket add photos && trilith bucket set photos --versioning")
         add_target(target.replace("add first", "add second"), first, second)
-        first.run("trilith replicate photos second")
+        first.run("trilith replication add photos second")
         call(first, "PUT", "k", b"before")
         first.run(wait)
         assert call(second, "GET", "k") == b"before"
         add_target(target, second, first)
 
-        first.run("trilith node stop steward-1")  # the first site fails before it has sent these
+        first.run("trilith process stop steward-1")  # the first site fails before it has sent these
         for key in ("k", "other"):
             call(first, "PUT", key, b"unsent")
         first.down()

@@ -95,7 +95,7 @@ def test_a_killed_node_is_restarted(small: LocalCluster) -> None:
 def test_the_only_member_is_not_replaced_and_the_error_names_the_alternative(small: LocalCluster) -> None:
     done = small.command("member", "replace", "meta-1", "--yes", "--dir", str(small.folder), check=False)
     assert done.returncode == 1
-    assert "trilith snapshot restore" in done.stderr
+    assert "trilith backup restore" in done.stderr
 
 
 def test_an_invalid_configuration_is_explained_and_does_not_prevent_down(small: LocalCluster) -> None:

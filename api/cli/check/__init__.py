@@ -1,1 +1,1 @@
-"""`trilith check` and `trilith snapshot check`: compare the metadata with the disks, and repair missing replicas."""
+"""`trilith check` and `trilith backup check`: compare the metadata with the disks, and repair missing replicas."""

@@ -1,4 +1,4 @@
-"""Saves a snapshot of the metadata with a progress bar, for `trilith check` and `trilith snapshot save`."""
+"""Saves a snapshot of the metadata with a progress bar, for `trilith check` and `trilith backup add`."""
 
 from pathlib import Path
 

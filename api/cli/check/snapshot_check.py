@@ -1,4 +1,4 @@
-"""`trilith snapshot check`: checks that the disks have all chunks that the metadata references."""
+"""`trilith backup check`: checks that the disks have all chunks that the metadata references."""
 
 import sys
 

@@ -8,8 +8,10 @@ from typing import Any
 from urllib.parse import quote
 
 import click
+import msgspec
 
 from api.cli.grammar import Renamed, Verbs
+from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, Duration, Size, operator_client, reaches_operator, read_document
 from api.cli.output import command, human_bytes, human_seconds, print_json, say
 from api.cli.users.keys import send
@@ -17,6 +19,7 @@ from api.client.http import Client, decode
 from api.client.progress import shown
 from api.events.notifications.schema import WITHOUT_VERSIONING, Delivery, MovedList, TargetEntry, TargetList, Tested
 from api.http.timestamps import iso_time, parse_iso_ms
+from api.operations.replication.states import LinkState
 from cluster.errors import Refused, TrilithError
 from cluster.exit_codes import CommandExit
 from cluster.text import plural
@@ -104,7 +107,7 @@ def add(
       kafka://HOST/TOPIC
       nats://HOST/SUBJECT
       amqp://HOST?queue=NAME
-      s3+http://HOST/BUCKET  (another store, for `trilith replicate`)
+      s3+http://HOST/BUCKET  (another store, for `trilith replication add`)
     """
     body = _body(**options) | {"name": name, "url": url, "blocks": block_writes}
     with operator_client(directory, endpoint) as client:
@@ -138,11 +141,12 @@ def change(
 @reaches_operator
 @command
 def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
-    """List the targets, with the lag and the last error of each bucket's notifications."""
+    """List the targets, with the lag and the last error of each bucket."""
     with operator_client(directory, endpoint) as client:
         found = list_targets(client)
+        links = _links(client) if any(one.kind == "s3" for one in found.targets) else []
     if as_json:
-        print_json(found)
+        print_json({"targets": found.targets} | ({"replication": links} if links else {}))
         return
     if not found.targets:
         say("there is no target; `trilith target add NAME URL` adds one")
@@ -152,6 +156,17 @@ def show(directory: str | None, endpoint: str | None, as_json: bool) -> None:
         click.echo(shown(f"{one.name}  {one.arn}  {one.url}  ({'; '.join(notes)})"))
         for delivery in one.buckets:
             click.echo(shown(f"  {delivery.bucket}: {describe_delivery(delivery)}"))
+        for link in (link for link in links if link.target == one.name):
+            click.echo(shown(f"  {link.bucket}: {link.error or describe_lag(link)}"))
+
+
+def _links(client: Client) -> list[LinkState]:
+    """The state of all replication; none for a key that may not read the status."""
+    try:
+        status = decode(client.call("GET", "/status"), dict[str, Any])
+    except Refused:
+        return []
+    return msgspec.convert(status.get("replication") or [], list[LinkState])
 
 
 @target.command("test")

@@ -66,7 +66,9 @@ def name_replication(document: bytes) -> tuple[bytes, list[str]]:
     except Refused as error:
         return b"", [f"replication: {error.message}"]
     arns = {one.value("Bucket") or "": None for rule in rules for one in rule.all("Destination")}
-    return b"", [f"replication to {arn}; set it up with `trilith target add` and `trilith replicate`" for arn in arns]
+    return b"", [
+        f"replication to {arn}; set it up with `trilith target add` and `trilith replication add`" for arn in arns
+    ]
 
 
 _COPYABLE = {

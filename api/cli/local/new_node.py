@@ -67,7 +67,7 @@ def plan_node(
     elif neighbours:
         own, dialled = _addresses(config, neighbours, name)
     else:
-        raise Refused("BadAddress", "no member and no chunk daemon runs on this host yet; give --listen tcp:HOST:PORT")
+        raise Refused("BadAddress", "no member and no chunk daemon runs on this host yet; give --socket tcp:HOST:PORT")
     node = msgspec.structs.replace(node, listen=own, dial=dialled)
     node = msgspec.structs.replace(node, zone=_zone(config, local, node, zones or {}) if zone is None else zone)
     reason = invalid(msgspec.structs.replace(config, chunkd=(*config.chunkd, node)))
@@ -180,5 +180,5 @@ def _certify(config: Config, name: str) -> None:
         raise Refused(
             error.code,
             f"{name} needs a certificate, and {folder} has no ca.key. On a host that has it run "
-            f"`trilith node cert {name} --new`, copy {name}.pem and {name}.key to {folder}, and run this again",
+            f"`trilith process cert {name} --new`, copy {name}.pem and {name}.key to {folder}, and run this again",
         ) from error

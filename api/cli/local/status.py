@@ -95,7 +95,7 @@ def _process(name: str, pid_file: Path, run: Path, place: Address | None) -> dic
     if pid is not None:
         state, why = "running", ""
     elif (run / f"{name}{STOPPED_SUFFIX}").exists():
-        state, why = "stopped", f"on request; `trilith node start {name}` starts it"
+        state, why = "stopped", f"on request; `trilith process start {name}` starts it"
     elif place is not None and is_taken(place):
         state, why = "running", "not under `trilith up`"
     else:

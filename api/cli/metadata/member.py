@@ -118,7 +118,7 @@ def replace_member(
         raise Refused(
             "LastMember",
             f"{name} is the only member: there is no other to copy the metadata from. Create a new cluster from a "
-            "snapshot: `trilith snapshot restore FILE DIRECTORY`",
+            "snapshot: `trilith backup restore FILE DIRECTORY`",
         )
     with sole_command(config, node):
         _replace(config, node, address=address, other_host=other_host, new_successor=new_successor, yes=yes)

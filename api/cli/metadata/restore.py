@@ -1,4 +1,4 @@
-"""`trilith snapshot restore` and `adopt`: create a cluster from a backup, with the old disks (docs/backup.md)."""
+"""`trilith backup restore` and `adopt`: create a cluster from a backup, with the old disks (docs/backup.md)."""
 
 from datetime import UTC, datetime
 from pathlib import Path
@@ -36,7 +36,7 @@ from cluster.local.supervisor import RUN_NAME, locked
     type=click.Path(path_type=Path, dir_okay=False),
     help="The old credentials.json: root keeps its key, and what it owns its owner.",
 )
-@shape_options("Chunk daemons on new, empty disks (default none: the old disks are adopted).")
+@shape_options("New, empty disks (default none: the old disks are adopted).")
 @json_option
 @command
 def restore(
@@ -48,7 +48,7 @@ def restore(
     as_json: bool,
     **shape: Any,
 ) -> None:
-    """Create a cluster in DIRECTORY from the metadata in a snapshot FILE."""
+    """Create a cluster in DIRECTORY from the metadata in a backup FILE."""
     folder = directory_of(directory).resolve()
     require_utf8_path(folder)
     with locked(folder / RUN_NAME):
@@ -92,18 +92,18 @@ def _print_restored(made: Config, found: Verified, lost: list[Key], folder: Path
     if len(lost) > KEYS_SHOWN_MAX:
         say(f"lost: {len(lost) - KEYS_SHOWN_MAX} more access keys; --json names them")
     if lost:
-        say("they work again under the old file (--cluster-key-file); else replace them: trilith user key rm, key add")
-    click.echo("its disks are to be adopted, each by: trilith snapshot adopt FOLDER --dir DIRECTORY")
+        say("they work again under the old file (--cluster-key-file); else replace them: trilith key remove, key add")
+    click.echo("its disks are to be adopted, each by: trilith backup adopt FOLDER --dir DIRECTORY")
     for disk in found.disks:
         click.echo(f"  {disk.disk_id} of {shown(disk.node)}, zone {shown(disk.zone)}, {shown(disk.state)}")
-    click.echo("then: trilith up DIRECTORY; trilith snapshot check DIRECTORY")
+    click.echo("then: trilith up DIRECTORY; trilith backup check DIRECTORY")
 
 
 @click.command()
 @click.argument("folder", type=click.Path(path_type=Path, file_okay=False))
 @dir_option("the restored cluster")
-@click.option("--name", help="Name of the chunk daemon (default: its old one).")
-@click.option("--from", "owner", help="Id of the cluster that has it now, if that is not the one of the snapshot.")
+@click.option("--name", help="Name of the disk (default: its old one).")
+@click.option("--from", "owner", help="Id of the cluster that has it now, if that is not the one of the backup.")
 @json_option
 @command
 def adopt(folder: Path, directory: str | None, name: str | None, owner: str | None, as_json: bool) -> None:

@@ -1,4 +1,4 @@
-"""Verifies a backup file, and describes its contents for `trilith snapshot verify` and `restore`."""
+"""Verifies a backup file, and describes its contents for `trilith backup verify` and `restore`."""
 
 from pathlib import Path
 

@@ -21,7 +21,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.service }} does not run. See its log on its host, and start it with `trilith node start`."
+          summary: "{{ $labels.service }} does not run. See its log on its host, and start it with `trilith process start`."
           runbook_url: docs/runbook.md#an-api-process-or-a-steward-is-down
       - alert: TrilithChunksLost
         expr: max without (instance) (trilith_lost_chunks) > 0
@@ -96,7 +96,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The target {{ $labels.target }} lacks versions of the bucket {{ $labels.bucket }}. `trilith replicate {{ $labels.bucket }}` says why.
+          summary: The target {{ $labels.target }} lacks versions of the bucket {{ $labels.bucket }}. `trilith replication list {{ $labels.bucket }}` says why.
           runbook_url: docs/replication.md#watch-it
       - alert: TrilithClockUnconfirmed
         expr: max without (instance) (abs(trilith_clock_unconfirmed_seconds)) > 0
@@ -126,14 +126,14 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.disk }} has {{ $value | humanizePercentage }} free. Delete objects, or add a disk with `trilith node add`."
+          summary: "{{ $labels.disk }} has {{ $value | humanizePercentage }} free. Delete objects, or add a disk with `trilith disk add`."
           runbook_url: docs/runbook.md#a-disk-is-full
       - alert: TrilithSpaceRunsOut
         expr: min without (instance) (predict_linear(trilith_disk_free_bytes[6h], 4 * 86400)) < 0
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.disk }} will be full within four days. Add a disk with `trilith node add`."
+          summary: "{{ $labels.disk }} will be full within four days. Add a disk with `trilith disk add`."
           runbook_url: docs/disks.md#add-a-disk
       - alert: TrilithMemberSpaceRunsOut
         expr: min without (instance) (predict_linear(trilith_member_free_bytes[6h], 4 * 86400)) < 2147483648

@@ -1,4 +1,4 @@
-"""`trilith node add`: a new chunk daemon on this host joins the running cluster.
+"""`trilith disk add`: a new chunk daemon on this host joins the running cluster.
 
 The command first runs the steps of `api.cli.local.new_node`. Then the supervisor starts the process, and the command
 registers the disk with its daemon's address, by which APIs and stewards find the disk. If the command is interrupted at
@@ -115,7 +115,7 @@ def add_daemon(
     weight: int = 100,
     plan: bool = False,
 ) -> None:
-    """Add a chunk daemon on this host. The arguments are those of `trilith node add`."""
+    """Add a chunk daemon on this host. The arguments are those of `trilith disk add`."""
     may_register = _may_register(config)
     info = _read_space(config) if may_register else None
     node = None if info is None else find_unfinished(config, info, name, directory)
@@ -147,8 +147,8 @@ def add_daemon(
             ask_to_start(Path(config.base, RUN_NAME), node.name)
             click.echo(
                 "then register it on a host with the keys of a member: "
-                f"trilith node add {node.name} --remote {node.dial or node.listen} --zone {node.zone or node.host} "
-                f"--weight {node.weight}"
+                f"trilith disk add --name {node.name} --remote {node.dial or node.listen} "
+                f"--zone {node.zone or node.host} --weight {node.weight}"
             )
         return
     if read_pid(pid_file(config, node)) is None and not ask_to_start(Path(config.base, RUN_NAME), node.name):

@@ -1,4 +1,4 @@
-"""`trilith node set` and `trilith node drain`: change a disk while the cluster runs."""
+"""`trilith disk set` and `trilith disk drain`: change a disk while the cluster runs."""
 
 import sys
 
@@ -44,9 +44,9 @@ def find_disk(info: SpaceInfo, name: str, config: Config) -> Disk:
     return found[0]
 
 
-@click.command("set", short_help="Change the weight or the zone of a chunk daemon.")
+@click.command("set", short_help="Change the weight, the zone or the capacity of a disk.")
 @click.argument("name")
-@click.option("--weight", type=WEIGHT, help="Its share of the chunks, relative to other nodes.")
+@click.option("--weight", type=WEIGHT, help="Its share of the chunks, relative to other disks.")
 @click.option("--zone", help="Its failure zone.")
 @click.option("--capacity", type=Size(), help="The most that it stores, such as 500G; 0: all that its disk has.")
 @click.option("--force", is_flag=True, help="Even if the disks are then too few or too full for a bucket.")
@@ -62,10 +62,10 @@ def change(
     plan: bool,
     directory: str | None,
 ) -> None:
-    """Change the weight, the zone or the capacity of chunk daemon NAME.
+    """Change the weight, the zone or the capacity of the disk NAME.
 
     After a change of weight or zone the steward moves the replicas that belong elsewhere. The cluster keeps the values:
-    they win over those in cluster.toml. A node at its capacity is full, and keeps the chunks that it has.
+    they win over those in cluster.toml. A disk at its capacity is full, and keeps the chunks that it has.
     """
     if weight is None and zone is None and capacity is None:
         raise click.UsageError("give --weight, --zone or --capacity")
@@ -123,17 +123,17 @@ async def _set_capacity(nodes: Nodes, config: Config, disk: Disk, capacity: int,
     return f"{disk.node} {'would have' if plan else 'has'} {what}"
 
 
-@click.command(short_help="Move all chunks of a chunk daemon to others.")
+@click.command(short_help="Move all data of a disk to others, before you remove it.")
 @click.argument("name")
-@click.option("--cancel", is_flag=True, help="Use the node again; chunks that were moved stay where they are.")
+@click.option("--cancel", is_flag=True, help="Use the disk again; chunks that were moved stay where they are.")
 @click.option("--force", is_flag=True, help="Drain it even if the other disks are too few or too full.")
 @plan_option
 @dir_option()
 @command
 def drain(name: str, cancel: bool, force: bool, plan: bool, directory: str | None) -> None:
-    """Move all chunks of chunk daemon NAME to others, so that it can be removed.
+    """Move all chunks of the disk NAME to others, so that it can be removed.
 
-    It gets no new chunks, and serves reads until `trilith node remove`. `trilith node list` shows how many chunks are
+    It gets no new chunks, and serves reads until `trilith disk remove`. `trilith disk list` shows how many chunks are
     left.
     """
     config = config_of(directory)

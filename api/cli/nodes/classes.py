@@ -26,8 +26,8 @@ _name = click.argument("name", type=click.Choice(CLASS_NAMES[1:]), metavar="NAME
 
 
 def _disks_option[F: Callable[..., None]](*, required: bool) -> Callable[[F], F]:
-    text = "Its chunk daemons, separated by commas. With none, it shares the disks of STANDARD."
-    return click.option("--disks", metavar="NODES", multiple=True, required=required, help=text)
+    text = "Its disks, as `trilith disk list` names them, with commas. With none, it shares those of STANDARD."
+    return click.option("--disks", metavar="DISKS", multiple=True, required=required, help=text)
 
 
 @click.group("class", cls=Verbs)

@@ -1,4 +1,4 @@
-"""`trilith node list`: the chunk daemons with their disks."""
+"""`trilith disk list`: the chunk daemons with their disks."""
 
 from collections.abc import Iterator
 
@@ -45,7 +45,7 @@ class Listed(msgspec.Struct, frozen=True):
 @json_option
 @command
 def show(directory: str | None, as_json: bool) -> None:
-    """List the chunk daemons with their disks."""
+    """List the disks of all hosts, with their space and state."""
 
     async def act(meta: MetaClient, nodes: Nodes) -> tuple[list[Listed], Capacity]:
         info = await nodes.space.read(since=trio.current_time())

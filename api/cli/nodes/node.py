@@ -34,11 +34,11 @@ _POLL_S = 0.05
 @click.command()
 @click.argument("name")
 @dir_option("the cluster")
-@click.option("--new", is_flag=True, help="For a chunk daemon that `trilith node add` will add on another host.")
-@click.option("--renew", is_flag=True, help="Replace them; the running node uses them for new connections.")
+@click.option("--new", is_flag=True, help="For a disk that `trilith disk add` will add on another host.")
+@click.option("--renew", is_flag=True, help="Replace them; the running process uses them for new connections.")
 @command
 def cert(name: str, directory: str | None, new: bool, renew: bool) -> None:
-    """Create the key and certificate of node NAME, signed by the cluster's CA, and register the key."""
+    """Create the key and certificate of the process NAME, signed by the cluster's CA, and register the key."""
     config = config_of(directory)
     role = CHUNK_DAEMON if new else role_of(config.role(name))
     folder = config.path(config.identity.tls)
@@ -64,10 +64,10 @@ _force = click.option("--force", is_flag=True, help="Even if writes or reads the
 @dir_option("the cluster")
 @command
 def stop(name: str, force: bool, directory: str | None) -> None:
-    """Stop node NAME of this host until `trilith node start` or the next `trilith up`."""
+    """Stop the process NAME of this host, until `trilith process start` or the next `trilith up`."""
     config = _config_with(name, directory)
     _stop(config, name, force=force)
-    click.echo(f"{name} is stopped; `trilith node start {name}` starts it")
+    click.echo(f"{name} is stopped; `trilith process start {name}` starts it")
 
 
 @click.command()
@@ -75,7 +75,7 @@ def stop(name: str, force: bool, directory: str | None) -> None:
 @dir_option("the cluster")
 @command
 def start(name: str, directory: str | None) -> None:
-    """Start node NAME of this host, after `trilith node stop` or a repair."""
+    """Start the process NAME of this host, after `trilith process stop` or a repair."""
     _start(_config_with(name, directory), name)
     click.echo(f"{name} runs")
 
@@ -86,7 +86,7 @@ def start(name: str, directory: str | None) -> None:
 @dir_option("the cluster")
 @command
 def restart(name: str, force: bool, directory: str | None) -> None:
-    """Restart node NAME of this host, with the programs that are installed now. Returns when it is ready."""
+    """Restart the process NAME of this host, with the programs that are installed now. Returns when it is ready."""
     config = _config_with(name, directory)
     _stop(config, name, force=force)
     _start(config, name)

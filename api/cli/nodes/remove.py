@@ -1,10 +1,10 @@
-"""`trilith node remove`: takes a drained or lost chunk daemon out of the cluster.
+"""`trilith disk remove`: takes a drained or lost chunk daemon out of the cluster.
 
 Rules:
-* The removal is refused if a chunk would lose its last good replica, as in `trilith node replace`. It is also refused
+* The removal is refused if a chunk would lose its last good replica, as in `trilith disk replace`. It is also refused
   if a drain of the node would be refused.
 * The disk is restored if a chunk turns out to need it after the removal (`api.cli.nodes.last_replicas`).
-* The disk's folder is left unchanged, so `trilith node add` can bring the node back.
+* The disk's folder is left unchanged, so `trilith disk add` can bring the node back.
 """
 
 from collections.abc import Callable
@@ -41,22 +41,22 @@ from metaraft.protocol.zones import Zones
 _POLL_S = 0.05
 
 
-@click.command(short_help="Remove a chunk daemon that is drained or lost.")
+@click.command(short_help="Remove a disk that is drained or lost.")
 @click.argument("name")
 @click.option("--lose-chunks", is_flag=True, help="Remove it even if chunks are lost that are on no other disk.")
 @plan_option
 @dir_option()
 @command
 def remove(name: str, lose_chunks: bool, plan: bool, directory: str | None) -> None:
-    """Remove chunk daemon NAME, which is drained or lost.
+    """Remove the disk NAME, which is lost, or which `trilith disk drain` has emptied.
 
-    Its process ends, and its section leaves cluster.toml. The folder of its disk stays.
+    Its process ends, and its section leaves cluster.toml. Its folder stays.
     """
     remove_daemon(config_of(directory), name, lose_chunks=lose_chunks, plan=plan)
 
 
 def remove_daemon(config: Config, name: str, *, lose_chunks: bool = False, plan: bool = False) -> None:
-    """Remove a chunk daemon. The arguments are those of `trilith node remove`."""
+    """Remove a chunk daemon. The arguments are those of `trilith disk remove`."""
     node = next((node for node in config.chunkd if node.name == name), None)
     with meter(in_bytes=False) as progress:
 
@@ -165,14 +165,14 @@ class DiskRemoval:
             return
         if not report.chunks:
             if self._needed is not None:
-                advice = f"Add a node first, or use `trilith node drain {name} --force`"
+                advice = f"Add a node first, or use `trilith disk drain {name} --force`"
                 raise Refused("NotDrained", f"{name} is needed: {self._needed}. {advice}")
             return
         if self._serves:
             raise Refused(
                 "NotDrained",
-                f"{name} has {report.chunks} chunks. `trilith node drain {name}` moves them to other nodes, and "
-                "`trilith node list` shows when that is done",
+                f"{name} has {report.chunks} chunks. `trilith disk drain {name}` moves them to other nodes, and "
+                "`trilith disk list` shows when that is done",
             )
         if report.objects_missing or report.untraced:
             down = f"; {', '.join(report.silent)} did not respond, and may have some" if report.silent else ""

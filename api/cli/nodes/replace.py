@@ -1,4 +1,4 @@
-"""`trilith node replace`: replaces the disk of a chunk daemon.
+"""`trilith disk replace`: replaces the disk of a chunk daemon.
 
 Rules:
 * The new disk is either empty, or a disk that was replaced earlier and has returned. The command formats an empty
@@ -62,7 +62,7 @@ class Plan(msgspec.Struct, frozen=True):
     others: tuple[bytes, ...]
 
 
-@click.command(short_help="Replace the lost disk of a chunk daemon by a new one.")
+@click.command(short_help="Replace a lost disk by a new one in the same place.")
 @click.argument("name")
 @dir_option()
 @click.option(
@@ -72,7 +72,7 @@ class Plan(msgspec.Struct, frozen=True):
 @click.option("--plan", "plan_only", is_flag=True, help="Print what would happen, and change nothing.")
 @command
 def replace(name: str, directory: str | None, disk_id: str | None, lose_chunks: bool, plan_only: bool) -> None:
-    """Replace the disk of chunk daemon NAME with a new, empty one.
+    """Replace the disk NAME with a new, empty one.
 
     Mount the new disk at the folder of NAME first. An old disk that is mounted there again is taken back in the same
     way, with all its chunks.
@@ -173,7 +173,8 @@ async def make_plan(
         raise Refused("NoSuchDisk", f"{node.name} has no such disk; its first one is registered without this command")
     if len(known) > 1:
         several = ", ".join(disk.disk_id.hex() for disk in known)
-        raise Refused("WhichDisk", f"several disks are registered under {node.name}: {several}; choose one with --disk")
+        message = f"several disks are registered under {node.name}: {several}; choose one with --disk-id"
+        raise Refused("WhichDisk", message)
     (old,) = known
     found = state.status.disk_id if state.connected and state.status is not None else None
     if found == old.disk_id:

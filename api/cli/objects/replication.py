@@ -7,6 +7,7 @@ import msgspec
 from msgspec.structs import replace
 
 from api.cli.grammar import Verbs, variant
+from api.cli.lag import describe_lag
 from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
 from api.cli.output import command, human_bytes, print_json, say
 from api.cli.shell.names import complete_bucket
@@ -184,7 +185,7 @@ def _lines(bucket: str, found: BucketReplication, failures: list[Failure]) -> li
     lines = []
     for link in found.links:
         sent = f"{plural(link.sent, 'version')} sent ({human_bytes(link.sent_bytes)})"
-        lines.append(f"{bucket} -> {link.target}: {_lag(link)}; {sent}")
+        lines.append(f"{bucket} -> {link.target}: {describe_lag(link)}; {sent}")
         rules = (rule for rule in found.config.rules if rule.target == link.target)
         lines += (f"  rule {rule.id}: {_scope(rule, sends_kms=found.sends_kms)}" for rule in rules)
         if link.error:
@@ -195,17 +196,6 @@ def _lines(bucket: str, found: BucketReplication, failures: list[Failure]) -> li
             )
         lines += (f"  {one.key} ({one.version_id}): {one.error}" for one in failures if one.target == link.target)
     return lines or [f"{bucket} is not replicated"]
-
-
-def _lag(link: LinkState) -> str:
-    states = ["searching for existing versions"] if link.searching else []
-    if link.waiting:
-        states.append(
-            f"{plural(link.waiting, 'version')} ({human_bytes(link.waiting_bytes)}) and {link.lag_s:,.0f} s behind"
-        )
-    if link.failed:
-        states.append(f"{link.failed:,} failed")
-    return ", ".join(states) or "up to date"
 
 
 def _scope(rule: Rule, *, sends_kms: bool) -> str:

@@ -5,7 +5,7 @@ from msgspec import UNSET, UnsetType
 
 WITHOUT_VERSIONING = (
     "Without versioning there, each replica overwrites the one before, and deleting an object here deletes its replica"
-    " for good, unless the rule leaves out delete markers (`trilith replicate --no-deletes`)"
+    " for good, unless the rule leaves out delete markers (`trilith replication add --no-deletes`)"
 )
 """The end of each warning about the versioning of another store."""
 

@@ -49,7 +49,7 @@ def encryption_reasons(facts: EncryptionFacts) -> Iterator[str]:
     for name, problem in [*facts.problems.items()][:_NAMED_MAX]:
         yield f"the key {name} cannot be used: {problem}"
     if (more := len(facts.problems) - _NAMED_MAX) > 0:
-        yield f"{plural(more, 'more key')} cannot be used; `trilith kms ls` says why"
+        yield f"{plural(more, 'more key')} cannot be used; `trilith kms list` says why"
 
 
 def encryption_notes(facts: EncryptionFacts) -> Iterator[str]:

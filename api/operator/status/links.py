@@ -31,7 +31,7 @@ def _state(link: LinkState) -> str:
     if link.waiting:
         states.append(f"{plural(link.waiting, 'version')} and {link.lag_s:,.0f} s behind")
     if link.failed:
-        states.append(f"{link.failed:,} failed: see `trilith replicate {link.bucket}`")
+        states.append(f"{link.failed:,} failed: see `trilith replication list {link.bucket}`")
     if link.unsendable:
         states.append(f"{link.unsendable:,} with a client's key left out")
     return "; ".join([*states, link.error] if link.error else states) or "up to date"

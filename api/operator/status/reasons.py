@@ -68,7 +68,7 @@ def next_steps(facts: StatusFacts) -> Iterator[str]:
     hosts, covered = sorted({host for host, _, _ in nodes if host}), nodes_of_down_hosts(facts)
     for host in hosts if len(hosts) > 1 else ():
         if down := [name for place, name, up in nodes if place == host and not up and name not in covered]:
-            start = f"`trilith node start {down[0] if len(down) == 1 else 'NAME'}` starts a stopped node"
+            start = f"`trilith process start {down[0] if len(down) == 1 else 'NAME'}` starts a stopped node"
             yield f"look for {', '.join(down)} on the host {host}: there `trilith status` shows the cause, and {start}"
 
 

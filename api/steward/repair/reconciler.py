@@ -306,7 +306,7 @@ class Reconciler:
         last = self._progress
         if last.step == "done":
             last = RepairProgress(b"", "counting", now_ms, now_ms, draining=last.draining, crowded=last.crowded)
-        fragile = (space.repair or last).fragile  # `trilith node stop` relies on it during the count
+        fragile = (space.repair or last).fragile  # `trilith process stop` relies on it during the count
         self._progress = msgspec.structs.replace(
             last, disks=disks.identity, step="counting", cursor=b"", checked=0, fragile=fragile
         )

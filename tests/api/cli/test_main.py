@@ -7,7 +7,10 @@ import click
 import pytest
 from click.testing import CliRunner
 
+from api.cli.commands import PREDECESSORS
+from api.cli.grammar import Verbs
 from api.cli.main import main
+from tests.api.cli.listed import listed_commands
 
 
 @pytest.mark.parametrize(
@@ -19,6 +22,11 @@ from api.cli.main import main
         ("snapshot verify", "--cluster-key-file"),
         ("snapshot check", "--repair"),
         ("check", "--delete-lost"),
+        ("backup add", "--force"),
+        ("disk rm", "--lose-chunks"),
+        ("user ls", "--json"),
+        ("user key add", "--rights"),
+        ("node add", "--directory"),
         ("node invite", "--expires"),
         ("chaos sim", "--seeds"),
         ("import s3", "--follow"),
@@ -52,3 +60,43 @@ def test_a_command_does_not_import_what_it_does_not_use(words: list[str], unused
     done = subprocess.run([sys.executable, "-P", "-c", code, *words], cwd=tmp_path, capture_output=True, check=False)
     assert b"Traceback" not in done.stderr
     assert done.stdout.splitlines()[-1] == b"imported:"
+
+
+def test_the_help_begins_with_five_commands_and_lists_no_predecessor() -> None:
+    text = CliRunner().invoke(main, ["--help"], terminal_width=80).output
+    first = text.partition("Start here:\n")[2].partition("\n\n")[0]
+    assert [line.split()[0] for line in first.splitlines()] == ["up", "bucket", "cp", "ls", "status"]
+    assert [name for name in PREDECESSORS if f"\n  {name} " in text] == []
+
+
+def test_each_group_lists_the_long_verbs_and_accepts_the_short_ones() -> None:
+    groups = {name: each for name, each in listed_commands().items() if isinstance(each, click.Group)}
+    assert groups.keys() >= {"host", "disk", "bucket", "user", "group", "key", "backup"}
+    for name, group in groups.items():
+        context = click.Context(group)
+        assert isinstance(group, Verbs), name
+        assert not {"ls", "rm"} & set(group.list_commands(context)), name
+        for short, long in (("ls", "list"), ("rm", "remove")):
+            assert group.get_command(context, short) is group.get_command(context, long), name
+
+
+@pytest.mark.parametrize(
+    ("line", "variable", "runs"),
+    [
+        ("host there --hosts a,b", "", True),
+        ("host add --hosts=a,b", "", True),
+        ("host add", "", False),
+        ("host", "a,b", True),
+        ("host /data", "a,b", True),
+        ("host add", "a,b", False),
+        ("host list", "a,b", True),
+        ("host --help", "a,b", False),
+    ],
+)
+def test_host_with_a_list_of_hosts_runs_one_whatever_its_folder_is_named(line, variable, runs, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("TRILITH_HOSTS", variable)
+    (tmp_path / "list").mkdir()
+    context = click.Context(main)
+    _, found, rest = main.resolve_command(context, line.split())
+    assert (found is main.get_command(context, "autojoin"), rest) == (runs, line.split()[1:])

@@ -4,8 +4,11 @@ import ssl
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from api.cli.main import main
 from api.client import endpoint as access
+from api.client import known_clusters
 from cluster.config import FILE_NAME, ApiConfig, Config, Identity, MemberConfig, dump, load
 from cluster.errors import Refused, Unavailable
 from cluster.identity import make_ca, make_credentials, make_node_certificate
@@ -228,3 +231,28 @@ def test_an_invalid_endpoints_file_is_refused(tmp_path: Path) -> None:
         (tmp_path / ENDPOINTS_FILE).write_text(text, encoding="latin-1")
         with pytest.raises(Refused, match="trilith up"):
             read_endpoints(tmp_path)
+
+
+def test_the_only_started_cluster_is_found_and_a_choice_is_never_guessed(tmp_path: Path, monkeypatch) -> None:
+    one, two = make_folder(tmp_path / "one"), make_folder(tmp_path / "two")
+    for _ in range(2):
+        known_clusters.remember(Path("one"))
+    assert access.find(None, None).directory == one
+    (one / ENDPOINTS_FILE).unlink()
+    said = CliRunner().invoke(main, ["ls"]).stderr
+    assert (said.count(f"using the cluster in {one} "), f"`trilith up {one}`" in said) == (1, True)
+    assert "runs in data\n" in (said := CliRunner().invoke(main, ["down"]).stderr)
+    assert f" down {one}` stops" in said
+
+    known_clusters.remember(two)
+    with pytest.raises(Refused, match=f"add --dir {one} or --dir {two}"):
+        access.find(None, None)
+    (one / FILE_NAME).unlink()
+    assert access.find(None, None).directory == two
+
+    for name in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"):
+        monkeypatch.setenv(name, "exported")
+    monkeypatch.setenv("AWS_ENDPOINT_URL", "http://127.0.0.1:1")
+    assert access.find(None, None).endpoint == "http://127.0.0.1:1"
+    make_folder(tmp_path / "data")
+    assert access.find(None, None, operator=True).directory == Path("data")

@@ -34,7 +34,7 @@ async def test_disks_of_the_configuration_are_registered_up_or_not(tmp_path: Pat
 
 @pytest.mark.parametrize("level", [1, 2])
 async def test_disks_are_registered_with_their_addresses_if_the_metadata_knows_such(level: int) -> None:
-    """Else a process that starts while `trilith node add` runs would remove the address, by which others find it."""
+    """Else a process that starts while `trilith disk add` runs would remove the address, by which others find it."""
     async with running_cluster(level=level, chunkds=2) as cluster:
         info = await cluster.apps.nodes.space.read(since=trio.current_time())
         listening = {str(address(node.listen, cluster.config.base)) for node in cluster.config.chunkd}

@@ -138,7 +138,7 @@ async def test_chunks_with_two_replicas_on_one_host_are_named_with_the_remedy(
         command._print(report, "/srv/t")
         named, remedy, *_, summary = capsys.readouterr().out.splitlines()
         assert named.endswith(f"{chunk} has 3 of 3 replicas: one host holds those on {first.name}, {second.name}")
-        assert f" node set {second.name} --zone {first.zone} --dir /srv/t`" in remedy
+        assert f" disk set {second.name} --zone {first.zone} --dir /srv/t`" in remedy
         assert summary.startswith("1 chunk: 1 with several replicas on one host or drive; 1 object ")
 
 

@@ -1,4 +1,4 @@
-"""`trilith target` and `trilith notify` on a served cluster."""
+"""`trilith target` and `trilith notification add` on a served cluster."""
 
 import base64
 

@@ -1,4 +1,4 @@
-"""`trilith snapshot restore` and `adopt`: the restored cluster, lost keys, and which disks are adopted."""
+"""`trilith backup restore` and `adopt`: the restored cluster, lost keys, and which disks are adopted."""
 
 import os
 import shutil
@@ -101,7 +101,7 @@ def test_the_text_output_names_lost_keys_and_the_next_command(old: Path, tmp_pat
     assert f"of the metadata of cluster {OLD}" in done.stdout
     for disk in (1, 2, 3):
         assert disk_id(disk).hex() in done.stdout
-    assert "trilith snapshot adopt" in done.stdout
+    assert "trilith backup adopt" in done.stdout
 
 
 @pytest.mark.parametrize("place", [10, 9000, -10])

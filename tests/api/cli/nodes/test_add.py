@@ -1,4 +1,4 @@
-"""`trilith node add` without a running cluster, and the nodes that interrupted commands left."""
+"""`trilith disk add` without a running cluster, and the nodes that interrupted commands left."""
 
 from contextlib import suppress
 from math import inf

@@ -1,4 +1,4 @@
-"""`trilith node stop start restart`, with small programs instead of the roles, and what `trilith status` says of it."""
+"""`trilith process stop start restart`, with small programs as roles, and what `trilith status` says of it."""
 
 import os
 from pathlib import Path
@@ -44,7 +44,10 @@ async def test_a_node_is_stopped_started_and_restarted(tmp_path: Path) -> None:
         async with made.running():
             await until((tmp_path / "run" / "chunk-1.ready").exists)
             done = await run("stop", "chunk-1", "--force")  # no API says how many others are up
-            assert (done.exit_code, done.stdout) == (0, "chunk-1 is stopped; `trilith node start chunk-1` starts it\n")
+            assert (done.exit_code, done.stdout) == (
+                0,
+                "chunk-1 is stopped; `trilith process start chunk-1` starts it\n",
+            )
             assert (states()["chunk-1"], states()["meta-1"]) == ("stopped", "running")
             assert (await run("start", "chunk-1")).stdout == "chunk-1 runs\n"
             first = made.children[1].process
@@ -133,7 +136,7 @@ def test_the_host_of_another_node_is_named(tmp_path: Path, monkeypatch: pytest.M
     assert "chunk-5 is a node of the host 10.0.0.2; run this command there" in node(tmp_path, "start", "chunk-5").stderr
     assert [*next_steps(three_hosts(5))] == [
         "look for chunk-5 on the host 10.0.0.2: there `trilith status` shows the cause, and "
-        "`trilith node start chunk-5` starts a stopped node"
+        "`trilith process start chunk-5` starts a stopped node"
     ]
 
 
@@ -144,5 +147,5 @@ def test_up_is_advised_only_if_no_supervisor_runs(tmp_path: Path) -> None:
     (tmp_path / "run" / "supervisor.pid").write_text(f"{os.getpid()} {start_time(os.getpid())}")
     assert f"`trilith status {tmp_path}`" in how_to_start(tmp_path)
     (tmp_path / "run" / "api-1.stopped").touch()
-    assert f"`trilith node start api-1 --dir {tmp_path}` starts it" in how_to_start(tmp_path)
-    assert "`trilith node start api-1 " in CliRunner().invoke(main, ["ls", "--dir", str(tmp_path)]).stderr
+    assert f"`trilith process start api-1 --dir {tmp_path}` starts it" in how_to_start(tmp_path)
+    assert "`trilith process start api-1 " in CliRunner().invoke(main, ["ls", "--dir", str(tmp_path)]).stderr

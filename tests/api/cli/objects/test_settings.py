@@ -59,8 +59,8 @@ async def test_messages_name_the_way_out(tmp_path: Path) -> None:
     async with commands() as (trilith, _):
         for words, code, environment, message in (
             (("put", str(tmp_path), "default/x"), 1, {}, "`trilith put -r`"),
-            (("put", "/etc/hostname", "none/x"), 3, {}, "`trilith mb NAME`"),
-            (("put", "-r", str(tmp_path), "none"), 3, {}, "`trilith mb NAME`"),
+            (("put", "/etc/hostname", "none/x"), 3, {}, "`trilith bucket add NAME`"),
+            (("put", "-r", str(tmp_path), "none"), 3, {}, "`trilith bucket add NAME`"),
             (("ls",), 4, {"AWS_SECRET_ACCESS_KEY": "wrong"}, "`trilith user add NAME`"),
             (("ls",), 4, {"AWS_SECRET_ACCESS_KEY": ""}, "`trilith user add NAME`"),
             (("ls",), 5, nowhere, f"`trilith up '{tmp_path}/a b'`"),

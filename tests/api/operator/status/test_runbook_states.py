@@ -171,7 +171,7 @@ async def _(monkeypatch: pytest.MonkeyPatch) -> None:
             0,
             f"  {crowded} chunks have several replicas on one host or drive; ",
             "chunk-4 is on the host of chunk-2 but in another zone",
-            " node set chunk-4 --zone z2 --dir ",
+            " disk set chunk-4 --zone z2 --dir ",
             "no protection against the loss of host 10.0.0.2: a write may be acknowledged by chunk-2, chunk-4 alone",
         )
         found = await scrape(w.cluster)

@@ -6,12 +6,14 @@ import pytest
 from metaraft.protocol.base import Command, Query
 from metaraft.protocol.iam.commands import (
     AddAccessKey,
+    AddUser,
     AttachPolicy,
     ChangeRole,
     CreateGroup,
     CreateRole,
     CreateUser,
     DeleteEntity,
+    JoinAccount,
     RemoveAccessKey,
     RemoveUser,
     RenameEntity,
@@ -153,6 +155,26 @@ def test_a_root_user_is_not_deleted_while_its_account_has_entities() -> None:
     done(metadata, DeleteEntity(entity("policy", "read")), DeleteEntity(entity("policy", "write")), RemoveUser("ann"))
     assert metadata.code(CreateGroup(Group("G-late", ACCOUNT, "late"))) == "BadEntity"
     assert metadata.code(CreateUser(User("late", "U-late", "", "", account=ACCOUNT))) == "BadEntity"
+
+
+def test_a_root_user_joins_another_account_with_its_keys_and_its_id_stays_taken() -> None:
+    metadata = with_account()
+    for name in ("dora", "Ben"):
+        done(metadata, AddUser(User(name, f"id-{name}", "", f"{name}@example.org"), AccessKey(f"K{name}", name, b"x")))
+    refusals = {
+        JoinAccount("nobody", ACCOUNT, "new"): "NoSuchUser",
+        JoinAccount("ben", "id-dora", "new"): "BadUser",
+        JoinAccount("dora", "id-dora", "new"): "BadUser",
+        JoinAccount("dora", "U-ben", "new"): "BadUser",
+        JoinAccount("dora", ACCOUNT, "U-ben"): "UserExists",
+        JoinAccount("Ben", ACCOUNT, "new"): "UserExists",
+        JoinAccount("ann", "id-dora", "new"): "DeleteConflict",
+    }
+    assert {command: metadata.code(command) for command in refusals} == refusals
+    done(metadata, JoinAccount("dora", ACCOUNT, "new"), SetMembership(ACCOUNT, "dev", "dora"), RemoveAccessKey("Kdora"))
+    assert metadata.code(CreateUser(User("late", "id-dora", "", "", account=ACCOUNT))) == "EntityAlreadyExists"
+    assert metadata.code(CreateGroup(Group("G-late", "id-dora", "late"))) == "BadEntity"
+    done(metadata, RemoveUser("dora"))
 
 
 def test_remove_user_removes_a_user_with_all_that_it_has() -> None:

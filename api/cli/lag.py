@@ -1,0 +1,17 @@
+"""Words for how far the replication of a bucket is behind."""
+
+from api.cli.output import human_bytes
+from api.operations.replication.states import LinkState
+from cluster.text import plural
+
+
+def describe_lag(link: LinkState) -> str:
+    """What a target still lacks."""
+    states = ["searching for existing versions"] if link.searching else []
+    if link.waiting:
+        states.append(
+            f"{plural(link.waiting, 'version')} ({human_bytes(link.waiting_bytes)}) and {link.lag_s:,.0f} s behind"
+        )
+    if link.failed:
+        states.append(f"{link.failed:,} failed")
+    return ", ".join(states) or "up to date"
