@@ -55,3 +55,29 @@ def test_a_lost_member_is_replaced_at_another_port_while_objects_are_stored(tmp_
             assert http("GET", f"/objects/{key}").body == key.encode()
         refused = cluster.command("member", "replace", "chunk-1", "--yes", *folder, check=False)
         assert "WrongRole" in refused.stderr
+
+
+def test_one_member_grows_to_three_and_shrinks_again_while_objects_are_stored(tmp_path: Path) -> None:
+    with LocalCluster(patient(tmp_path / "c", Shape(members=1))) as cluster:
+        folder = ["--dir", str(cluster.folder)]
+
+        def states() -> dict[str, str]:
+            members = json.loads(cluster.command("member", "list", *folder, "--json").stdout)
+            return {member["name"]: member["state"] for member in members}
+
+        with storing(cluster.access()) as stored:
+            cluster.command("member", "add", *folder)
+            assert states() == {"meta-1": "voter", "meta-2": "joining"}
+            assert "meta-2 will vote together with the next" in cluster.command("status", *folder, check=False).stdout
+            assert "3 members vote, of which 1 may fail" in cluster.command("member", "add", *folder).stderr
+            cluster.command("member", "remove", "meta-1", "--yes", *folder)
+            assert "2 members vote, which survive no more" in cluster.command("status", *folder, check=False).stdout
+            cluster.command("member", "remove", "meta-2", "--yes", *folder)
+            before = len(stored)
+            block_until(lambda: len(stored) > before + 10, logs=cluster.logs)
+        assert "LastMember" in cluster.command("member", "remove", "meta-3", "--yes", *folder, check=False).stderr
+    with LocalCluster(cluster.folder) as cluster:
+        assert states() == {"meta-3": "voter"}
+        http = Http(cluster.access())
+        for key in stored:
+            assert http("GET", f"/objects/{key}").body == key.encode()
