@@ -87,7 +87,7 @@ def test_the_register_starts_while_a_host_is_down_and_each_host_gets_the_key_of_
     refused = trilith(2, "cluster-key", "rotate", "--dir", str(hosts.folders[2]), check=False)
     assert f"OtherHosts: other hosts ({address_of(1)}, {address_of(3)})" in refused.stderr
     disk = load(hosts.folders[3] / FILE_NAME).chunkd[0].name
-    hosts.run(3, "process", "stop", disk, "--force")  # the level needs all members
+    hosts.run(3, "node", "stop", disk, "--force")  # the level needs all members
     hosts.run(2, "level", "--raise")
     down(hosts, 3)
     block_until(lambda: notes(hosts, 1), lambda found: "not locked out until the keys of" in found and disk in found)
@@ -96,8 +96,8 @@ def test_the_register_starts_while_a_host_is_down_and_each_host_gets_the_key_of_
     block_until(lambda: notes(hosts, 3), lambda found: "locked out" not in found and "not received" not in found)
     assert len({(hosts.folders[host] / "tls/ca.key").read_bytes() for host in (1, 2, 3)}) == 1
 
-    hosts.run(3, "process", "cert", disk, "--renew")
-    hosts.run(3, "disk", "add", str(hosts.folders[3] / "second"))
+    hosts.run(3, "node", "cert", disk, "--renew")
+    hosts.run(3, "node", "add", "--directory", str(hosts.folders[3] / "second"))
     hosts.wait_ok(1)
 
 
