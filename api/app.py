@@ -30,6 +30,8 @@ from api.data.writer import Writer
 from api.edge.origin.chunks import Chunks
 from api.edge.origin.gate import EdgeGate
 from api.edge.origin.tickets import Tickets
+from api.edge.register.calls import POLLED
+from api.edge.register.origins import own_listener
 from api.edge.register.register import Register
 from api.events.notifications.buckets import Notifications
 from api.events.notifications.targets import Targets
@@ -52,6 +54,7 @@ from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.users import Users
 from api.operator.access import access_blueprint
 from api.operator.app import SUBJECTS, operator_app
+from api.operator.edges import edges_blueprint
 from api.operator.health import Health, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
 from api.operator.kms import kms_blueprint
@@ -188,7 +191,9 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
     website = WebsiteDialect(s3.dialect, operations.buckets, config.s3.websites)
     router = Router(native, s3.dialect, iam, website, config.s3.domains)
     edges = Register(meta, deadline_s)
-    edge_gate = EdgeGate(_with_server(router.handle), edges, Chunks(meta, data.reader, Tickets(sealer)))
+    edge_gate = EdgeGate(
+        _with_server(router.handle), edges, Chunks(meta, data.reader, Tickets(sealer)), config.cluster_id
+    )
 
     ids, counters, spans = request_ids(), RequestCounters(), open_exporter("api", name)
     audit = AuditLog(config.audit, config.path(config.audit.directory), name)
@@ -203,7 +208,8 @@ def _with_object_port(data: DataPath, config: Config, name: str, root: Credentia
         edge_gate.handle,
         router.error,
         admit=edge_gate.admit,
-        stalled=lambda: len(connections.stalls) + operations.feeds.waiting,
+        polled=POLLED,
+        stalled=lambda: len(connections.stalls) + operations.feeds.waiting + edges.waiting,
         requests_max=lambda: limit.requests_max,
     )
     process = Process(name, lambda: port.in_flight, lambda: len(connections.open))
@@ -238,7 +244,10 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     ports = {"object": (parts.object.port, parts.connections)}
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
     metrics = Metrics(config, name, meta, status, siblings)
+    listen = next(api.object_listen for api in config.api if api.name == name)
+    links = Links(config.s3.public_url, int(listen.rpartition(":")[2]))
     blueprints = [
+        edges_blueprint(meta, config, lambda: own_listener(config, name, links.port), status.read),
         access_blueprint(parts.access, meta, config.oidc),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         metrics_blueprint(metrics),
@@ -260,8 +269,6 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     sessions = Sessions(keyring, administrators, parts.sealer, config.cluster_id, config.timings.console_session_s)
     roles = Roles(meta, router.iam.handle, parts.sealer, keyring.root)
     issuers = IssuerSignIn(config.issuers(), roles, sessions, parts.sealer)
-    listen = next(api.object_listen for api in config.api if api.name == name)
-    links = Links(config.s3.public_url, int(listen.rpartition(":")[2]))
     blueprints.append(console_blueprint(sessions, issuers, gate, links))
 
     async def is_exempt(request: Request) -> bool:

@@ -46,8 +46,9 @@ api.http < api.operations.lifecycle
 api.http < api.feed < api.events, api.operations
 api.edge, api.feed < api.edge.register < api.operator
 api.edge.register, api.native < api.edge.origin < api
-api.edge, api.server < api.edge.upstream < api.edge.cache < api.edge.server
-api.cli, api.edge.server < api.cli.edge
+api.edge, api.server < api.edge.upstream < api.edge.cache
+api.edge.cache, api.edge.register < api.edge.public < api.edge.server
+api.cli.objects, api.edge.server < api.cli.edge < api.cli.local
 api.operator.metrics, api.s3.protocol < api.edge.server
 api.events.senders < api.events
 api.events, api.operations < api.events.notifications < api.operator, api.s3.protocol, api.steward

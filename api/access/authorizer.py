@@ -20,7 +20,7 @@ from api.access.identities import BUCKET_TAGS, bucket_rules, tags_in
 from api.access.keyring import Keyring
 from api.access.policies.acl import DELETIONS, owner_of_new_object
 from api.access.policies.actions import ACTIONS
-from api.access.policies.condition_keys import is_key_of, tag_keys
+from api.access.policies.condition_keys import depends_on_client, is_key_of, tag_keys
 from api.access.policies.decision import OF_INITIATOR, Caller, Decision, StoredObject, decide
 from api.access.policies.decision import Bucket as Rules
 from api.access.policies.document import Policy
@@ -275,6 +275,9 @@ class Authorizer:
         row, rules = (None, None) if known is None else (known.row, known.rules)
         if rules is not None and rules.policy is not None:
             keys |= rules.policy.condition_keys
+            if keys and caller.kind == "anonymous":
+                used = rules.policy.keys_about(check.action, check.arn, caller.names)
+                call.is_conditional |= any(map(depends_on_client, used))
         facts = self._facts(check, row) if keys else {}
         if row is not None and any(key.startswith(_BUCKET_TAGS) for key in keys):
             tags = await self._bucket_tags(row.name, call)

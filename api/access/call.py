@@ -72,6 +72,8 @@ class Call:
     """The origin of the version that it writes, if the request comes from the replication of another cluster."""
     administers: bool = False
     """Whether `api.access.administrators` has allowed the call."""
+    is_conditional: bool = False
+    """Whether the rights of an anonymous call depend on its address, its headers or the time."""
 
     def __post_init__(self) -> None:
         self.principal.note(self.notes)

@@ -51,6 +51,14 @@ _BUCKET = {
     "set": ".objects.buckets:set_bucket",
     "remove": ".objects.buckets:rb",
 }
+_EDGE = {
+    "list": ".edge.register:show",
+    "add": ".edge.register:add",
+    "remove": ".edge.register:remove",
+    "run": ".edge.run:run",
+    "purge": ".edge.contents:purge",
+    "warm": ".edge.contents:warm",
+}
 _BACKUP = {
     "list": ".metadata.backup:show",
     "add": ".metadata.backup:save",
@@ -108,6 +116,7 @@ SECTIONS: dict[str, dict[str, Entry]] = {
         "join": Lazy(".hosts.join:join", "Join a cluster, with the token from `trilith host add`."),
         "autojoin": Lazy(".hosts.host:host", "Run one of several hosts that form a cluster by themselves."),
         "disk": _group("List, add, replace and remove disks.", _DISK),
+        "edge": _group("Run caches on other hosts, near the readers.", _EDGE),
         "class": Lazy(".nodes.classes:main", "Define storage classes, such as a set of slower disks."),
     },
     "Maintenance": {

@@ -112,7 +112,7 @@ def traffic_blueprint(traffic: Traffic, process: str) -> Blueprint:
 
 
 def _is_shown(operation: str) -> bool:
-    return operation != UNKNOWN and not operation.startswith("operator:")
+    return operation not in (UNKNOWN, "EdgePoll") and not operation.startswith("operator:")
 
 
 def quantile(counts: Sequence[int], share: float) -> float:

@@ -24,8 +24,14 @@ CLIENT = f"{PREFIX}-client"
 CALL = f"{PREFIX}-call"
 """Request header: the name of a call. The request is then the edge's own."""
 
+CALL_PATH = b"/_edge/"
+"""The path of a call is this and its name, for the logs alone. No bucket has such a name."""
+
 BODY = f"{PREFIX}-body"
 """Response header: `references` or `content`. It also shows that the origin has read the headers above."""
+
+TAGS = f"{PREFIX}-tags"
+"""Response header of a read that the edge may answer alone next time: the tags that evict it, with spaces between."""
 
 ERROR = f"{PREFIX}-error"
 """Response header of a call that has failed. The body is a `WireError`."""

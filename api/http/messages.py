@@ -104,6 +104,8 @@ class Notes:
     decision: object = None
     operation: str = ""
     objects: list[ObjectNote] | None = None
+    cache_tags: tuple[int, ...] = ()
+    """The tags under which an edge may keep the response; none if it may not."""
 
     def attempt(self, action: str, resource: str) -> None:
         """Note what the request is about. The first call counts: later ones are for further rights that it needs."""

@@ -18,6 +18,7 @@ from api.operations.permissions.bucket_access import CONFIRM_REMOVAL, POLICY_BOD
 from cluster.config import Config
 from cluster.errors import Refused
 from cluster.limits import LIST_LIMIT_MAX
+from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.model import COPIES_MAX, Replicated, Scheme
 
 
@@ -38,6 +39,13 @@ class NewAccess(msgspec.Struct, forbid_unknown_fields=True):
     """The JSON body that sets the access mode."""
 
     access: AccessMode
+
+
+class NewCaching(msgspec.Struct, forbid_unknown_fields=True):
+    """The JSON body that changes what caches may keep. What it does not give stays as it is."""
+
+    cache_control: str | None = None
+    edge_responses: bool | None = None
 
 
 class BucketHandlers:
@@ -162,6 +170,22 @@ class BucketHandlers:
             raise Refused("MalformedJSON", 'the body is empty; it must be {"versioning": "enabled"} or "suspended"')
         await self._buckets.set_versioning(request.bucket, body.versioning, request.call)
         return json_response(200, schema.BucketVersioning(body.versioning))
+
+    @described(returns=schema.BucketCaching)
+    async def get_caching(self, request: NativeRequest) -> Response:
+        """The default Cache-Control, and whether edges may answer without the origin."""
+        found = await self._buckets.find(request.bucket, request.call)
+        return json_response(200, descriptions.bucket_caching(found.bucket))
+
+    @described(body=NewCaching | None, returns=schema.BucketCaching)
+    async def put_caching(self, request: NativeRequest) -> Response:
+        """Change what caches may keep. Edges drop the responses of the bucket, even if nothing changes."""
+        what = "the caching of a bucket, with the fields cache_control and edge_responses"
+        body = await read_json(request.http, NewCaching, self._limits.json_body_bytes_max, what=what) or NewCaching()
+        await self._buckets.set_caching(
+            SetCaching(request.bucket, body.cache_control, body.edge_responses), request.call
+        )
+        return await self.get_caching(request)
 
     # ---- access
 

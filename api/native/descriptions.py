@@ -9,6 +9,7 @@ from api.data.segments import parts_count
 from api.http.timestamps import iso_time
 from api.http.version_ids import version_id
 from api.native.schema import (
+    BucketCaching,
     BucketCopies,
     BucketEntry,
     BucketMetadata,
@@ -160,7 +161,13 @@ def bucket_entry(bucket: Bucket) -> BucketEntry:
         bucket.feed or msgspec.UNSET,
         (bucket.encryption is not None and bucket.encryption.mode is not None) or msgspec.UNSET,
         coded=_coded(bucket.scheme),
+        caching=bucket_caching(bucket) if bucket.cache_control or bucket.edge_responses else msgspec.UNSET,
     )
+
+
+def bucket_caching(bucket: Bucket) -> BucketCaching:
+    """What caches may keep of a bucket."""
+    return BucketCaching(bucket.cache_control, bucket.edge_responses)
 
 
 def bucket_metadata(found: BucketFound, disks: int) -> BucketMetadata:

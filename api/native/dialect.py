@@ -302,6 +302,10 @@ def compose_native(
                 "PUT": ("s3:PutBucketWebsite", websites.put, ()),
                 "DELETE": ("s3:DeleteBucketWebsite", websites.delete, ()),
             },
+            "caching": {
+                "GET": ("s3:ListBucket", buckets.get_caching, ()),
+                "PUT": ("s3:PutBucketPolicy", buckets.put_caching, ()),
+            },
             "lock": {
                 "GET": ("s3:GetBucketObjectLockConfiguration", locks.get, ()),
                 "PUT": ("s3:PutBucketObjectLockConfiguration", locks.put, ()),

@@ -4,6 +4,7 @@ from functools import partial
 
 from api.access.authorizer import Authorizer
 from api.access.locks import may_bypass, sees_whole_lock, visible_lock
+from api.access.sharing import WITH_304, with_cache_headers
 from api.encryption.headers import (
     SOURCE_CUSTOMER,
     encryption_headers,
@@ -128,6 +129,7 @@ class ObjectHandlers:
         )
         unlocked = await self._unlock(request, found)
         found, version = unlocked.found, unlocked.found.version
+        fields = with_cache_headers(_representation(found), found, headers, request.call)
         for name in CONDITION_HEADERS:
             if name in headers:
                 condition = parse_conditions(headers)
@@ -135,7 +137,7 @@ class ObjectHandlers:
                     case "failed":
                         raise precondition_failed(key, decided_by(condition, "failed"))
                     case "not_modified":
-                        return Response(304, tuple(_validators(found)))
+                        return Response(304, (*_validators(found), *(one for one in fields if one[0] in WITH_304)))
                     case "go":
                         break
         if as_json:
@@ -143,7 +145,7 @@ class ObjectHandlers:
         span: Span | None = None
         if "range" in headers and range_applies(headers.get("if-range"), version.etag, version.created_ms):
             span = parse_range(headers["range"], version.size)
-        fields = _representation(found) + encryption_headers(unlocked.encryption)
+        fields += encryption_headers(unlocked.encryption)
         status = 200
         if span is None:
             span = Span(0, version.size)
@@ -197,9 +199,8 @@ def _version_headers(found: ObjectFound) -> list[tuple[str, str]]:
 
 def _validators(found: ObjectFound) -> list[tuple[str, str]]:
     version = found.version
-    caching = [(name, version.headers[name]) for name in ("cache-control", "expires") if name in version.headers]
     modified = http_date(version.created_ms)
-    return [("etag", f'"{version.etag}"'), ("last-modified", modified), *_version_headers(found), *caching]
+    return [("etag", f'"{version.etag}"'), ("last-modified", modified), *_version_headers(found)]
 
 
 def _representation(found: ObjectFound) -> list[tuple[str, str]]:

@@ -22,6 +22,7 @@ A key is exactly the percent-decoded bytes after `/objects/`; the key of an uplo
     /buckets/{bucket}/replication                   its replication rules, and the lag of each target
     /buckets/{bucket}/replication/failures          versions that could not be replicated
     /buckets/{bucket}/website                       its website
+    /buckets/{bucket}/caching                       its default Cache-Control, and what edges may keep
     /buckets/{bucket}/lock                          its object lock
     /buckets/{bucket}/retention?key=                the retention of an object
     /buckets/{bucket}/hold?key=                     the legal hold of an object
@@ -41,6 +42,7 @@ type Target = Literal[
     "access",
     "buckets",
     "bucket",
+    "caching",
     "changes",
     "copies",
     "copies_plan",
@@ -81,6 +83,7 @@ _IN_BUCKET: dict[bytes, Target] = {
     b"copies": "copies",
     b"copies/plan": "copies_plan",
     b"encryption/existing": "existing",
+    b"caching": "caching",
     b"feed": "feed",
     b"changes": "changes",
     b"encryption": "encryption",

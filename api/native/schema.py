@@ -120,8 +120,8 @@ class ObjectStored(msgspec.Struct):
 
 
 class BucketEntry(msgspec.Struct):
-    """A bucket in a listing, and after it was created. It has `object_lock`, `feed`, `encrypted` and `coded` only if
-    they are enabled."""
+    """A bucket in a listing, and after it was created. It has `object_lock`, `feed`, `encrypted`, `coded` and
+    `caching` only if they are enabled."""
 
     name: str
     created: str
@@ -132,6 +132,7 @@ class BucketEntry(msgspec.Struct):
     feed: bool | msgspec.UnsetType = msgspec.UNSET
     encrypted: bool | msgspec.UnsetType = msgspec.UNSET
     coded: str | msgspec.UnsetType = msgspec.UNSET
+    caching: "BucketCaching | msgspec.UnsetType" = msgspec.UNSET
 
 
 class Rewriting(msgspec.Struct):
@@ -298,9 +299,18 @@ class UploadMetadata(UploadEntry):
     cursor: str | None
 
 
+class BucketCaching(msgspec.Struct):
+    """`cache_control` is that of a bucket's public objects that have none. With `edge_responses`, edges answer public
+    reads without the origin."""
+
+    cache_control: str = ""
+    edge_responses: bool = False
+
+
 class BucketFeed(msgspec.Struct):
-    """The change feed of a bucket. It is on while it is `switched` on or has `targets`. It has all changes from the
-    time `since` on, in `bytes`. While it is `full`, the bucket's objects cannot be changed."""
+    """The change feed of a bucket. It is on while it is `switched` on, has `targets`, or edges keep responses of the
+    bucket. It has all changes from the time `since` on, in `bytes`. While it is `full`, the bucket's objects cannot be
+    changed."""
 
     feed: bool
     switched: bool = False

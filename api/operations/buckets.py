@@ -8,6 +8,7 @@ import trio
 
 from api.access.call import Call
 from api.data.coding.placement import automatic, not_carried
+from api.http.cache_control import check_cache_control
 from api.kms.names import key_name, no_such_key
 from api.operations.commits import commit, read
 from api.operations.names import check_bucket, may_exist
@@ -23,6 +24,7 @@ from metaraft.protocol.commands.buckets import (
     SetScheme,
     SetVersioning,
 )
+from metaraft.protocol.commands.edges import SetCaching
 from metaraft.protocol.commands.locks import SetBucketLock
 from metaraft.protocol.commands.uploads import AbortUpload
 from metaraft.protocol.encryption import BucketEncryption
@@ -166,6 +168,12 @@ class Buckets:
         content = scheme.n if isinstance(scheme, Replicated) else scheme
         await commit(self._meta, command, call, call.commit_key("SetScheme", name, "", content))
         self.forget(name)
+
+    async def set_caching(self, command: SetCaching, call: Call) -> None:
+        """Change what caches may keep. Raises Refused (NoSuchBucket, InvalidArgument, LevelTooLow)."""
+        _check_may_exist(command.bucket)
+        check_cache_control(command.cache_control or "")
+        await commit(self._meta, command, call, call.commit_key("SetCaching", command.bucket, "", command))
 
     async def set_lock(self, name: str, lock: BucketLock, call: Call) -> None:
         """Enable object lock, and replace the default retention.

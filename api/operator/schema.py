@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from api.access.rights import Grant, Right
+from api.edge.register.schema import EdgeFacts
 from api.native.schema import QuotaEntry
 from api.operations.replication.states import LinkState
 from chunkd.protocol.messages import VerifierStatus
@@ -328,6 +329,7 @@ class StatusFacts(msgspec.Struct):
     classes: list[ClassFacts] = []
     rewrites: list[RewriteFacts] | None = None
     hosts: list[HostFacts] = []
+    edges: list[EdgeFacts] = []
 
 
 class KeyBody(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):

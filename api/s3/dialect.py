@@ -43,6 +43,10 @@ from api.s3.protocol.unsupported_headers import not_implemented, refuse_unsuppor
 from cluster.errors import Refused, TrilithError
 from metaraft.protocol.model import Which
 
+_WITHOUT_ORIGIN = (("vary", "Origin"),)
+"""Otherwise a cache would serve a response without CORS headers to a page that needs them (Fetch, 'CORS protocol and
+HTTP caches'). It is sent whether or not the bucket has rules, which saves reading them."""
+
 _DECIDED_BY_BODY = {
     "PutObjectTagging": ("s3:PutObjectTagging", "s3:PutObjectVersionTagging"),
     "PutObjectRetention": ("s3:PutObjectRetention",),
@@ -93,6 +97,8 @@ class S3Dialect:
             response = self._error_response(error, request.request_id, request.method, request.path)
         if "origin" in request.headers and request.method != "OPTIONS":
             response = await self._with_cors(request, response)
+        elif request.method in ("GET", "HEAD") and "authorization" not in request.headers:
+            response = response.with_headers(_WITHOUT_ORIGIN)
         return self._with_ids(response, request.request_id)
 
     def error(self, error: TrilithError, request_id: str, method: str, path: bytes) -> Response:
@@ -215,6 +221,7 @@ class S3Dialect:
         try:
             added = await self._components.cors.headers(request, _bucket_name(bucket), call)
         except TrilithError:  # the response is still valid; without the headers a browser does not show it
+            request.notes.cache_tags = ()
             return response
         return response.with_headers(added)
 

@@ -53,6 +53,7 @@ BATCH_S = 0.5
 WEBHOOK_S = 10.0
 """How long the webhook may be silent during a post."""
 
+_OF_EDGES = frozenset({"EdgeCall", "EdgePoll"})
 _READING = frozenset({"GET", "HEAD", "OPTIONS"})
 _REFUSED = frozenset({401, 403})
 
@@ -106,7 +107,8 @@ class AuditLog:
 
     def note(self, request: Request, status: int, code: str) -> None:
         """Queue the line of a request, if it needs one."""
-        if not self._destinations or (request.method in _READING and status not in _REFUSED):
+        is_read = request.method in _READING or request.notes.operation in _OF_EDGES
+        if not self._destinations or (is_read and status not in _REFUSED):
             return
         line = _line(request, request.notes, status, code, self._now())
         for destination in self._destinations:

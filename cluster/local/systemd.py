@@ -2,10 +2,11 @@
 
 import os
 import socket
+from collections.abc import Sequence
 
 _UNIT = """\
 [Unit]
-Description=Trilith object store in {folder}
+Description=Trilith {what} in {folder}
 Wants=network-online.target
 # A cluster on several hosts recognises its nodes by the addresses of the host.
 After=network-online.target
@@ -13,7 +14,7 @@ After=network-online.target
 [Service]
 Type=notify
 User={user}
-ExecStart={program} up {argument}
+ExecStart={program} {arguments}
 Restart=on-failure
 # If the kernel kills one process for lack of memory, the supervisor restarts it and the others keep serving.
 OOMPolicy=continue
@@ -36,8 +37,8 @@ ProtectHostname=yes
 ProtectKernelLogs=yes
 ProtectKernelModules=yes
 ProtectKernelTunables=yes
-CapabilityBoundingSet=
-AmbientCapabilities=
+CapabilityBoundingSet={capabilities}
+AmbientCapabilities={capabilities}
 NoNewPrivileges=yes
 LockPersonality=yes
 RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
@@ -55,11 +56,26 @@ WantedBy=multi-user.target
 
 def unit(program: str, folder: str, user: str) -> str:
     """The unit that runs `trilith up` on a folder. `program` and `folder` are absolute paths."""
-    return _UNIT.format(
+    return _filled(_UNIT, "object store", program, ("up", folder), folder, user)
+
+
+def edge_unit(program: str, folder: str, user: str, options: Sequence[str], *, low_port: bool) -> str:
+    """The unit that runs `trilith edge run` with these options. With `low_port` it may bind ports below 1024."""
+    text = "".join(line for line in _UNIT.splitlines(keepends=True) if not line.startswith("#"))  # about a cluster
+    capabilities = "CAP_NET_BIND_SERVICE" if low_port else ""
+    return _filled(text, "edge", program, ("edge", "run", folder, *options), folder, user, capabilities)
+
+
+def _filled(
+    text: str, what: str, program: str, arguments: Sequence[str], folder: str, user: str, capabilities: str = ""
+) -> str:
+    return text.format(
+        what=what,
         program=_word(program),
-        argument=_word(folder).replace("$", "$$"),  # systemd expands variables only in arguments
+        arguments=" ".join(map(_word, arguments)).replace("$", "$$"),  # systemd expands variables only in arguments
         folder=_word(folder),
         user=user,
+        capabilities=capabilities,
     )
 
 

@@ -12,7 +12,7 @@ import ssl
 import subprocess
 import tempfile
 from collections.abc import Iterable, Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import quote
@@ -127,7 +127,7 @@ def install(file: str, store: Store, folder: Path, port: int, down_port: int) ->
         (r"10\.0\.0\.3:900[01]", f"127.0.0.1:{down_port}"),
         (r":?\b443\b", f"127.0.0.1:{port}"),
         (r"example\.com", "localhost"),
-        (r"/etc/trilith|/var/log/nginx", str(folder)),
+        (r"/etc/trilith|/var/(log|cache)/nginx", str(folder)),
         (r"(?m)^ +(user|group) haproxy$", ""),  # only root can change the user
     ):
         text = re.sub(pattern, replacement, text)
@@ -140,16 +140,16 @@ def is_listening(port: int) -> bool:
         return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-@pytest.fixture(scope="module", params=["nginx.conf", "haproxy.cfg"])
-def proxy(request: pytest.FixtureRequest, proxied: Store) -> Iterator[Proxy]:
-    """Each proxy with its example file. Both write their log of requests to `trilith.log`."""
+@contextmanager
+def running_proxy(file: str, store: Store) -> Iterator[Proxy]:
+    """The proxy of an example file."""
     with short_folder() as folder, socket.socket() as down, (folder / "trilith.log").open("ab") as log:
         down.bind(("127.0.0.1", 0))  # bound without listening, so that connections are refused
         (port,) = free_ports(1)
         make_certificate(folder)
-        install(request.param, proxied, folder, port, down.getsockname()[1])
-        if request.param == "nginx.conf":
-            (folder / "main.conf").write_text(NGINX_MAIN)
+        install(file, store, folder, port, down.getsockname()[1])
+        if file.startswith("nginx"):
+            (folder / "main.conf").write_text(NGINX_MAIN.replace("nginx.conf", file))
             line = [debian("nginx", "/usr/sbin/nginx"), "-e", "stderr", "-p", folder, "-c", folder / "main.conf"]
         else:
             line = [debian("haproxy", "/usr/sbin/haproxy"), "-db", "-f", folder / "haproxy.cfg"]
@@ -157,9 +157,16 @@ def proxy(request: pytest.FixtureRequest, proxied: Store) -> Iterator[Proxy]:
             try:
                 block_until(lambda: process.poll() is not None or is_listening(port))
                 assert process.poll() is None
-                yield Proxy(proxied, folder, port)
+                yield Proxy(store, folder, port)
             finally:
                 process.kill()
+
+
+@pytest.fixture(scope="module", params=["nginx.conf", "haproxy.cfg"])
+def proxy(request: pytest.FixtureRequest, proxied: Store) -> Iterator[Proxy]:
+    """Each proxy with its example file. Both write their log of requests to `trilith.log`."""
+    with running_proxy(request.param, proxied) as running:
+        yield running
 
 
 @pytest.fixture

@@ -104,6 +104,14 @@ SUPPLIED = {key: actions.split() for keys, actions in _SUPPLIED.items() for key 
 """The keys that requests have here, in lower case, with patterns of the actions whose requests may have them. A name
 that ends in `/` stands for those of all tags. The claims of web identities are not listed: see `SESSION_CLAIMS`."""
 
+_OF_THE_RESOURCE = """
+    aws:PrincipalAccount aws:PrincipalArn aws:PrincipalIsAWSService aws:PrincipalType aws:RequestedRegion
+    aws:ResourceAccount aws:ResourceTag/ aws:SecureTransport aws:ViaAWSService aws:userid aws:username s3:BucketTag/
+    s3:ExistingObjectTag/ s3:ResourceAccount s3:versionid
+"""
+
+_SAME_FOR_ALL = frozenset(_OF_THE_RESOURCE.lower().split())
+
 ENCRYPTION_CONTEXT = "kms:encryptioncontext:"
 """Followed by a name in the encryption context."""
 
@@ -140,6 +148,12 @@ def family_of(key: str) -> str:
         return ENCRYPTION_CONTEXT
     name, slash, _ = key.partition("/")
     return name + slash
+
+
+def depends_on_client(key: str) -> bool:
+    """Whether a key (in lower case) may differ between anonymous requests for the same URL."""
+    family = family_of(key)
+    return family in SUPPLIED and family not in _SAME_FOR_ALL
 
 
 def is_key_of(action: str, key: str) -> bool:

@@ -9,6 +9,7 @@ Source: IAM User Guide, 'Grammar of the IAM JSON policy language'. There are thr
 Documents of version 2008-10-17, which is the default, have no variables.
 """
 
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import cached_property
 
@@ -52,6 +53,12 @@ class Policy:
             if (names is None or statement.means(names)) and statement.applies(arn, context):
                 return statement
         return None
+
+    def keys_about(self, action: str, arn: str, names: Names) -> Iterator[str]:
+        """The condition keys of the statements that may apply to a caller's action on a resource."""
+        for statement in (*self._allowing[action], *self._denying[action]):
+            if statement.keys and statement.means(names) and statement.may_cover(arn):
+                yield from statement.keys
 
     @cached_property
     def condition_keys(self) -> frozenset[str]:

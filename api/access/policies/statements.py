@@ -77,6 +77,12 @@ class Statement:
             return not names.excepted(self.principals, allows=self.allows)
         return not self.principals.isdisjoint(names.every)
 
+    def may_cover(self, arn: str) -> bool:
+        """Whether its resources match for some request."""
+        if self.resources.variables or self.arns is not None:
+            return True
+        return self.resources.matches(arn, {}) is not self.except_resources
+
     def applies(self, arn: str, context: Context) -> bool:
         """Whether resource and conditions match. The action is looked up before, see `document.Policy`."""
         matched = self.resources.matches(arn, context) or (self.arns is not None and self.arns.matches(arn, context))

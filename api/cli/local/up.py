@@ -183,18 +183,24 @@ def up(directory: str | None, detach: bool, **shape: Any) -> None:
     default="",
     help="Run as this Unix user (default: the owner of DIRECTORY).",
 )
+@click.option("--edge", metavar="OPTIONS", help="Run an edge instead, with these options of `trilith edge run`.")
 @command
-def service(directory: str | None, user: str) -> None:
-    """Print a systemd unit that runs `trilith up DIRECTORY`.
+def service(directory: str | None, user: str, edge: str | None) -> None:
+    """Print a systemd unit that runs `trilith up DIRECTORY`, or an edge.
 
     \b
     trilith service /srv/trilith | sudo tee /etc/systemd/system/trilith.service
     sudo systemctl enable --now trilith
     """
-    folder = directory_of(directory).absolute()
+    folder, executable = directory_of(directory).absolute(), str(Path(sys.executable).with_name("trilith"))
+    if edge is not None:
+        from api.cli.edge.service import unit_of_edge
+
+        click.echo(unit_of_edge(executable, folder, user, edge), nl=False)
+        return
     if not folder.is_dir():
         raise Refused("NoSuchDirectory", f"there is no {folder}; `{program()} init {folder}` creates a cluster there")
-    click.echo(unit(str(Path(sys.executable).with_name("trilith")), str(folder), user or folder.owner()), nl=False)
+    click.echo(unit(executable, str(folder), user or folder.owner()), nl=False)
 
 
 def _without_steward(config: Config) -> str:

@@ -8,6 +8,7 @@ import msgspec
 
 from api.cli.grammar import variant
 from api.cli.objects.bucket_encryption import describe_encryption, set_encryption, takes_default_encryption
+from api.cli.objects.caching import describe_caching, set_caching, takes_caching
 from api.cli.objects.rewrites import describe_rewriting, encrypt_existing, show_plan, takes_rewrite
 from api.cli.objects.watch import describe_feed, switch_feed
 from api.cli.options import BUCKET, bypass_option, client_of, reaches_cluster
@@ -19,7 +20,7 @@ from api.client import objects as store
 from api.client.http import Client, Response, decode
 from api.client.paths import bucket_path
 from api.client.progress import shown
-from api.native.schema import BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
+from api.native.schema import BucketCaching, BucketFeed, ObjectEntry, QuotaEntry, VersionEntry
 from cluster.errors import Refused
 from cluster.text import plural
 
@@ -229,6 +230,7 @@ def show_bucket(name: str, directory: str | None, endpoint: str | None, as_json:
     _print_copies(found)
     click.echo(f"  versioning {shown(found['versioning'])}")
     _print_feed(found)
+    _print_caching(found)
     if "encryption" in found:
         click.echo(f"  {describe_encryption(found['encryption'])}")
     if "lock" in found:
@@ -271,6 +273,7 @@ def describe_lock(found: dict[str, Any]) -> str:
     help="Keep the old version when an object is replaced or deleted.",
 )
 @click.option("--feed/--no-feed", default=None, help="Record its changes, for `trilith watch` and other readers.")
+@takes_caching
 @takes_default_encryption
 @takes_rewrite
 @takes_quota
@@ -283,6 +286,8 @@ def set_bucket(
     access: str | None,
     versioned: bool | None,
     feed: bool | None,
+    cache_control: str | None,
+    edge_responses: bool | None,
     encrypt: bool | None,
     key: str | None,
     existing: bool,
@@ -305,7 +310,8 @@ def set_bucket(
         with client_of(directory, endpoint) as client:
             show_plan(client, name, {**scheme, "encrypt": "true" if existing else None}, as_json=as_json)
         return
-    if not scheme and encrypt is None and access is None and feed is None and versioned is None and not limits:
+    caches = (cache_control, edge_responses) != (None, None)
+    if not (scheme or limits or caches) and (encrypt, access, feed, versioned) == (None,) * 4:
         raise click.UsageError("nothing to change; give an option such as --copies, --access, --encrypt or --quota")
     found: dict[str, Any] = {}
     with client_of(directory, endpoint) as client:
@@ -318,6 +324,9 @@ def set_bucket(
         if versioned is not None:
             state = _STATES["enable" if versioned else "suspend"]
             found |= decode(put_json(client, f"{bucket_path(name)}/versioning", versioning=state), dict[str, Any])
+        if caches:
+            caching = set_caching(client, name, cache_control, edge_responses=edge_responses)
+            found["caching"] = msgspec.to_builtins(caching)
         if feed is not None:
             found["feed"] = msgspec.to_builtins(switch_feed(client, name, on=feed))
         if scheme:
@@ -335,6 +344,7 @@ def _print_changes(name: str, found: dict[str, Any]) -> None:
     if "versioning" in found:
         click.echo(f"  versioning {shown(found['versioning'])}")
     _print_feed(found)
+    _print_caching(found)
     if "encryption" in found:
         click.echo(f"  {describe_encryption(found['encryption'])}")
     if "access" in found:
@@ -346,6 +356,11 @@ def _print_changes(name: str, found: dict[str, Any]) -> None:
 def _print_feed(found: dict[str, Any]) -> None:
     if "feed" in found:
         click.echo(f"  {describe_feed(msgspec.convert(found['feed'], BucketFeed))}")
+
+
+def _print_caching(found: dict[str, Any]) -> None:
+    if "caching" in found:
+        click.echo(f"  {describe_caching(msgspec.convert(found['caching'], BucketCaching))}")
 
 
 def _print_quotas(found: dict[str, Any]) -> None:

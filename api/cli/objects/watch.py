@@ -54,7 +54,7 @@ def describe_feed(found: BucketFeed) -> str:
     """One line for the feed of a bucket."""
     if not found.feed:
         return "change feed off"
-    reason = "" if found.switched else f" for {', '.join(found.targets)}"
+    reason = "" if found.switched else f" for {', '.join(found.targets) or 'edges'}"
     full = "; it is full, so the objects cannot be changed" if found.full else ""
     since = "" if found.since is None else f", with all changes since {found.since}"
     return shown(f"change feed on{reason}{since}{full}")

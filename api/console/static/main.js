@@ -3,6 +3,7 @@
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
 import { Changes } from "./pages/objects/changes.js";
+import { Edges } from "./pages/edges.js";
 import { Keys } from "./pages/encryption.js";
 import { Objects } from "./pages/objects/objects.js";
 import { Overview } from "./pages/cluster/overview.js";
@@ -32,6 +33,7 @@ const PAGES = {
   groups: { title: "Groups", icon: "group", view: Groups, needs: "ReadUsers" },
   policies: { title: "Policies", icon: "policy", view: Policies, needs: "ReadUsers" },
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
+  edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },
   keys: { title: "My keys", icon: "person", view: OwnKeys },
 };

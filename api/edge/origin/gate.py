@@ -9,7 +9,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import replace
 
 from api.edge.origin.chunks import Chunks
-from api.edge.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, encode
+from api.edge.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, TAGS, encode
+from api.edge.register.calls import EVICTIONS, REPORT, RegisterCalls
 from api.edge.register.register import Register
 from api.http.messages import Handler, Request, Response
 from api.native.errors import status_of
@@ -23,13 +24,16 @@ _READS = frozenset({"GET", "HEAD"})
 class EdgeGate:
     """Stands before `handler`. `calls` has the handlers of the edges' own requests, by name."""
 
-    def __init__(self, handler: Handler, register: Register, chunks: Chunks) -> None:
+    def __init__(self, handler: Handler, register: Register, chunks: Chunks, cluster_id: str) -> None:
         self._handler = handler
         self._register = register
         self.chunks = chunks
+        own = RegisterCalls(register, cluster_id)
         self.calls: dict[str, Handler] = {
             "blocks": _with_message(chunks.get_blocks),
             "references": _with_message(chunks.get_references),
+            EVICTIONS: _with_message(own.evictions),
+            REPORT: _with_message(own.report),
         }
 
     async def admit(self, request: Request) -> Request:
@@ -55,6 +59,8 @@ class EdgeGate:
         response = await self._handler(replace(request, headers=headers))
         if request.method in _READS:
             await self._register.check(request.headers[CREDENTIAL], request.deadline, fresh=False)
+        if request.notes.cache_tags and response.status in (200, 206, 304):
+            response = response.with_headers(((TAGS, " ".join(map(str, request.notes.cache_tags))),))
         content = response.stream
         if not isinstance(content, PlainChunks):
             return response.with_headers(((BODY, "content"),))

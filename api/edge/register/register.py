@@ -19,7 +19,7 @@ REPORT_S = 5.0
 IDLE_REPORT_S = 30.0
 """How often an edge reports that has nothing new to report."""
 
-HEARTBEAT_S = 2.0
+HEARTBEAT_S = 0.8
 """The origin answers a request for evictions after this time, even if there are none."""
 
 _PAUSE_S = 0.1
@@ -28,7 +28,7 @@ _PAUSE_S = 0.1
 
 class Register:
     """The edges, for one API process. Each method raises the errors of the metadata client. `read_s` is the time that
-    one query gets."""
+    one query gets. `waiting` is the number of requests that wait for evictions."""
 
     def __init__(self, meta: AccessMetadata, read_s: float) -> None:
         self._meta = meta
@@ -36,6 +36,7 @@ class Register:
         self._news = News(meta, read_s)
         self._digests: dict[str, tuple[bytes, int]] = {}  # of registered edges, with the access revision
         self._reported_at: dict[str, float] = {}
+        self.waiting = 0
 
     async def check(self, credential: str, deadline: float, *, fresh: bool = True) -> str:
         """The name of the edge that has this credential. Raises Refused (InvalidEdgeToken).
@@ -73,9 +74,13 @@ class Register:
             if found.tags != () or trio.current_time() >= until:
                 return found
             after = found.revision
-            with trio.move_on_at(until):
-                await trio.sleep(_PAUSE_S)
-                await self._news.wait(ANY_FEED, after)
+            self.waiting += 1
+            try:
+                with trio.move_on_at(until):
+                    await trio.sleep(_PAUSE_S)
+                    await self._news.wait(ANY_FEED, after)
+            finally:
+                self.waiting -= 1
 
 
 async def read_edges(meta: Metadata, deadline: float, name: str | None = None) -> EdgesFound:

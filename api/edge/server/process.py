@@ -19,6 +19,8 @@ from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4
 from api.edge.cache.cache import Cache
 from api.edge.cache.forwarder import Forwarder
 from api.edge.cache.store import Store
+from api.edge.public.reads import PublicReads
+from api.edge.public.reports import send_reports
 from api.edge.server.metrics import Metrics
 from api.edge.token import Token
 from api.edge.upstream.hosts import WAIT_S, Upstream
@@ -35,6 +37,7 @@ from api.server.server import serve
 from api.server.sockets import BatchListener, address_of
 from cluster.errors import Refused, TrilithError
 from cluster.limits import Limits
+from cluster.local.systemd import notify
 from cluster.log import get_logger
 from cluster.outside_tls import outside_context
 
@@ -64,6 +67,7 @@ class Edge:
     upstream: Upstream
     cache: Cache
     forwarder: Forwarder
+    reads: PublicReads
 
 
 async def run_edge(
@@ -77,9 +81,10 @@ async def run_edge(
         with closing(Cache(services, settings.store, upstream, limits)) as cache:
             services.start_soon(upstream.run)
             forwarder = Forwarder(token.name, upstream, cache)
-            handler: Handler = forwarder.handle
-            edge = Edge(upstream, cache, forwarder)
-            await _serve(settings, edge, handler, stopping, task_status)
+            reads = PublicReads(forwarder, upstream, cache)
+            services.start_soon(reads.follower.run)
+            services.start_soon(send_reports, upstream, forwarder, cache, reads)
+            await _serve(settings, Edge(upstream, cache, forwarder, reads), reads.handle, stopping, task_status)
             services.cancel_scope.cancel()
 
 
@@ -131,6 +136,7 @@ async def _serve(
             await serving.start(start, new_port(monitor, errors), listeners, Connections(limits, errors))
             urls["metrics"] = f"http://{address_of(settings.metrics_port)}/metrics"
         _log.info("ready", **urls, cached_bytes=settings.store.used_bytes, pid=os.getpid())
+        notify("READY=1")
         task_status.started(edge)
 
 

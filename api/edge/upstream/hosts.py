@@ -16,7 +16,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from api.edge.protocol import BODY, CALL, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
+from api.edge.protocol import BODY, CALL, CALL_PATH, CLIENT, CREDENTIAL, ERROR, MESSAGE_BYTES_MAX, PREFIX, decode
 from api.edge.upstream.connection import Broken, Connection, Reply
 from api.http.messages import Request
 from cluster.errors import Corrupt, OutcomeUnknown, TrilithError, Unavailable, WireError, from_wire
@@ -176,7 +176,7 @@ class Upstream:
     async def stream(self, name: str, message: bytes) -> AsyncIterator[AsyncGenerator[bytes]]:
         """The result of a call in pieces. Raises its error, or Unavailable (OriginUnreachable, EdgeRefused)."""
         headers = {CALL: name, "content-length": str(len(message))}
-        with closing(await self._send("POST", b"/", headers, message, is_read=True)) as reply:
+        with closing(await self._send("POST", CALL_PATH + name.encode(), headers, message, is_read=True)) as reply:
             if reply.status >= 300:
                 raise _error_of(reply)
             try:

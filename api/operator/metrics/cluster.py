@@ -5,6 +5,7 @@ from typing import get_args
 
 from prometheus_client.core import Metric
 
+from api.edge.register.schema import EdgeFacts
 from api.operations.replication.states import LinkState
 from api.operator.metrics.families import Row, gauges, states
 from api.operator.schema import (
@@ -199,6 +200,16 @@ _NOTIFICATIONS: tuple[Row[NotificationFacts], ...] = (
     ("trilith_notification_missed_total", "Changes that were skipped, or dropped at the cap.", lambda one: one.missed),
 )
 
+_EDGES: tuple[Row[EdgeFacts], ...] = (
+    ("trilith_edges_up", "1 if the edge reports to the cluster.", lambda one: one.state == "up"),
+    ("trilith_edges_hits_total", "Reads whose bytes were all in its cache.", lambda one: one.hits),
+    ("trilith_edges_misses_total", "Other reads that it could cache.", lambda one: one.misses),
+    ("trilith_edges_local_total", "Reads that it answered without the origin.", lambda one: one.local),
+    ("trilith_edges_served_bytes_total", "Bytes that it served through its cache.", lambda one: one.served_bytes),
+    ("trilith_edges_fetched_bytes_total", "Bytes that it fetched for its cache.", lambda one: one.fetched_bytes),
+    ("trilith_edges_cached_bytes", "Bytes in its cache.", lambda one: one.cached_bytes),
+)
+
 _REWRITES: tuple[Row[list[RewriteFacts]], ...] = (
     ("trilith_rewrite_buckets", "Buckets with versions that must be stored anew.", len),
     (
@@ -269,6 +280,7 @@ def of_cluster(facts: StatusFacts) -> Iterator[Metric]:
     yield from gauges((), _FEEDS, [] if facts.feeds is None else [((), facts.feeds)])
     yield from gauges((), _LIFECYCLE, [] if facts.lifecycle is None else [((), facts.lifecycle)])
     yield from gauges(("target",), _NOTIFICATIONS, [((one.target,), one) for one in facts.notifications])
+    yield from gauges(("edge",), _EDGES, [((one.name,), one) for one in facts.edges])
     links = [((one.bucket, one.target), one) for one in facts.replication or ()]
     yield from gauges(("bucket", "target"), _REPLICATION, links)
     yield from gauges((), _REWRITES, [] if facts.rewrites is None else [((), facts.rewrites)])

@@ -14,6 +14,8 @@ from api.data.coding.placement import not_carried
 from api.data.layout import Layout, Site, capacity_of, name_order, usable_bytes
 from api.data.nodes import Nodes, NodeState
 from api.data.space import METADATA_SHARE, disks_in_use, host_of_disk, is_absent
+from api.edge.register.facts import edge_facts, edge_notes
+from api.edge.register.register import read_edges
 from api.feed.news import read_feeds
 from api.kms.problems import KeyProblems
 from api.openapi.operations import described
@@ -113,6 +115,7 @@ class Status:
             await self._add_feeds(facts)
             await self._add_rewrites(facts)
             await self._add_trust(facts)
+            await self._add_edges(facts)
         facts.state = "unavailable" if blocked else "degraded" if degraded else "ok"
         facts.reasons = [*blocked, *degraded]
         return facts
@@ -195,6 +198,12 @@ class Status:
             facts.feeds = feed_facts(feeds, self._config.limits.feed_bytes_max)
             facts.notifications = notification_facts(feeds)
             facts.notes += (*notification_notes(facts.notifications), *feed_notes(facts.feeds))
+
+    async def _add_edges(self, facts: StatusFacts) -> None:
+        deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s
+        with contextlib.suppress(TrilithError):
+            facts.edges = edge_facts(await read_edges(self._meta, deadline))
+            facts.notes += edge_notes(facts.edges)
 
     async def _add_replication(self, facts: StatusFacts) -> None:
         deadline = trio.current_time() + METADATA_SHARE * self._config.timings.metadata_deadline_s

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from api.access.authorizer import Authorizer
 from api.access.locks import visible_lock
+from api.access.sharing import WITH_304, note_for_edges, with_cache_headers
 from api.data.segments import part_span, parts_count
 from api.encryption.decryption import opened_head
 from api.encryption.headers import (
@@ -45,8 +46,6 @@ from metaraft.protocol.queries.objects import ObjectFound
 _SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
 """Headers with which the response may be other than the whole object."""
 
-_WITH_304 = ("cache-control", "expires")
-
 
 @dataclass(frozen=True, slots=True)
 class DownloadHandlers:
@@ -75,7 +74,7 @@ class DownloadHandlers:
         if verdict == "failed":
             raise precondition_failed(request.key, decided_by(condition, verdict))
         if verdict == "not_modified":
-            kept = [(name, version.headers[name]) for name in _WITH_304 if name in version.headers]
+            kept = [header for header in _content_headers(unlocked, request, part, None) if header[0] in WITH_304]
             return Response(304, (*headers, *kept))
         if not range_applies(request.headers.get("if-range"), version.etag, version.created_ms):
             range_header = None
@@ -89,6 +88,8 @@ class DownloadHandlers:
         need: Need = "headers" if head else "bytes"
         if _shows_checksums(request):
             need = "checksums" if head else "content"
+        if "partNumber" not in request.query:
+            note_for_edges(found, request.key, request.call)
         return await self.objects.unlock(found, request.key, parse_customer_key(request.request), request.call, need)
 
     async def _response(
@@ -130,6 +131,7 @@ def _content_headers(
     stored = object_headers(found.version) + class_headers(found.version)
     if request.query:
         stored = override_headers(stored, request.query, request.call.principal)
+    stored = with_cache_headers(stored, found, request.headers, request.call)
     headers = [("accept-ranges", "bytes"), ("x-content-type-options", "nosniff"), *stored]
     if part is not None and (count := parts_count(found.version)) is not None:
         headers.append(("x-amz-mp-parts-count", str(count)))

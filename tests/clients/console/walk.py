@@ -16,6 +16,7 @@ from pathlib import Path
 from random import Random
 
 from browser import Visitor, chromium, written
+from edges import add_an_edge
 from objects import change_objects, drop_files, look_at_encrypted, resume_upload, upload_and_look
 from overview import read_scrubs, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
@@ -38,6 +39,7 @@ SEEN = (
     "users",
     "policies",
     "targets",
+    "edges",
     "encryption",
 )
 
@@ -344,6 +346,7 @@ def main(url: str, large: str, count: str) -> None:
             ("object lock", lambda: lock_an_object(root)),
             ("live changes", lambda: watch_changes(root)),
             ("targets", lambda: notify_a_target(root)),
+            ("edges", lambda: add_an_edge(root)),
             ("replication", lambda: replicate_a_bucket(root)),
             ("encrypted objects", lambda: look_at_encrypted(root)),
             ("coding", lambda: code_a_bucket(root)),

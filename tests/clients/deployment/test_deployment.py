@@ -89,6 +89,21 @@ def test_a_container_becomes_healthy_and_keeps_its_objects_in_the_volume(image: 
     assert (folder / "store/credentials.json").stat().st_uid != 0
 
 
+def test_a_container_runs_an_edge_for_another_host(image: Image, folder: Path) -> None:
+    entry, check = image.words("ENTRYPOINT"), image.words("HEALTHCHECK")
+    line = image.command_line(entry + image.words("CMD"), new_volume(image, folder / "store"))
+    with running(image, on_host(1) + line) as origin:
+        origin.retry(*PUT, given=DATA)
+        origin.run("trilith", "bucket", "set", "default", "--access", "public-read")
+        token = origin.run("trilith", "edge", "add", "near").strip()
+        own = replace(image, environment=image.environment | {"TRILITH_EDGE_TOKEN": token})
+        words = ["edge", "run", "/data", "--s3-listen", "0.0.0.0", "--insecure-listen"]
+        with running(own, on_host(2) + own.command_line(entry + words, new_volume(own, folder / "cache"))) as edge:
+            edge.retry(*check)
+            assert origin.retry("curl", "--fail", "--silent", f"http://{address_of(2)}:9000/default/key") == DATA
+            assert edge.stop() == 0
+
+
 def test_the_services_of_compose_form_a_cluster_that_survives_the_loss_of_one(image: Image, folder: Path) -> None:
     python = environment("deployment", Path(__file__).with_name("requirements.txt"))
     compose = json.loads(subprocess.check_output([python, "-c", _AS_JSON, ROOT / "compose.yaml"]))
@@ -147,5 +162,12 @@ def test_systemd_starts_the_unit_with_its_restrictions_and_stops_it(image: Image
         status = container.run("cat", f"/proc/{shown('MainPID')}/status")
         for fact in ("Uid:\t1000", "NoNewPrivs:\t1", "Seccomp:\t2", "CapBnd:\t0000000000000000"):
             assert fact in status
-        container.run("systemctl", "--user", "stop", "trilith")
+        edge = """
+            mkdir /data/edge && trilith edge add near > /data/edge/token && chown -R 1000 /data/edge
+            trilith service /data/edge --edge '--port 80 --size 1GiB' > /run/units/edge.service
+            trilith bucket set default --access public-read && systemctl --user start edge || (cat /run/log; false) >&2
+        """
+        container.run("sh", "-ec", edge)
+        assert container.run("curl", "--fail", "--silent", "http://127.0.0.1/default/key") == DATA
+        container.run("systemctl", "--user", "stop", "edge", "trilith")
         assert (shown("ActiveState"), shown("Result")) == ("inactive", "success")

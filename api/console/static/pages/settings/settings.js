@@ -10,6 +10,7 @@ import { failed, notify } from "../../parts/notices.js";
 import { PolicyEditor, Trial, userNames } from "../../parts/policy_editor.js";
 import { go, to } from "../../parts/route.js";
 import { BucketEncryption } from "../encryption.js";
+import { Caching } from "./cache.js";
 import { Rewriting } from "./rewriting.js";
 import { Quota } from "./quota.js";
 import { Lifecycle } from "./lifecycle.js";
@@ -240,6 +241,7 @@ export function Settings({ route, session, status }) {
       <${Section} title="Quota"><${Quota} path=${bucketPath(bucket, "/quota")} kind="bucket" isRoot=${session.root} /><//>
       <${Policy} bucket=${bucket} session=${session} round=${round} onChange=${change} />
       <${Section} title="Website"><${Website} bucket=${bucket} /><//>
+      <${Caching} bucket=${bucket} />
       <${OtherSites} bucket=${bucket} />
       <${Section} title="Delete the bucket">
         <div class="inline"><span>It must be empty, also of former versions.</span>

@@ -1,0 +1,84 @@
+"""`trilith edge purge` and `warm`: what edges keep of a bucket."""
+
+import os
+import time
+from dataclasses import replace
+
+import click
+
+from api.cli.objects.caching import set_caching
+from api.cli.options import BUCKET, TEXT, client_of, reaches_cluster
+from api.cli.output import Skipped, command, human_bytes, print_json, say
+from api.cli.shell.names import complete_bucket, complete_name
+from api.client import listings, names
+from api.client.endpoint import Access, find, require_endpoint
+from api.client.http import Client
+from api.client.presigned import presigned_link
+from api.client.progress import shown
+from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
+from cluster.errors import Unavailable
+from cluster.text import plural
+
+_LINK_S = 900
+
+
+@click.command()
+@click.argument("bucket", type=BUCKET, shell_complete=complete_bucket)
+@reaches_cluster
+@command
+def purge(bucket: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Make all edges drop the responses that they keep of BUCKET.
+
+    A change of an object or of the bucket's settings does that by itself. Cached bytes stay, because an edge serves
+    them only if the origin names them.
+    """
+    with client_of(directory, endpoint) as client:
+        kept = set_caching(client, bucket).edge_responses
+    if as_json:
+        print_json({"bucket": bucket, "purged": kept})
+    else:
+        say(shown(f"edges drop the responses of {bucket}" if kept else f"edges keep no responses of {bucket}"))
+
+
+@click.command()
+@click.argument("url", type=TEXT)
+@click.argument("name", metavar="BUCKET[/PREFIX]", shell_complete=complete_name)
+@reaches_cluster
+@command
+def warm(url: str, name: str, directory: str | None, endpoint: str | None, as_json: bool) -> None:
+    """Have the edge at URL fetch objects before its clients ask for them.
+
+    The bytes travel only from the origin to the edge, and the edge does not get your secret key. AWS_CA_BUNDLE names
+    the authority of the edge's certificate.
+    """
+    where, access, skipped = names.parse(name), find(directory, endpoint), Skipped()
+    authority = os.environ.get("AWS_CA_BUNDLE") or access.ca_file
+    at_edge = replace(
+        access, endpoint=require_endpoint(url), ca_file=authority, certificate=None, directory=None, confirmed=True
+    )
+    objects = size = 0
+    with Client(access) as origin, Client(at_edge) as edge:
+        for entry in listings.keys(origin, where):
+            with skipped.errors_of(entry.key):
+                if _warm(edge, at_edge, names.Name(where.bucket, entry.key), entry.size):
+                    objects, size = objects + 1, size + entry.size
+    if as_json:
+        print_json({"objects": objects, "bytes": size, "errors": skipped.as_json()})
+    else:
+        say(f"the edge has fetched {plural(objects, 'object')}, {human_bytes(size)}")
+    skipped.finish()
+
+
+def _warm(edge: Client, access: Access, name: names.Name, size: int) -> bool:
+    """Returns whether the edge caches the object. Raises Unavailable (NoEdge), and as `Client.call`."""
+    for start in range(0, size, WARM_BYTES_MAX):
+        path = "/" + presigned_link(access, "GET", name, _LINK_S, time.time()).split("/", 3)[3]
+        headers = {WARM_HEADER: "1", "Range": f"bytes={start}-{start + WARM_BYTES_MAX - 1}"}
+        response = edge.call("GET", path, headers=headers, presigned=True)
+        if "cache-status" not in response.headers:
+            raise Unavailable("NoEdge", f"{access.endpoint} is not an edge")
+        if response.status != 204:
+            edge.close()
+            return False
+        response.body()
+    return size > 0

@@ -1,0 +1,209 @@
+"""Answers public reads from kept responses, as a shared cache of RFC 9111 with stale-if-error of RFC 5861.
+
+The origin marks the responses that may be kept (`api.access.sharing`). A kept response is used only if all its bytes
+are cached. While the edge does not hear of evictions, a kept response can only stand in for an error.
+"""
+
+import math
+import time
+from dataclasses import replace
+from typing import NamedTuple
+
+import trio
+
+from api.edge.cache.cache import Cache
+from api.edge.cache.forwarder import Answer, Forwarder
+from api.edge.protocol import DOWNLOAD_S, TAGS
+from api.edge.public.follower import Follower
+from api.edge.public.kept import Kept, KeptResponses, memory_of
+from api.edge.public.warming import WARM_BYTES_MAX, WARM_HEADER
+from api.edge.upstream.hosts import Upstream
+from api.http.cache_control import parse_directives, parse_seconds, shared_lifetime
+from api.http.conditions import CONDITION_HEADERS, decide_read, parse_conditions, parse_date_ms, range_applies
+from api.http.messages import Request, Response
+from api.http.ranges import content_range, parse_range
+from cluster.errors import Refused, TrilithError, Unavailable
+from cluster.limits import MIB
+
+KEPT_BYTES_MAX = 64 * MIB
+"""Memory for kept responses: about 15,000 of them (chosen)."""
+
+BRIDGE_AFTER_S = 3.0
+"""How long a request waits for the origin, if a stale response may stand in for it (chosen)."""
+
+_FRESH_S_MAX = DOWNLOAD_S // 2
+"""The ticket of a kept response must still last for a download."""
+
+_SELECTING = frozenset({"range", "if-range", *CONDITION_HEADERS})
+_CHECKSUM_MODE = "x-amz-checksum-mode"
+_OF_ONE_REQUEST = ("x-amz-request-id", "x-amz-id-2")
+_WITH_304 = frozenset({"cache-control", "etag", "expires", "last-modified", "vary", "x-amz-version-id"})
+
+
+class _Key(NamedTuple):
+    """All of a public read that its whole response depends on."""
+
+    scheme: str
+    host: str
+    path: bytes
+    query: bytes
+    origin: str | None
+    checksum_mode: str
+
+
+class PublicReads:
+    """Stands before `forwarder`. `follower.run` must be running. `local` counts the responses without the origin."""
+
+    def __init__(self, forwarder: Forwarder, upstream: Upstream, cache: Cache) -> None:
+        self._forwarder = forwarder
+        self._cache = cache
+        self.kept = KeptResponses(KEPT_BYTES_MAX)
+        self.follower = Follower(upstream, self.kept)
+        self.local = 0
+
+    async def handle(self, request: Request) -> Response:
+        """The response to any request. Raises as `Forwarder.ask`."""
+        if WARM_HEADER in request.headers and request.method == "GET":
+            return await _drained(self._forwarder, await self._forwarder.ask(request))
+        if (key := _key_of(request)) is not None:
+            return self._maybe_fresh(request, key) or await self._forward(request, key)
+        response = await self._forwarder.handle(request)
+        if request.method not in ("GET", "HEAD", "OPTIONS") and response.status < 400:
+            self.kept.evict([_url_tag(request)])  # the client reads its own write (RFC 9111 4.4)
+        return response
+
+    def _maybe_fresh(self, request: Request, key: _Key) -> Response | None:
+        kept = self.kept.get(key)
+        if kept is None or not self.follower.is_current:
+            return None
+        asked = parse_directives(request.headers.get("cache-control", ""))
+        age_max_s = parse_seconds(asked["max-age"]) if "max-age" in asked else math.inf
+        if "no-cache" in asked or _age_s(kept) >= min(kept.lifetime.fresh_s, age_max_s, _FRESH_S_MAX):
+            return None
+        return self._maybe_respond(request, kept, "hit")
+
+    def _stand_in(self, key: _Key) -> Kept | None:
+        kept = self.kept.get(key)
+        return kept if kept is not None and _age_s(kept) < kept.lifetime.bridging_s else None
+
+    def _maybe_bridge(self, request: Request, key: _Key) -> Response | None:
+        kept = self._stand_in(key)
+        return None if kept is None else self._maybe_respond(request, kept, "hit; detail=stale-if-error")
+
+    async def _forward(self, request: Request, key: _Key) -> Response:
+        answer = None
+        try:
+            with trio.move_on_after(math.inf if self._stand_in(key) is None else BRIDGE_AFTER_S):
+                answer = await self._ask(request, key)
+        except Unavailable as error:
+            if error.code == "EdgeRefused" or (bridged := self._maybe_bridge(request, key)) is None:
+                raise
+            return bridged
+        has_failed = answer is None or (answer.response.status >= 500 and answer.response.stream is None)
+        if has_failed and (bridged := self._maybe_bridge(request, key)) is not None:
+            return bridged
+        answer = answer or await self._ask(request, key)
+        if not _is_whole(request) and _may_keep(answer):
+            await self._keep_whole(request, key)
+        return self._forwarder.respond(answer)
+
+    async def _ask(self, request: Request, key: _Key) -> Answer:
+        """Forward a request. Its answer replaces the kept one."""
+        since = trio.current_time()
+        with self.kept.filling() as fill:
+            answer = await self._forwarder.ask(request)
+            response = answer.response
+            if response.status < 500 and response.status not in (412, 416):
+                self.kept.drop(key)
+            if response.status == 200 and _is_whole(request) and _may_keep(answer):
+                lifetime = shared_lifetime(dict(response.headers), time.time())
+                tags = (*map(int, answer.marks[TAGS].split()), _url_tag(request))
+                size = memory_of(answer, sum(len(part or "") for part in key))
+                if lifetime is not None:
+                    self.kept.maybe_keep(key, Kept(answer, tags, lifetime, since, size), fill)
+        return answer
+
+    async def _keep_whole(self, request: Request, key: _Key) -> None:
+        """Ask for the whole response, which has only references, to answer further ranges and conditions."""
+        headers = {name: value for name, value in request.headers.items() if name not in _SELECTING}
+        with trio.move_on_after(BRIDGE_AFTER_S):
+            try:
+                whole = await self._ask(replace(request, method="GET", headers=headers), key)
+                if whole.response.stream is not None:
+                    async with whole.response.stream():
+                        pass  # closes its connection
+            except TrilithError:
+                return
+
+    def _maybe_respond(self, request: Request, kept: Kept, status: str) -> Response | None:
+        """None if the origin must respond: for missing bytes, a failed condition or an invalid range."""
+        whole, references = kept.answer.response, kept.answer.references
+        headers = [header for header in whole.headers if header[0] not in _OF_ONE_REQUEST]
+        fields, size, span = dict(headers), whole.length or 0, None
+        version = fields["etag"].strip('"'), parse_date_ms(fields["last-modified"]) or 0
+        verdict = decide_read(parse_conditions(request.headers), *version)
+        if verdict == "failed":
+            return None
+        if verdict == "go" and range_applies(request.headers.get("if-range"), *version):
+            try:
+                span = parse_range(request.headers.get("range"), size)
+            except Refused:
+                return None
+        if span is not None:
+            headers = [one for one in headers if span == (0, size) or not one[0].startswith("x-amz-checksum-")]
+            headers.append(("content-range", content_range(span, size)))
+        headers.append(("x-amz-request-id", request.request_id))
+        if verdict == "not_modified":
+            repeated = (one for one in headers if one[0] in _WITH_304 or one[0].startswith("access-control-"))
+            answer = Answer(Response(304, tuple(repeated)), None, {})
+        elif request.method == "HEAD":
+            answer = Answer(Response(206 if span else 200, tuple(headers), length=size), None, {})
+        elif references is None or self._cache.presence(references, span) == "hit":
+            answer = Answer(Response(206 if span else 200, tuple(headers), whole.body, None, size), references, {})
+        else:
+            return None
+        self.local += 1
+        request.notes.operation, age_s = request.method, int(_age_s(kept))
+        return self._forwarder.respond(
+            answer, span, status=f"{status}; ttl={kept.lifetime.fresh_s - age_s}", age_s=age_s
+        )
+
+
+def _key_of(request: Request) -> _Key | None:
+    """None for a request that is not a plain anonymous read."""
+    headers = request.headers
+    if request.method not in ("GET", "HEAD") or request.length != 0 or "authorization" in headers:
+        return None
+    if any(name.startswith(("x-amz-", "access-control-")) and name != _CHECKSUM_MODE for name in headers):
+        return None
+    host, mode = headers.get("host", ""), headers.get(_CHECKSUM_MODE, "")
+    return _Key(request.scheme, host, request.path, request.query, headers.get("origin"), mode)
+
+
+def _url_tag(request: Request) -> int:
+    return hash((request.headers.get("host"), request.path))
+
+
+def _is_whole(request: Request) -> bool:
+    return request.method == "GET" and _SELECTING.isdisjoint(request.headers)
+
+
+def _may_keep(answer: Answer) -> bool:
+    response = answer.response
+    is_marked = TAGS in answer.marks and response.stream is None
+    return is_marked and shared_lifetime(dict(response.headers), time.time()) is not None
+
+
+def _age_s(kept: Kept) -> float:
+    return trio.current_time() - kept.since
+
+
+async def _drained(forwarder: Forwarder, answer: Answer) -> Response:
+    """The response to a request that warms the cache."""
+    response = forwarder.respond(answer)
+    if answer.references is None or answer.references.size > WARM_BYTES_MAX or response.stream is None:
+        return response
+    async with response.stream() as pieces:
+        async for _ in pieces:
+            pass
+    return Response(204, tuple(header for header in response.headers if header[0] == "cache-status"))

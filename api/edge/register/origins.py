@@ -1,0 +1,97 @@
+"""Finds the URLs and the certificates with which an edge on another host reaches the object port."""
+
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from cluster.config import FILE_NAME, Config, load
+from cluster.errors import Refused
+from cluster.local.public import AUTHORITY, CERTIFICATE, has_authority
+from cluster.ports import is_loopback, join_listen, parse_listen
+
+ORIGINS_MAX = 16
+
+_LOCAL_ROUTE = re.compile(r"(\S+)\n +/32 host LOCAL")
+
+
+class Listener(NamedTuple):
+    """Where the object port of this host listens. `chain` is the file of its certificates, if it speaks TLS, and
+    `authority` that of the cluster's own authority, if that has issued them."""
+
+    address: str
+    port: int
+    chain: Path | None
+    authority: Path | None = None
+
+
+def own_listener(config: Config, name: str, port: int) -> Listener:
+    """The listener of an API process for other machines, which may have been opened since it started. Reads files."""
+    own, folder = next(api for api in config.api if api.name == name), config.path(config.identity.tls)
+    address, public = parse_listen(own.object_listen)[0], config.s3.public_listen
+    with suppress(OSError, Refused):
+        public = load(config.path(FILE_NAME)).s3.public_listen
+    chain = config.path(own.tls_cert) if own.tls_cert else None
+    if public and is_loopback(address):
+        address, chain = public, folder / CERTIFICATE
+    is_own = chain == folder / CERTIFICATE and has_authority(folder)
+    return Listener(address, port, chain, folder / AUTHORITY if is_own else None)
+
+
+def check_origin(url: str) -> str:
+    """A URL without the slash at its end. Raises Refused (InvalidArgument) unless it is only a scheme and a host."""
+    with suppress(ValueError):
+        parts = urlsplit(url)
+        is_bare = url.removesuffix("/") == f"{parts.scheme}://{parts.netloc}" and parts.username is None
+        if is_bare and parts.scheme in ("http", "https") and parts.hostname and parts.port != 0 and len(url) < 300:
+            return url.removesuffix("/")
+    raise Refused("InvalidArgument", f"the origin {url[:80]!r} is not http://HOST:PORT or https://HOST:PORT")
+
+
+def default_origins(listener: Listener, hosts: Iterable[str]) -> tuple[str, ...]:
+    """The URLs of the object port on the `hosts` of a cluster, which a cluster on one machine does not know. If the
+    certificate is valid for none of these hosts, the URLs have its names instead. Reads files."""
+    found = [listener.address]
+    if not is_loopback(listener.address):
+        is_any = listener.address in ("0.0.0.0", "::")  # noqa: S104 - binds nothing
+        found = [host for host in hosts if host] or (_own_addresses() if is_any else found)
+    if listener.chain is not None:
+        names = _names(listener.chain)
+        found = [host for host in found if host in names] or names or found
+    scheme = "http" if listener.chain is None else "https"
+    urls = (f"{scheme}://{join_listen(host, listener.port)}" for host in dict.fromkeys(found))
+    return tuple(urls)[:ORIGINS_MAX]
+
+
+def own_certificates(chain: Path | None) -> str:
+    """What an edge must trust, as PEM: the last certificate of the chain, which is the nearest to the authority and
+    outlasts a renewal. Reads the file, which may also have a private key."""
+    from cryptography import x509
+    from cryptography.hazmat.primitives.serialization import Encoding
+
+    if chain is None:
+        return ""
+    return x509.load_pem_x509_certificates(chain.read_bytes())[-1].public_bytes(Encoding.PEM).decode()
+
+
+def _names(chain: Path) -> list[str]:
+    from cryptography import x509
+
+    certificate = x509.load_pem_x509_certificates(chain.read_bytes())[0]
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except x509.ExtensionNotFound:
+        return []
+    found = (*names.get_values_for_type(x509.DNSName), *map(str, names.get_values_for_type(x509.IPAddress)))
+    return [name for name in found if "*" not in name]
+
+
+def _own_addresses() -> list[str]:
+    """The IPv4 addresses of this machine; that of loopback only if there is no other."""
+    try:
+        found = _LOCAL_ROUTE.findall(Path("/proc/net/fib_trie").read_text())
+    except OSError:
+        found = []
+    return [host for host in found if not is_loopback(host)] or ["127.0.0.1"]

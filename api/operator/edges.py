@@ -1,0 +1,76 @@
+"""Edges on the operator port, as JSON:
+
+GET /edges            all edges, with their last reports
+POST /edges           {name, origins?}: 201, with the token
+DELETE /edges/{name}  204
+"""
+
+from collections.abc import Awaitable, Callable
+
+import trio
+from quart import Blueprint, ResponseReturnValue, jsonify
+
+from api.edge.register.facts import edge_facts
+from api.edge.register.origins import ORIGINS_MAX, Listener, check_origin, default_origins, own_certificates
+from api.edge.register.register import read_edges
+from api.edge.register.schema import EdgeAdded, EdgeList, NewEdge
+from api.edge.token import Token, digest_of, new_secret
+from api.openapi.operations import described
+from api.operations.commits import commit
+from api.operator.adapter import NO_STORE
+from api.operator.schema import StatusFacts
+from api.operator.users import begin, read_body
+from cluster.config import Config
+from cluster.errors import Refused
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.commands.edges import AddEdge, RemoveEdge
+
+
+def edges_blueprint(
+    meta: Metadata, config: Config, listener: Callable[[], Listener], status: Callable[[], Awaitable[StatusFacts]]
+) -> Blueprint:
+    """The routes of edges."""
+    blueprint = Blueprint("edges", __name__)
+
+    @blueprint.get("/edges")
+    @described(action="trilith:ReadStatus", returns=EdgeList)
+    async def list_edges() -> ResponseReturnValue:
+        """All edges, with their last reports."""
+        return jsonify(EdgeList(edge_facts(await read_edges(meta, begin("admin:ListEdges").deadline)))), NO_STORE
+
+    @blueprint.post("/edges")
+    @described(body=NewEdge, returns=EdgeAdded, status=201)
+    async def add_edge() -> ResponseReturnValue:
+        """Register an edge, and return its token."""
+        call, body = begin("admin:AddEdge"), await read_body(NewEdge, config.limits)
+        call.notes.resource = f"/edges/{body.name}"
+        token = await new_token(body)
+        # No idempotency key: a repeated request has another secret, and must not get the result of the first.
+        await commit(meta, AddEdge(token.name, digest_of(token.secret)), call)
+        return jsonify(EdgeAdded(token.name, token.text(), token.origins)), 201, NO_STORE
+
+    @blueprint.delete("/edges/<name:name>")
+    @described()
+    async def remove_edge(name: str) -> ResponseReturnValue:
+        """Remove an edge. Its token is refused from the next request on."""
+        call = begin("admin:RemoveEdge")
+        await commit(meta, RemoveEdge(name), call, call.commit_key("RemoveEdge", "", "", name))
+        return "", 204
+
+    async def new_token(body: NewEdge) -> Token:
+        if len(body.origins) > ORIGINS_MAX:
+            raise Refused("InvalidArgument", f"an edge has at most {ORIGINS_MAX} origins, not {len(body.origins)}")
+        own, public = await trio.to_thread.run_sync(listener), config.s3.public_url.rstrip("/")
+        origins = tuple(map(check_origin, body.origins)) or ((public,) if public else ())
+        if not origins:
+            facts = await status()
+            hosts = [*(one.host for one in facts.members), *(one.host for one in facts.chunkds)]
+            origins = await trio.to_thread.run_sync(default_origins, own, hosts)
+        return Token(
+            body.name,
+            new_secret(),
+            origins,
+            await trio.to_thread.run_sync(own_certificates, own.authority or own.chain),
+        )
+
+    return blueprint

@@ -1,0 +1,27 @@
+"""Steps with edges, and with the caching of a bucket."""
+
+from browser import Visitor
+
+
+def add_an_edge(visitor: Visitor) -> None:
+    """An edge is added and removed, and a bucket lets edges keep its responses."""
+    visitor.go("edges")
+    visitor.see("No edges")
+    visitor.press("New edge")
+    visitor.field("Name").fill("lisbon")
+    visitor.audit()
+    visitor.finish("New edge", "Add the edge")
+    assert visitor.field("Token").input_value().startswith("trilith-edge-")
+    visitor.finish("The token of lisbon", "Close")
+    visitor.see("not started")
+    visitor.audit()
+    visitor.press("Remove lisbon")
+    visitor.finish("Remove the edge", "Remove")
+    visitor.see("No edges")
+
+    visitor.go("settings/default")
+    visitor.field("Cache-Control of public objects that have none").fill("max-age=60")
+    visitor.page.locator("[name=edge_responses]").check()
+    visitor.press("Save caching")
+    visitor.press("Purge the edges")
+    visitor.see("Edges drop the responses")

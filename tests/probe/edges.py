@@ -1,0 +1,62 @@
+"""Edges as real processes in front of a cluster of `Roles`."""
+
+import json
+import os
+import subprocess
+import sys
+from dataclasses import replace
+
+from cluster.ports import free_ports
+from cluster.process import end_with_parent
+from tests.polling import block_until
+from tests.probe.conftest import Http
+
+TRILITH = (sys.executable, "-P", "-m", "api.cli.main")
+
+
+def trilith(roles, *words, operator=False):
+    """Run a command with the root key; returns its output."""
+    access = roles.access(operator=operator)
+    keys = {"AWS_ACCESS_KEY_ID": access.access_key, "AWS_SECRET_ACCESS_KEY": access.secret_key}
+    line = [*TRILITH, *words, "--endpoint", access.endpoint]
+    done = subprocess.run(line, env=os.environ | keys, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+class EdgeProcess:
+    """A registered edge; a context manager that runs it. `http` sends requests to it."""
+
+    def __init__(self, roles, name, size="1GiB"):
+        self.folder = roles.folder.with_name(name)
+        self.port, self._admin_port = free_ports(2)
+        self._options = ("--port", str(self.port), "--admin-port", str(self._admin_port), "--size", size)
+        self._token = json.loads(trilith(roles, "edge", "add", name, "--json", operator=True))["token"]
+        self._access = replace(roles.access(), endpoint=f"http://127.0.0.1:{self.port}")
+        self.http = Http(self._access)
+
+    def __enter__(self):
+        self.start()
+        return self
+
+    def __exit__(self, *_):
+        self.kill()
+
+    def start(self):
+        with self.folder.with_suffix(".log").open("ab") as log:
+            self._process = subprocess.Popen(
+                [*TRILITH, "edge", "run", self.folder, *self._options],
+                env=os.environ | {"TRILITH_EDGE_TOKEN": self._token},
+                stdout=log,
+                stderr=log,
+                preexec_fn=end_with_parent(),  # noqa: PLW1509 - it only calls prctl
+            )
+        block_until(self.metrics, retried=(OSError,), logs=self.folder.with_suffix(".log").read_text)
+
+    def kill(self):
+        self._process.kill()
+        self._process.wait()
+
+    def metrics(self):
+        admin = Http(replace(self._access, endpoint=f"http://127.0.0.1:{self._admin_port}"))
+        return admin("GET", "/metrics", key=False).body.decode()
