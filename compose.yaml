@@ -2,10 +2,12 @@
 x-host: &host
   image: trilith
   build: {context: ., dockerfile: Containerfile}
-  command: [host, --listen, 0.0.0.0, --insecure-listen]
+  command: [autojoin, --s3-listen, 0.0.0.0, --insecure-listen]
   environment:
     TRILITH_HOSTS: trilith-1,trilith-2,trilith-3
     TRILITH_SECRET_FILE: /run/secrets/trilith
+    TRILITH_ROOT_ACCESS_KEY: ${TRILITH_ROOT_ACCESS_KEY:-}
+    TRILITH_ROOT_SECRET_KEY: ${TRILITH_ROOT_SECRET_KEY:-}
   secrets: [trilith]
   restart: unless-stopped
   stop_grace_period: 1m

@@ -138,6 +138,20 @@ def prepare(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk
     disk = disk or Disk()
     layout = Layout(directory)
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+    require_empty(directory, disk)
+    for folder in (layout.temp, layout.quarantine, layout.trash):
+        if not disk.exists(folder):
+            disk.make_new_directory(folder)
+    make_space(disk, layout, DEFAULT_SPACE)
+    write_format(disk, layout, cluster_id, disk_id, node)
+    disk.sync_directory(directory.parent)
+
+
+def require_empty(directory: Path, disk: Disk | None = None) -> None:
+    """Raises Refused (DiskNotEmpty) if a folder has more than an interrupted `prepare` leaves."""
+    disk, layout = disk or Disk(), Layout(directory)
+    if not disk.exists(directory):
+        return
     own = {"temp", "quarantine", "trash", f"{_SPACE_PREFIX}{DEFAULT_SPACE}", SCRUB, f"{SCRUB}.new"}
     own.add("lost+found")  # made by mkfs.ext4
     foreign = set(disk.names(directory)) - own
@@ -151,12 +165,6 @@ def prepare(directory: Path, cluster_id: str, disk_id: str, node: str = "", disk
     if foreign or any(chunk_names(disk, layout)):
         what = ", ".join(sorted(foreign)[:5]) or "chunk files"
         raise Refused("DiskNotEmpty", f"{directory} is not empty: it has {what}; a new disk needs an empty folder")
-    for folder in (layout.temp, layout.quarantine, layout.trash):
-        if not disk.exists(folder):
-            disk.make_new_directory(folder)
-    make_space(disk, layout, DEFAULT_SPACE)
-    write_format(disk, layout, cluster_id, disk_id, node)
-    disk.sync_directory(directory.parent)
 
 
 def write_format(disk: Disk, layout: Layout, cluster_id: str, disk_id: str, node: str = "") -> None:

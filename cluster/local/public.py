@@ -107,9 +107,9 @@ def names_of(folder: Path) -> list[str]:
     return [str(name.value) for name in _names(folder)]
 
 
-def read_public(folder: Path) -> dict[str, str]:
+def read_public(folder: Path) -> dict[str, bytes]:
     """Those of `PUBLIC_FILES` that exist, by name."""
-    return {name: (folder / name).read_text("latin-1") for name in PUBLIC_FILES if (folder / name).exists()}
+    return {name: (folder / name).read_bytes() for name in PUBLIC_FILES if (folder / name).exists()}
 
 
 def write_public(folder: Path, name: str, content: bytes) -> None:

@@ -8,7 +8,7 @@ import json
 import os
 import re
 import tomllib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
@@ -93,6 +93,30 @@ def move_member(folder: str, name: str, place: TcpAddress) -> Config:
                 section.update((key, value) for key, value in changes.items() if key in section)
 
     return _edit(folder, lambda text: _changed(text, name, changes), expect, f'{name} has listen = "{place}" now')
+
+
+def set_dials(folder: str, places: Mapping[str, TcpAddress]) -> Config:
+    """Set `dial` of the members and chunk daemons with these names, in one step; returns the new configuration. Raises
+    as `add_section`."""
+
+    def change(text: str) -> str:
+        lines = text.splitlines(keepends=True)
+        starts = [number for number, line in enumerate(lines) if _HEADER.match(line)] + [len(lines)]
+        for start, following in reversed([*pairwise(starts)]):
+            is_node = _MEMBER.match(lines[start]) or _CHUNKD.match(lines[start])
+            if is_node and (place := places.get(str(_name_of("".join(lines[start:following]))))):
+                keys = [line.partition("=")[0].strip() for line in lines[start:following]]
+                at = start + (keys.index("dial") if "dial" in keys else 1)
+                lines[at : at + ("dial" in keys)] = [f'dial = "{place}"\n']
+        return "".join(lines)
+
+    def expect(document: dict[str, Any]) -> None:
+        for section in (*document["member"], *document["chunkd"]):
+            if section["name"] in places:
+                section["dial"] = str(places[section["name"]])
+
+    by_hand = ", ".join(f'dial = "{place}" for {name}' for name, place in places.items())
+    return _edit(folder, change, expect, f"set {by_hand}")
 
 
 def _changed(text: str, name: str, changes: dict[str, str]) -> str:

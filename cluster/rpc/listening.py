@@ -42,7 +42,7 @@ async def serve_node(
 
 
 async def _serve_other_hosts(service: Service, me: NodeIdentity, config: Config) -> None:
-    place = await wait_configured(config, partial(_dial_for_hosts, me.name))
+    place: Address = await wait_configured(config, partial(_dial_for_hosts, me.name))
     logged = ""
     while True:
         try:

@@ -183,7 +183,7 @@ async def connected(token: Token) -> AsyncGenerator[Connection]:
         raise Unavailable(
             "NoInvitation",
             f"no invitation at {token.host} port {token.port} ({expired}). It ends when all hosts have joined, when it "
-            "expires, or with its command; `trilith node invite` prints a new token. Otherwise check the firewall",
+            "expires, or with its command; `trilith host add` prints a new token. Otherwise check the firewall",
         ) from error
     try:
         yield Connection(token, stream, nonce)

@@ -1,4 +1,4 @@
-"""`trilith host`: runs one of several hosts that form a cluster automatically, for example in containers.
+"""`trilith autojoin`: runs one of several hosts that form a cluster automatically, for example in containers.
 
 The first host of the list creates the cluster, and keeps an invitation open while another host has not joined. The
 hosts authenticate each other by a shared secret (`api.cli.hosts.shared_secret`). The supervisor of `trilith up` runs as
@@ -13,12 +13,13 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import chain
 from pathlib import Path
-from typing import cast
+from typing import Any, cast
 
 import click
 import trio
 
 from api.cli import session
+from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.invite import prepared_invitation
 from api.cli.hosts.join import STATE_FILE, is_admitted, join_cluster
@@ -26,6 +27,7 @@ from api.cli.hosts.places import hosts_of_disks, read_members
 from api.cli.hosts.protocol import PORTS, Token
 from api.cli.hosts.settings import apply_settings
 from api.cli.hosts.shared_secret import read_secret, shared_token
+from api.cli.local.first_start import disk_option, public_options, root_key_option, take_public_access
 from api.cli.local.up import create_cluster, stop_cluster, supervisor_command
 from api.cli.options import directory_argument
 from api.cli.output import command, print_error, say, unwrap_interrupt
@@ -76,7 +78,17 @@ EXPIRES_S = 3600
     help="File with sections of cluster.toml, such as [s3], that replace this host's at each start (or "
     "TRILITH_SETTINGS).",
 )
-@click.option("--listen", help="Address of the object port (default 127.0.0.1).")
+@disk_option
+@root_key_option
+@public_options
+@click.option(
+    "--s3-listen",
+    "listen",
+    cls=Renamed,
+    formerly="--listen",
+    metavar="ADDRESS",
+    help="Address of the object port (default 127.0.0.1).",
+)
 @click.option("--admin-listen", help="Address of the operator port (default 127.0.0.1).")
 @click.option("--insecure-listen", is_flag=True, help="Allow clear HTTP on an address that is not loopback.")
 @command
@@ -88,23 +100,30 @@ def host(
     listen: str | None,
     admin_listen: str | None,
     insecure_listen: bool,
+    **first_start: Any,
 ) -> None:
     """Run this host of a cluster that its hosts form by themselves, with its files in DIRECTORY (default ./data), until
     Ctrl-C.
 
     All hosts run this command with the same list and the same secret. The first host of the list lets those join that
-    are added to it.
+    are added to it. They get its root key and its certificate for clients.
     """
     read_hosts(hosts)  # refuse a bad list and a bad secret before anything starts
     read_secret(secret_file)
+    take_public_access(dict(first_start))
     folder = directory_of(directory).absolute()
-    shape = {"listen": listen or None, "admin_listen": admin_listen or None, "insecure_listen": insecure_listen}
+    shape: dict[str, Any] = {
+        "listen": listen or None,
+        "admin_listen": admin_listen or None,
+        "insecure_listen": insecure_listen,
+    }
+    shape["disks"] = first_start["disks"]
     signal.signal(signal.SIGINT, signal.default_int_handler)  # a shell's background job starts with SIGINT ignored
     for number in (signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, _interrupt)
     with suppress(KeyboardInterrupt), unwrap_interrupt():  # a signal is the normal way to end this command
         own = _own(hosts)
-        _become_part(folder, hosts, own, secret_file)
+        _become_part(folder, hosts, own, secret_file, first_start)
         if settings is not None:
             apply_settings(folder, settings)
         invites = partial(_invite_missing, folder, hosts, secret_file) if own == read_hosts(hosts)[0] else None
@@ -157,7 +176,7 @@ def _own(hosts: str) -> str:
         time.sleep(RETRY_S)
 
 
-def _become_part(folder: Path, hosts: str, own: str, secret_file: Path) -> None:
+def _become_part(folder: Path, hosts: str, own: str, secret_file: Path, first_start: dict[str, Any]) -> None:
     """Create the cluster or join it, unless this host is already part of it. Raises Refused (ClusterExists, BadSecret)
     and the errors of `trilith init`."""
     first, *others = read_hosts(hosts)
@@ -165,17 +184,17 @@ def _become_part(folder: Path, hosts: str, own: str, secret_file: Path) -> None:
         return
     if own == first:
         trio.run(refuse_second_cluster, folder, others)
-        create_cluster(folder, {"listen": own})
+        create_cluster(folder, {"former_listen": own, **first_start})
         return
     try:
-        _join(folder, first, own, secret_file)
+        _join(folder, first, own, secret_file, first_start["disks"])
     finally:
         if (folder / RUN_NAME / PID_FILE).exists():  # joining starts the nodes in the background
             with _printing_errors():
                 stop_cluster(folder)
 
 
-def _join(folder: Path, first: str, own: str, secret_file: Path) -> None:
+def _join(folder: Path, first: str, own: str, secret_file: Path, disks: tuple[str, ...]) -> None:
     """Join as soon as the first host opens an invitation. A refusal is retried too, because the first host may not know
     this host's name yet."""
     pause_s, said = RETRY_S, ""
@@ -184,7 +203,7 @@ def _join(folder: Path, first: str, own: str, secret_file: Path) -> None:
         waits = "" if is_admitted(folder) else trio.run(_why_not_invited, token)
         if not waits:
             with _printing_errors():
-                join_cluster(token, folder, own, None)
+                join_cluster(token, folder, own, None, disks)
                 return
             pause_s = min(2 * pause_s, RETRY_S_MAX)
         elif waits != said:
@@ -221,7 +240,7 @@ async def refuse_second_cluster(folder: Path, others: Sequence[str]) -> None:
                 raise Refused(
                     "ClusterExists",
                     f"{name} runs a cluster already, and {folder} is empty: this host has lost its folder, or is new. "
-                    f"Name {name} first in --hosts on all hosts, and copy tls/ca.key there from your backup",
+                    f"Name {name} first in --hosts on all hosts, and run `trilith host replace` there",
                 )
 
 

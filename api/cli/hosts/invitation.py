@@ -1,8 +1,8 @@
 """Decides what each joining host gets: names, certificates, its configuration, and members that move to it.
 
 Rules:
-* Members move to joining hosts until no host has more than one. The number of members is fixed, so further hosts get no
-  member.
+* Members move to joining hosts until no host has more than one. Further hosts get a new member each, until the cluster
+  has as many members as are wanted.
 * A node's name is never used again. The issued certificates stay in the folder `tls`, without their keys, and mark the
   names as taken.
 * A host that repeats its request with the same keys gets the same names. A request for that address with other keys is
@@ -11,21 +11,28 @@ Rules:
 
 import re
 from collections.abc import Callable, Collection, Iterable
-from itertools import count
+from functools import partial
+from itertools import count, islice
 
 import msgspec
 import trio
 
 from api.cli.hosts.places import LostHost, MemberPlace, hosts_of_disks, member_to_move, read_members
-from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
+from api.cli.hosts.protocol import DISKS_MAX, PORTS, ROLES, Grant, Join, Joined, Noted, Request, Response
 from api.data.nodes import Nodes
-from api.trust.registration import register_keys
-from cluster.config import ApiConfig, Config, Identity, StewardConfig, address, dump
+from api.trust.items import CERTIFICATE, read_item
+from api.trust.registration import own_gate, read_trust, register_keys, withdraw_host
+from api.trust.sharing import own_recipient, share
+from cluster.config import CHUNK_DAEMON, ApiConfig, Config, Identity, StewardConfig, address, dump
 from cluster.disk import write_file
 from cluster.errors import Refused
 from cluster.identity import certify, read_cluster_keys, read_credentials, read_public_key
+from cluster.local import public
 from cluster.local.hosts import local_nodes_only
 from cluster.ports import HOST_PORT, HOST_PORTS, is_loopback, join_listen, parse_listen
+from cluster.trust.gate import FILE_NAME as REGISTER_FILE
+from metaraft.members.resize import next_name
+from metaraft.protocol.addresses import remembered, with_members
 from metaraft.protocol.client import MetaClient
 
 _REACH_S = 5.0
@@ -40,6 +47,8 @@ class Place(msgspec.Struct, frozen=True):
     keys: dict[str, str]
     number: int
     members: tuple[str, ...]
+    further_chunkds: tuple[str, ...] = ()
+    new_member: str = ""
 
 
 def names_of(number: int) -> tuple[str, str, str]:
@@ -48,7 +57,8 @@ def names_of(number: int) -> tuple[str, str, str]:
 
 
 class Invitation:
-    """An open invitation for a number of `hosts`, or for one host that replaces the `lost` host.
+    """An open invitation for a number of `hosts`, or for one host that replaces the `lost` host. The cluster grows to
+    the number of `members`, if it has fewer.
 
     `report` is called with a line of text for each event. `complete` is set when all hosts have joined.
     """
@@ -62,12 +72,14 @@ class Invitation:
         hosts: int,
         lost: LostHost | None,
         report: Callable[[str], object],
+        members: int = 0,
     ) -> None:
         self._config = config
         self._meta = meta
         self._nodes = nodes
         self._hosts = hosts
         self._lost = lost
+        self._members = members
         self._report = report
         self._places: dict[str, Place] = {}
         self._joined: set[str] = set()
@@ -98,10 +110,10 @@ class Invitation:
     async def _grant(self, join: Join) -> Grant:
         _check(join)
         place = self._places.get(join.address)
-        if place is not None and place.keys != join.keys:
+        if place is not None and (place.keys, len(place.further_chunkds)) != (join.keys, join.disks - 1):
             raise Refused(
                 "InvitationUsed",
-                f"{join.address} is joining already, from another folder. Run the command in that one, or invite again",
+                f"{join.address} is joining from another folder or with other disks. Repeat that, or invite again",
             )
         if place is None and len(self._places.keys() | self._joined) >= self._hosts:
             others = ", ".join(sorted(self._places.keys() | self._joined))
@@ -119,37 +131,61 @@ class Invitation:
         if join.address in known:
             raise Refused(
                 "HostKnown",
-                f"{join.address} has nodes of this cluster already. `trilith node add` adds a disk there; if the host "
-                f"has lost its folder, `trilith node invite --replace {join.address}` invites it again",
+                f"{join.address} has nodes of this cluster already. `trilith disk add` adds a disk there; if the host "
+                f"has lost its folder, `trilith host replace {join.address}` invites it again",
             )
         if place is None:
-            place = self._choose(join.keys, members, [disk.node for disk in info.disks])
+            if self._lost is not None:  # before the new host is registered, which may have the same address
+                await withdraw_host(self._config, self._meta, self._lost.addresses, self._lost.chunkds)
+            place = self._choose(join, members, [disk.node for disk in info.disks])
             self._places[join.address] = place
             self._report(f"{join.address} is joining")
         grant = await trio.to_thread.run_sync(self._make_grant, join, place, members)
-        await register_keys(self._config, self._meta, join.address, map(str.encode, grant.certificates.values()))
-        return grant
+        files = await self._public_files(sorted(self._places))
+        certificates = map(str.encode, grant.certificates.values())
+        files[REGISTER_FILE] = await register_keys(self._config, self._meta, join.address, certificates)
+        return msgspec.structs.replace(grant, tls_files=files)
 
-    def _choose(self, keys: dict[str, str], members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
+    async def _public_files(self, hosts: list[str]) -> dict[str, bytes]:
+        """The certificate for clients. If the cluster issues it, all hosts get one for these `hosts` too."""
+        config = self._config
+        folder = config.path(config.identity.tls)
+        if public.has_authority(folder):
+            public.issue(folder, hosts)
+            trust = await read_trust(config, self._meta)
+            if trust is not None and trust.files.versions:  # otherwise the hosts share nothing yet
+                await share(config, self._meta, own_recipient(config), {CERTIFICATE: read_item(config, CERTIFICATE)})
+        return public.read_public(folder)
+
+    def _choose(self, join: Join, members: Collection[MemberPlace], chunkds: Iterable[str]) -> Place:
         issued = self._config.path(self._config.identity.tls).glob("*.pem")
         taken = {*chunkds, *(node.name for node in self._config.nodes), *(file.stem for file in issued)}
+        taken |= {entry.key.name for entry in own_gate(self._config).current().entries}
         number = next(number for number in count(1) if taken.isdisjoint(names_of(number)))
+        free = (name for later in count(number + 1) if (name := names_of(later)[0]) not in taken)
+        place = partial(Place, join.keys, number, further_chunkds=tuple(islice(free, join.disks - 1)))
         if self._lost is not None:
-            return Place(keys, number, self._lost.members)
+            return place(self._lost.members)
         reserved = {name: host for host, place in self._places.items() for name in place.members}
-        found = member_to_move(members, reserved, f"meta-{number}")
-        return Place(keys, number, () if found is None else (found,))
+        if found := member_to_move(members, reserved, f"meta-{number}"):
+            return place((found,))
+        promised = {place.new_member for place in self._places.values() if place.new_member}
+        if len(promised | {member.name for member in members}) < self._members:
+            return place((), new_member=next_name(self._config, remembered(self._config), promised))
+        return place(())
 
     def _make_grant(self, join: Join, place: Place, members: Collection[MemberPlace]) -> Grant:
         """Blocking. Raises Refused (BadKeys, NoAuthority, NoKeys, NoClusterKey)."""
         config = self._config
         folder = config.path(config.identity.tls)
         names = names_of(place.number)
-        roles = dict(zip(names, ROLES[1:], strict=True)) | dict.fromkeys(place.members, ROLES[0])
+        roles = dict(zip(names, ROLES[1:], strict=True)) | dict.fromkeys(place.further_chunkds, CHUNK_DAEMON)
+        marked = [*roles]
+        roles |= dict.fromkeys(filter(None, (*place.members, place.new_member)), ROLES[0])
         certificates = {
             name: certify(folder, name, role, read_public_key(join.keys[role].encode())) for name, role in roles.items()
         }
-        for name in names:
+        for name in marked:
             write_file(folder / f"{name}.pem", certificates[name], 0o644)
         credentials = read_credentials(config.path(config.identity.credentials))
         return Grant(
@@ -161,6 +197,8 @@ class Invitation:
             chunkd=names[0],
             members=place.members,
             removed=() if self._lost is None else self._lost.chunkds,
+            further_chunkds=place.further_chunkds,
+            new_member=place.new_member,
         )
 
 
@@ -169,8 +207,10 @@ def _check(join: Join) -> None:
     address(f"tcp:{join.address}:0")
     if not _ZONE.fullmatch(join.address) or not _ZONE.fullmatch(join.zone):
         raise Refused("BadRequest", "the address and the name of a host have 1 to 64 letters, digits and signs")
-    if len(join.ports) != PORTS or not all(0 < port <= 65535 for port in join.ports):
-        raise Refused("BadRequest", f"a host offers {PORTS} ports, from 1 to 65535")
+    if not 0 < join.disks <= DISKS_MAX:
+        raise Refused("BadRequest", f"a host joins with 1 to {DISKS_MAX} disks")
+    if len(join.ports) != (ports := PORTS + join.disks - 1) or not all(0 < port <= 65535 for port in join.ports):
+        raise Refused("BadRequest", f"this host must offer {ports} ports, from 1 to 65535")
     if join.keys.keys() != {*ROLES}:
         raise Refused("BadRequest", f"a host sends a key for each of {', '.join(ROLES)}")
 
@@ -187,7 +227,7 @@ async def require_reachable(join: Join) -> None:
                 "NotReachable",
                 f"the inviting host cannot connect to {join.address} port {port}: {str(error) or 'timeout'}. Open the "
                 f"ports {HOST_PORT} to {HOST_PORT + HOST_PORTS - 1} between the hosts, or give another address with "
-                "--listen",
+                "--address",
             ) from error
         await trio.aclose_forcefully(stream)
 
@@ -205,11 +245,14 @@ def config_for(config: Config, host: str, number: int, members: Iterable[MemberP
         return join_listen(where if where in ("0.0.0.0", "::") else host, port)  # noqa: S104 - as on this host
 
     _, api, steward = names_of(number)
+    config = with_members(config, remembered(config))
+    places = {node.name: node.dial or node.listen for node in config.member}
+    places |= {member.name: str(member.address) for member in members}
     return msgspec.structs.replace(
         config,
         member=tuple(
-            msgspec.structs.replace(node, listen=str(member.address), dial="", directory=node.name, host="localhost")
-            for node, member in zip(config.member, members, strict=True)
+            msgspec.structs.replace(node, listen=places[node.name], dial="", directory=node.name, host="localhost")
+            for node in config.member
         ),
         chunkd=(),
         api=(

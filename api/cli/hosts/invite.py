@@ -1,7 +1,6 @@
-"""`trilith node invite`: lets other hosts join the cluster, for a limited time.
+"""`trilith host add`: lets other hosts join the cluster, for a limited time.
 
-The command runs on the host that has the CA's key, and serves the invitation in its own process. So no server process
-ever holds that key.
+The command serves the invitation in its own process, so the port for joining hosts is open only while it runs.
 """
 
 import os
@@ -13,72 +12,120 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import click
 import trio
 
+from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import InvitationServer, fingerprint, make_context
 from api.cli.hosts.invitation import Invitation
-from api.cli.hosts.places import describe_survival, find_lost, follow_members, publish_addresses, read_members
+from api.cli.hosts.leftovers import remove_leftovers
+from api.cli.hosts.opening import one_machine, open_to_clients, open_to_hosts, other_hosts
+from api.cli.hosts.places import (
+    MemberPlace,
+    describe_survival,
+    find_lost,
+    follow_members,
+    publish_addresses,
+    read_members,
+)
 from api.cli.hosts.protocol import SECRET_BYTES, Token, encode_token
 from api.cli.hosts.shared_secret import read_secret, shared_token
+from api.cli.local.first_start import advice_for_clients, public_options, take_public_access
 from api.cli.options import Duration, config_of, dir_option
 from api.cli.output import command, human_seconds, say
 from api.cli.session import operate
 from api.data.nodes import Nodes
-from cluster.config import Config, TcpAddress, address
+from api.trust.registration import require_authority, rotation_advice
+from cluster.config import Config
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
 from cluster.identity import self_signed
-from cluster.local.hints import program
-from cluster.local.hosts import local_nodes_only
+from cluster.local.hints import program, status
+from cluster.local.hosts import own_host
 from cluster.local.supervisor import RUN_NAME
-from cluster.ports import host_ports, is_loopback, listen_address
+from cluster.ports import host_ports, listen_address
 from metaraft.protocol.client import MetaClient
+from metaraft.raft.membership import RESIZE_LEVEL
 
 _LOCK_FILE = "invite.lock"
 
+_HOSTS = 3
+"""The fewest hosts, each with a member, that survive the loss of one."""
+
 
 @click.command(short_help="Let another host join the cluster.")
-@click.option("--hosts", type=click.IntRange(1, 64), default=1, help="How many hosts may join (default 1).")
+@click.option(
+    "--count",
+    "hosts",
+    cls=Renamed,
+    formerly="--hosts",
+    type=click.IntRange(1, 64),
+    help="How many hosts may join (default 1; with --address, until there are three).",
+)
+@click.option(
+    "--address",
+    cls=Renamed,
+    formerly="--listen",
+    help="Where other hosts reach this one, if the cluster has run on one machine so far.",
+)
+@click.option(
+    "--members", type=click.Choice(["1", "3", "5"]), help="How many hosts run a metadata member in the end (default 3)."
+)
+@public_options
 @click.option("--expires", type=Duration(), default="1h", help="How long they may begin to join (default 1h).")
-@click.option("--replace", metavar="HOST", help="The new host takes the place of this one, which is lost.")
+@click.option("--replace", metavar="HOST", hidden=True)
 @click.option(
     "--secret-file",
     type=click.Path(dir_okay=False, path_type=Path),
-    help="Print no token; the new hosts run `trilith host` with the secret in this file.",
+    help="Print no token; the new hosts run `trilith autojoin` with the secret in this file.",
 )
 @dir_option()
 @command
-def invite(hosts: int, expires: int, replace: str | None, secret_file: Path | None, directory: str | None) -> None:
+def invite(
+    hosts: int | None,
+    address: str | None,
+    members: str | None,
+    expires: int,
+    replace: str | None,
+    secret_file: Path | None,
+    directory: str | None,
+    **public: Any,
+) -> None:
     """Print the command that makes another host part of the cluster, and wait until it has joined.
 
-    Run it on the host that has the cluster's CA (tls/ca.key), while the cluster runs. The printed token is a secret.
+    Run it on any host, while the cluster runs. The printed token is a secret. If it was interrupted, run it again.
     """
-    if replace is not None and hosts != 1:
+    if replace is not None and hosts not in (None, 1):
         raise click.UsageError("--replace invites one host")
-    config = config_of(directory)
-    with prepared_invitation(config, hosts, expires, secret_file, replace) as serve:
+    access = take_public_access(public)
+    config = open_to_hosts(config_of(directory), address)
+    if access is not None:
+        config = open_to_clients(config, access)
+        say(advice_for_clients(config, own_host(config)))
+    if hosts is None:
+        hosts = max(1, _HOSTS - 1 - len(other_hosts(config))) if address and replace is None else 1
+    with prepared_invitation(config, hosts, expires, secret_file, replace, int(members or 0)) as serve:
         say(operate(config, serve))
 
 
 @contextmanager
 def prepared_invitation(
-    config: Config, hosts: int, expires: int, secret_file: Path | None, replace: str | None = None
+    config: Config, hosts: int, expires: int, secret_file: Path | None, replace: str | None = None, members: int = 0
 ) -> Iterator[Callable[[MetaClient, Nodes], Awaitable[str]]]:
     """Check that this host can invite others, and lock out other invitations. Yields the function that serves the
-    invitation. Raises Refused (OneMachine, BadSecret, NoAuthority, InvitationOpen)."""
-    host = own_address(config)
+    invitation. The cluster grows to the number of `members`; 0 means three, where the feature level allows it.
+
+    Raises Refused (OneMachine, BadSecret, NoAuthority, InvitationOpen).
+    """
+    if not (host := own_host(config)):
+        raise one_machine()
     secret = None if secret_file is None else read_secret(secret_file)
-    if not (config.path(config.identity.tls) / "ca.key").exists():
-        raise Refused(
-            "NoAuthority",
-            f"{config.path(config.identity.tls)} has no ca.key, which certifies new hosts: run this on the host where "
-            "the cluster was created, or copy the file from your backup",
-        )
+    require_authority(config)
     with _only_one(Path(config.base, RUN_NAME)):
         make = partial(_make_token, config, host, hosts, expires) if secret is None else partial(_share, secret, host)
-        yield partial(_invite, config, make, hosts=hosts, expires=expires, replace=replace)
+        yield partial(_invite, config, make, hosts=hosts, expires=expires, replace=replace, wanted=members)
 
 
 @contextmanager
@@ -89,28 +136,13 @@ def _only_one(run: Path) -> Iterator[None]:
         held = lock_file(run / _LOCK_FILE)
     except BlockingIOError:
         raise Refused(
-            "InvitationOpen", "another `trilith node invite` runs here; end it, and invite several hosts with --hosts"
+            "InvitationOpen", "another `trilith host add` runs here; end it, and invite several hosts with --count"
         ) from None
     try:
         yield
     finally:
         (run / _LOCK_FILE).unlink()
         os.close(held)
-
-
-def own_address(config: Config) -> str:
-    """The address at which other hosts reach the nodes of this one. Raises Refused (OneMachine)."""
-    local = local_nodes_only(config)
-    listens = [each.dial or each.listen for each in local.member] + [each.dial or each.listen for each in local.chunkd]
-    for listen in listens:
-        place = address(listen, config.base)
-        if isinstance(place, TcpAddress) and not is_loopback(place.host):
-            return place.host
-    raise Refused(
-        "OneMachine",
-        "no node of this host has an address that other hosts reach. `trilith init DIRECTORY --listen ADDRESS` creates "
-        "a cluster that they can join",
-    )
 
 
 def _make_token(config: Config, host: str, hosts: int, expires: int) -> tuple[Token, ssl.SSLContext]:
@@ -140,27 +172,51 @@ async def _invite(
     hosts: int,
     expires: int,
     replace: str | None,
+    wanted: int,
 ) -> str:
     """Serve the invitation. Returns a text that says whether the cluster survives the loss of a host. Raises
     Unavailable (InvitationExpired), Refused."""
-    members = await read_members(meta, config)
-    follow_members(config, members)
+    members = await _follow(meta, config)
+    wanted = await _wanted_members(meta, wanted, len(members))
     info = await nodes.space.read(since=trio.current_time())
     await publish_addresses(meta, config, info)
     info = await nodes.space.read(since=trio.current_time())
     lost = None if replace is None else find_lost(replace, members, info, nodes.status())
-    invitation = Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say)
+    invitation = Invitation(config, meta, nodes, hosts=hosts, lost=lost, report=say, members=wanted)
     token, context = make()
     _, _, _, place = listen_address(token.host, token.port)
     [listener] = await trio.open_tcp_listeners(token.port, host=place[0])
     async with listener:
         with trio.move_on_after(expires) as waiting:
             await InvitationServer(token, context, invitation.respond).run(listener, invitation.complete)
+    members = await _follow(meta, config)
     if waiting.cancelled_caught:
         raise Unavailable("InvitationExpired", f"the invitation has expired; {invitation.describe()}")
+    if lost is not None:
+        say(rotation_advice())
+    return f"{describe_survival(members)}\n{status(config.base)} says when any one host may be lost"
+
+
+async def _follow(meta: MetaClient, config: Config) -> list[MemberPlace]:
+    """Read the members, and bring this host's files in line with them."""
     members = await read_members(meta, config)
-    for member in follow_members(config, members):
-        folder = config.path(member.directory)
-        if member in local_nodes_only(config).member and folder.exists():
-            say(f"{member.name} has moved; its folder {folder} can be deleted")
-    return describe_survival(members)
+    follow_members(config, members)
+    for name in await remove_leftovers(config, members):
+        say(f"{name} has moved to another host; its former folder here was deleted")
+    return members
+
+
+async def _wanted_members(meta: MetaClient, asked: int, present: int) -> int:
+    """The number of members to grow to. Raises Refused (ShapeFixed, LevelTooLow), Unavailable."""
+    if 0 < asked < present:
+        raise Refused("ShapeFixed", f"the cluster has {present} members; `trilith member remove` removes one")
+    # An even number shows that an earlier invitation was to add two members.
+    wanted = asked or max(_HOSTS, present | 1)
+    if wanted > present:
+        try:
+            await meta.require_level(RESIZE_LEVEL, "Adding a member")
+        except Refused:
+            if asked:
+                raise
+            return present
+    return wanted

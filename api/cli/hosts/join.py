@@ -5,9 +5,10 @@ Steps, each of which can be repeated:
 1. Get the certificates, keys and configuration from the inviting host, and store them in `joining.json`. The later
    steps do not need the invitation.
 2. Write the files of this host; cluster.toml comes last.
-3. Start this host's processes and add its disk, as `trilith up` and `trilith node add` do.
-4. Take over members from a host that has too many, or from a lost host, as `trilith member replace` does.
-5. Remove the disks of a lost host, as `trilith node remove` does. The steward makes new replicas.
+3. Start this host's processes and add its disks, as `trilith up` and `trilith disk add` do.
+4. Take over members from a host that has too many, or from a lost host, as `trilith member replace` does. Or add a
+   member, as `trilith member add` does.
+5. Remove the disks of a lost host, as `trilith disk remove` does. The steward makes new replicas.
 """
 
 import re
@@ -26,11 +27,14 @@ import click
 import msgspec
 import trio
 
+from api.cli.grammar import Renamed
 from api.cli.hosts.exchange import connected
 from api.cli.hosts.places import MemberPlace, describe_survival, follow_members, read_members
 from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Token, decode_token
+from api.cli.local.first_start import disk_option, public_endpoint
 from api.cli.local.up import start_detached
 from api.cli.metadata.member import replace_member
+from api.cli.metadata.voters import add_member
 from api.cli.nodes.add import add_daemon
 from api.cli.nodes.remove import remove_daemon
 from api.cli.options import directory_argument
@@ -38,6 +42,7 @@ from api.cli.output import command, say
 from api.cli.session import operate
 from api.client.endpoint import directory_of
 from api.data.nodes import Nodes
+from chunkd.store.layout import require_empty
 from cluster.config import FILE_NAME, Config, MemberConfig, TcpAddress, load
 from cluster.disk import sync_directory, write_file
 from cluster.errors import UNDECODABLE, Corrupt, Refused, TrilithError, Unavailable
@@ -45,9 +50,11 @@ from cluster.exit_codes import CommandExit
 from cluster.identity import make_key, peer_role
 from cluster.local.create import ensure_private_folder, require_utf8_path
 from cluster.local.hints import status
+from cluster.local.public import PUBLIC_FILES
 from cluster.local.supervisor import PID_FILE, RUN_NAME
 from cluster.ports import host_ports, listen_address, require_reachable_name
 from cluster.process import read_pid
+from cluster.trust.gate import FILE_NAME as REGISTER_FILE
 from metaraft.protocol.client import MetaClient
 
 STATE_FILE = "joining.json"
@@ -65,13 +72,14 @@ _ERROR = re.compile(r"^trilith: (\w+): (.*)", re.MULTILINE | re.DOTALL)
 
 
 class State(msgspec.Struct, frozen=True):
-    """An unfinished join. `keys`: private and public keys (PEM) by role."""
+    """An unfinished join. `keys`: private and public keys (PEM) by role. `disks`: the folders that were given."""
 
     keys: dict[str, tuple[str, str]]
     address: str = ""
     zone: str = ""
     ports: tuple[int, ...] = ()
     grant: Grant | None = None
+    disks: tuple[str, ...] = ()
 
     def __repr__(self) -> str:
         return f"State({self.address!r}, [hidden])"
@@ -80,33 +88,46 @@ class State(msgspec.Struct, frozen=True):
 @click.command()
 @click.argument("token")
 @directory_argument()
-@click.option("--listen", metavar="ADDRESS", help="Where other hosts reach this one (default: as it reaches them).")
-@click.option("--name", help="Name of this host as a failure zone (default: its address).")
+@click.option(
+    "--address",
+    cls=Renamed,
+    formerly="--listen",
+    help="Where other hosts reach this one (default: as it reaches them).",
+)
+@disk_option
+@click.option("--zone", cls=Renamed, formerly="--name", help="The failure zone of its disks (default: its address).")
 @command
-def join(token: str, directory: str | None, listen: str | None, name: str | None) -> None:
-    """Make this host part of the cluster that printed TOKEN (`trilith node invite`), with its files in DIRECTORY
+def join(token: str, directory: str | None, address: str | None, disks: tuple[str, ...], zone: str | None) -> None:
+    """Make this host part of the cluster that printed TOKEN (`trilith host add`), with its files in DIRECTORY
     (default ./data).
 
     If it was interrupted, run it again. With - as TOKEN it is read from standard input: other users of this host can
     see command lines.
     """
     known = decode_token(sys.stdin.readline().strip() if token == _STDIN else token)
-    join_cluster(known, directory_of(directory), listen, name)
+    join_cluster(known, directory_of(directory), address, zone, disks)
 
 
-def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | None) -> None:
+def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | None, disks: tuple[str, ...] = ()) -> None:
     """Join the cluster, or resume an interrupted join. The arguments are those of `trilith join`."""
     folder = folder.resolve()
     require_utf8_path(folder)
     state = _read_state(folder)
     if state.grant is None:
-        state = _ask(token, folder, state, listen, zone)
+        for disk in disks:
+            require_empty(Path(disk))
+        state = _ask(token, folder, msgspec.structs.replace(state, disks=disks), listen, zone)
+    elif disks and disks != state.disks:
+        raise Refused("ShapeFixed", "this host began to join with other disks; leave out --disk to continue with those")
     assert state.grant is not None
     _write_files(folder, state, state.grant)
-    _start(folder, state, state.grant.chunkd)
-    for port, member in zip(state.ports[1:], state.grant.members, strict=False):
+    _start(folder, state, state.grant)
+    for port, member in zip(state.ports[1:PORTS], state.grant.members, strict=False):
         say(f"moving the metadata member {member} to this host")
         _retried(partial(_move_member, folder, member, TcpAddress(state.address, port)))
+    if added := state.grant.new_member:
+        say(f"adding the metadata member {added}")
+        _retried(partial(_run, add_member, folder, added, str(TcpAddress(state.address, state.ports[1]))))
     for chunkd in state.grant.removed:
         _remove(folder, chunkd)
     config = load(folder / FILE_NAME)
@@ -117,7 +138,9 @@ def join_cluster(token: Token, folder: Path, listen: str | None, zone: str | Non
         trio.run(_report, token, state.address)
     names = ", ".join(sorted(state.grant.certificates))
     click.echo(f"{state.address} is part of cluster {config.cluster_id}, and runs {names}")
-    say(f"{describe_survival(members)}\n{status(str(folder))} shows the state of the cluster")
+    if endpoint := public_endpoint(config, state.address):
+        say(f"clients reach this host at {endpoint}")
+    say(f"{describe_survival(members)}\n{status(str(folder))} says when any one host may be lost")
 
 
 def _read_state(folder: Path) -> State:
@@ -161,12 +184,13 @@ def _ask(token: Token, folder: Path, state: State, listen: str | None, zone: str
             address = listen or connection.address
             if listen is not None:
                 require_reachable_name(listen)
-            ports = tuple(host_ports(address, PORTS))
+            disks = max(1, len(state.disks))
+            ports = tuple(host_ports(address, PORTS + disks - 1))
             with listening(address, ports):  # the inviting host checks that it reaches these ports
-                grant = await connection.request(Join(address, zone or address, ports, public))
+                grant = await connection.request(Join(address, zone or address, ports, public, disks))
         if not isinstance(grant, Grant):
             raise Refused("BadResponse", "the inviting host sent something else; install the same version on both")
-        return State(state.keys, address, zone or address, ports, grant)
+        return State(state.keys, address, zone or address, ports, grant, state.disks)
 
     return _store(folder, trio.run(ask))
 
@@ -190,6 +214,9 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
     """Write the files that are missing. Existing ones stay, because the operator may have changed them."""
     tls = folder / "tls"
     ensure_private_folder(tls)
+    for name in (*PUBLIC_FILES, REGISTER_FILE):
+        if name in grant.tls_files and not (tls / name).exists():
+            write_file(tls / name, grant.tls_files[name], 0o600 if name.endswith(".key") else 0o644)
     files = [(tls / "ca.pem", grant.authority, 0o644)]
     for name, certificate in grant.certificates.items():
         private, _ = state.keys[peer_role(ssl.PEM_cert_to_DER_cert(certificate))]
@@ -204,13 +231,15 @@ def _write_files(folder: Path, state: State, grant: Grant) -> None:
             write_file(file, content.encode(), mode)
 
 
-def _start(folder: Path, state: State, chunkd: str) -> None:
-    """Start the processes of this host, and add its disk."""
+def _start(folder: Path, state: State, grant: Grant) -> None:
+    """Start the processes of this host, and add its disks."""
     say("starting the processes of this host")
     _retried(partial(_start_supervisor, folder))
-    say(f"adding its disk, {chunkd}")
-    place = TcpAddress(state.address, state.ports[0])
-    _retried(partial(_run, add_daemon, folder, chunkd, str(place), state.zone))
+    names, ports = (grant.chunkd, *grant.further_chunkds), (state.ports[0], *state.ports[PORTS:])
+    for name, port, disk in zip(names, ports, state.disks or [None], strict=True):
+        say(f"adding its disk, {name}")
+        add = partial(add_daemon, directory=disk)
+        _retried(partial(_run, add, folder, name, str(TcpAddress(state.address, port)), state.zone))
 
 
 def _start_supervisor(folder: Path) -> None:
@@ -271,7 +300,7 @@ def _retried(step: Callable[[], None]) -> None:
         time.sleep(_RETRY_S)
 
 
-def _run[*Arguments](step: Callable[[Config, *Arguments], None], folder: Path, *arguments: *Arguments) -> None:
+def _run[*Arguments](step: Callable[[Config, *Arguments], object], folder: Path, *arguments: *Arguments) -> None:
     """Run the function of another command with the current configuration. Its output is discarded, because it is
     advice for somebody who typed that command."""
     with redirect_stdout(StringIO()), redirect_stderr(StringIO()):

@@ -8,10 +8,11 @@ import trio
 
 from api.cli.nodes.movement import deadline
 from api.data.nodes import NodeState
-from api.data.space import disks_in_use, disks_of_node
+from api.data.space import disks_in_use, disks_of_node, host_of_disk
 from cluster.config import Address, Config, MemberConfig, TcpAddress, address
 from cluster.errors import Refused, Unavailable
 from cluster.local.sections import move_member, write_members
+from cluster.ports import host_of
 from metaraft.protocol.addresses import dial_address, remembered, with_members
 from metaraft.protocol.client import MetaClient, Metadata
 from metaraft.protocol.commands.disks import RegisterDisk
@@ -27,13 +28,15 @@ _HOSTS_MIN = 3
 
 
 class MemberPlace(msgspec.Struct, frozen=True):
-    """A metadata member. `up`: it responds; `votes`: it has caught up; `joining`: it is not counted yet."""
+    """A metadata member. `up`: it responds; `votes`: it has caught up; `joining`: it is not counted yet.
+    `retired` has its former incarnations."""
 
     name: str
     address: Address
     up: bool = True
     votes: bool = True
     joining: bool = False
+    retired: tuple[str, ...] = ()
 
     @property
     def host(self) -> str:
@@ -64,6 +67,7 @@ async def read_members(meta: MetaClient, config: Config) -> list[MemberPlace]:
             up=statuses[member.slot].role != "unreachable",
             votes=membership.assignments[member.slot].voter,
             joining=membership.assignments[member.slot].joining,
+            retired=membership.assignments[member.slot].retired,
         )
         for member in with_members(config, membership).member
         if member.slot in statuses and member.slot in membership.assignments
@@ -118,8 +122,9 @@ async def publish_addresses(meta: Metadata, config: Config, info: SpaceInfo) -> 
     because their cluster.toml has no sections for these daemons."""
     for node in config.chunkd:
         for disk in disks_of_node(info, node.name, bytes.fromhex(node.disk_id)):
-            if not disk.address:
-                located = msgspec.structs.replace(disk, address=node.dial or node.listen)
+            place = node.dial or node.listen
+            if not disk.address or (host_of(address(place, config.base)) and not host_of_disk(disk)):
+                located = msgspec.structs.replace(disk, address=place)
                 await meta.commit(RegisterDisk(located), deadline=deadline(config))
 
 
@@ -137,6 +142,7 @@ def follow_members(config: Config, members: Collection[MemberPlace]) -> list[Mem
 
 def describe_survival(members: Collection[MemberPlace]) -> str:
     """Whether the cluster survives the loss of a host, as text."""
+    waiting = any(member.joining for member in members)
     members = [member for member in members if not member.joining]
     catching_up = [member.name for member in members if not member.votes]
     if catching_up:
@@ -145,7 +151,7 @@ def describe_survival(members: Collection[MemberPlace]) -> str:
     host, most = hosts.most_common(1)[0]
     if 2 * (len(members) - most) > len(members):
         return "The metadata survives the loss of any one host"
-    if len(members) == 1:
+    if len(members) == 1 and not waiting:
         return f"The only metadata member is on {host}, without which the cluster stops"
-    more = max(1, _HOSTS_MIN - len(hosts))
+    more = max(1, _HOSTS_MIN - len(hosts) - waiting)
     return f"Without {host} the cluster stops, until {more} more {'host has' if more == 1 else 'hosts have'} joined"

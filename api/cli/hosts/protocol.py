@@ -15,6 +15,7 @@ import hmac
 import msgspec
 
 from cluster.errors import UNDECODABLE, Refused, WireError
+from cluster.ports import HOST_PORTS
 
 PREFIX = "trilith1."
 """Begins each token, and names the version of this protocol."""
@@ -28,8 +29,11 @@ REQUEST_BYTES_MAX = 16 * 1024
 RESPONSE_BYTES_MAX = 1024 * 1024
 
 PORTS = 3
-"""How many ports a host offers: one for a chunk daemon, and two for members. With three members on one host, the loss
-of that host would cost a cluster of five members its majority."""
+"""How many ports a host offers: one for its first disk, and two for members. With three members on one host, the loss
+of that host would cost a cluster of five members its majority. Each further disk adds a port."""
+
+DISKS_MAX = HOST_PORTS - PORTS
+"""The most disks that a host joins with. They leave one port for invitations."""
 
 ROLES = ("metaraft", "chunkd", "api", "api.steward")
 """Roles of the nodes of a host; one key is certified for each."""
@@ -52,14 +56,15 @@ class Token(msgspec.Struct, frozen=True, array_like=True):
 class Join(msgspec.Struct, frozen=True, tag="join"):
     """A host's request to join.
 
-    `address` is where the other nodes reach the host. `ports` has `PORTS` free ports, on which the host listens during
-    the request. `keys` has a public key (PEM) for each of `ROLES`.
+    `address` is where the other nodes reach the host. `ports` has free ports for so many `disks`, on which the host
+    listens during the request. `keys` has a public key (PEM) for each of `ROLES`.
     """
 
     address: str
     zone: str
     ports: tuple[int, ...]
     keys: dict[str, str]
+    disks: int = 1
 
 
 class Joined(msgspec.Struct, frozen=True, tag="joined"):
@@ -75,8 +80,8 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
     """Everything that a host needs to join.
 
     `config` is the host's cluster.toml, without its chunk daemon. `certificates` maps the names of nodes to
-    certificates (PEM). `members` names the members that move to the host. `removed` names the chunk daemons that the
-    host replaces.
+    certificates (PEM). `members` names the members that move to the host, and `new_member` one that is added there.
+    `removed` names the chunk daemons that the host replaces. `tls_files` has further files of the folder `tls`.
     """
 
     config: str
@@ -87,6 +92,9 @@ class Grant(msgspec.Struct, frozen=True, tag="grant"):
     chunkd: str
     members: tuple[str, ...]
     removed: tuple[str, ...]
+    further_chunkds: tuple[str, ...] = ()
+    new_member: str = ""
+    tls_files: dict[str, bytes] = {}
 
     def __repr__(self) -> str:
         return f"Grant({self.chunkd!r}, [hidden])"
@@ -113,9 +121,7 @@ def encode_token(token: Token) -> str:
 
 def decode_token(text: str) -> Token:
     """Decode a token. Raises Refused (BadToken), with a message that quotes no part of the token."""
-    incomplete = Refused(
-        "BadToken", "the token is incomplete or mistyped: copy the whole line of `trilith node invite`"
-    )
+    incomplete = Refused("BadToken", "the token is incomplete or mistyped: copy the whole line of `trilith host add`")
     if not text.startswith("trilith") or not text.isascii():
         raise incomplete
     if not text.startswith(PREFIX):

@@ -7,7 +7,7 @@ import pytest
 from cluster.config import FILE_NAME, ChunkdConfig, Config, MemberConfig, TcpAddress, dump, dump_section, load
 from cluster.disk import lock_file
 from cluster.errors import Refused, Unavailable
-from cluster.local.sections import LOCK_FILE, add_section, move_member, remove_section
+from cluster.local.sections import LOCK_FILE, add_section, move_member, remove_section, set_dials
 
 NODES = [
     ChunkdConfig(name=f"chunk-{number}", disk_id=f"{number:032x}", listen=f"unix:c{number}", directory=f"c{number}")
@@ -121,3 +121,15 @@ def test_the_address_of_a_member_is_changed_and_all_else_stays(file: Path) -> No
     changed = [line for line in file.read_text().splitlines() if line not in text.splitlines()]
     assert changed == ['listen = "tcp:10.0.0.2:9011"']
     assert move_member(str(file.parent), "other", TcpAddress("10.0.0.3", 1)) == config
+
+
+def test_dials_are_set_or_added_and_the_comments_stay(file: Path) -> None:
+    file.write_bytes(file.read_bytes().replace(b'dial = ""\n', b"", 1))
+    places = {"m": TcpAddress("fd::1", 9010), "chunk-1": TcpAddress("fd::1", 9011)}
+    config = set_dials(str(file.parent), places)
+    assert [(node.listen, node.dial) for node in config.nodes] == [
+        ("unix:m", "tcp:[fd::1]:9010"),
+        ("unix:c0", ""),
+        ("unix:c1", "tcp:[fd::1]:9011"),
+    ]
+    assert "# the slow one\n[[ chunkd ]] # second\n" in file.read_text()

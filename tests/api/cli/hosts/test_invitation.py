@@ -17,6 +17,7 @@ from api.cli.hosts.protocol import PORTS, ROLES, Grant, Join, Joined, Noted
 from cluster.config import FILE_NAME, Config, TcpAddress, dump, load
 from cluster.errors import Refused
 from cluster.identity import load_identity, make_ca, make_cluster_key, make_credentials, make_key, peer_role
+from cluster.local import public
 from cluster.local.create import Shape, _plan
 from cluster.ports import host_ports
 from metaraft.protocol.model import Disk, SpaceInfo
@@ -41,7 +42,13 @@ class World:
     """An invitation with given members and disks."""
 
     def __init__(
-        self, config: Config, monkeypatch: pytest.MonkeyPatch, *, hosts: int = 1, lost: LostHost | None = None
+        self,
+        config: Config,
+        monkeypatch: pytest.MonkeyPatch,
+        *,
+        hosts: int = 1,
+        lost: LostHost | None = None,
+        members: int = 0,
     ):
         self.members = [MemberPlace(f"meta-{slot}", TcpAddress("10.0.0.1", 9009 + slot)) for slot in (1, 2, 3)]
         self.disks = [Disk(b"1" * 16, "chunk-1", "10.0.0.1", 100, address="tcp:10.0.0.1:9013")]
@@ -50,12 +57,18 @@ class World:
         async def read_members(*_: object) -> list[MemberPlace]:
             return self.members
 
+        async def read_trust(*_: object, **__: object) -> None:
+            raise Refused("BadQuery", "the leader keeps no register of keys")
+
         async def read(**_: object) -> SpaceInfo:
             return SpaceInfo(1, 1, 0, tuple(self.disks))
 
         monkeypatch.setattr(module, "read_members", read_members)
         nodes = SimpleNamespace(space=SimpleNamespace(read=read))
-        self.invitation = Invitation(config, None, nodes, hosts=hosts, lost=lost, report=self.reports.append)  # type: ignore[arg-type]
+        meta = SimpleNamespace(read=read_trust)
+        self.invitation = Invitation(
+            config, meta, nodes, hosts=hosts, lost=lost, report=self.reports.append, members=members
+        )
 
     async def refusal(self, request: Join) -> str:
         with pytest.raises(Refused) as refused:
@@ -69,10 +82,10 @@ async def host(address: str = HOST) -> AsyncGenerator[tuple[joining.State, Join]
     keys = {role: tuple(key.decode() for key in make_key()) for role in ROLES}
     ports = tuple(host_ports(address, PORTS))
     with joining.listening(address, ports):
-        public = {role: key[1] for role, key in keys.items()}
+        public_keys = {role: key[1] for role, key in keys.items()}
         yield (
             msgspec.convert({"keys": keys, "address": address, "ports": ports}, joining.State),
-            Join(address, "west", ports, public),
+            Join(address, "west", ports, public_keys),
         )
 
 
@@ -151,3 +164,39 @@ async def test_requests_that_cannot_work_are_refused(config: Config, monkeypatch
         ):
             assert await World(config, monkeypatch).refusal(msgspec.structs.replace(request, **change)) == code
     assert await world.refusal(request) == "NotReachable"  # it no longer listens
+
+
+async def test_a_host_gets_a_name_and_a_certificate_for_each_disk(
+    config: Config, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    world = World(config, monkeypatch, hosts=2)
+    async with host() as (_, first), host("127.0.0.2") as (_, second):
+        assert await world.refusal(msgspec.structs.replace(first, disks=3)) == "BadRequest"
+        one = await world.invitation.respond(
+            msgspec.structs.replace(first, disks=3, ports=first.ports + first.ports[:2])
+        )
+        two = await world.invitation.respond(second)
+    assert (one.chunkd, *one.further_chunkds, two.chunkd) == ("chunk-2", "chunk-3", "chunk-4", "chunk-5")
+    assert peer_role(ssl.PEM_cert_to_DER_cert(one.certificates["chunk-4"])) == "chunkd"
+
+
+async def test_hosts_get_new_members_until_there_are_enough(config: Config, monkeypatch: pytest.MonkeyPatch) -> None:
+    world = World(config, monkeypatch, hosts=3, members=5)
+    world.members = [MemberPlace(f"meta-{slot}", TcpAddress(f"10.0.0.{slot}", 9010)) for slot in (1, 2, 3)]
+    async with host() as (_, first), host("127.0.0.2") as (_, second), host("127.0.0.3") as (_, third):
+        grants = [await world.invitation.respond(request) for request in (first, second, first, third)]
+    assert [grant.new_member for grant in grants] == ["meta-4", "meta-5", "meta-4", ""]
+    assert not any(grant.members for grant in grants)
+    assert peer_role(ssl.PEM_cert_to_DER_cert(grants[1].certificates["meta-5"])) == "metaraft"
+
+
+async def test_a_host_gets_the_certificate_for_clients_with_its_address(
+    config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    public.issue(config.path("tls"), ["s3.example.com"])
+    async with host() as (state, request):
+        grant = await World(config, monkeypatch).invitation.respond(request)
+    joining._write_files(tmp_path, state, msgspec.json.decode(msgspec.json.encode(grant), type=Grant))
+    assert public.names_of(tmp_path / "tls") == ["s3.example.com", HOST]
+    assert public.key_pin(tmp_path / "tls") == public.key_pin(config.path("tls"))
+    assert (tmp_path / "tls" / public.AUTHORITY_KEY).stat().st_mode & 0o777 == 0o600

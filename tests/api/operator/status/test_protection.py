@@ -129,3 +129,9 @@ def test_a_drive_with_more_than_m_disks_is_not_survived():
     layout = replace(cluster("a7 a8 a9", "a1p a2q a2r a3s a4t", copies=5), codings={Coded(4, 1): ["photos"]})
     why = "objects coded 4+1 may have too many fragments on chunk-2, chunk-3"
     assert f"no protection against the loss of the disk of chunk-2: {why}" in protection(layout, []).summary
+
+
+def test_no_host_may_be_lost_while_chunks_are_not_spread() -> None:
+    facts = protection(cluster("a1 b2 c3", "a1a b2b c3c"), [], is_spread=False)
+    assert not facts.survives_host
+    assert facts.summary == ["no host may be lost yet: the steward is still spreading chunks over the hosts"]

@@ -1,0 +1,46 @@
+"""Removes what a member leaves behind on this host after it has moved to another one."""
+
+import shutil
+from collections.abc import Iterable, Iterator
+from pathlib import Path
+
+import trio
+
+from api.cli.hosts.places import MemberPlace
+from cluster.config import Config
+from cluster.local.hosts import own_host
+from cluster.local.supervisor import RUN_NAME, ask_to_end
+from metaraft.members.folders import incarnation_of, lock_journal
+
+END_S = 30.0
+"""How long the former process may take to end (chosen)."""
+
+_POLL_S = 0.1
+
+
+async def remove_leftovers(config: Config, members: Iterable[MemberPlace]) -> list[str]:
+    """End the processes, and delete the folders and keys. Returns the names of these members."""
+    removed = []
+    for name, folder in _moved_away(config, members):
+        ask_to_end(Path(config.base, RUN_NAME), name)
+        with trio.move_on_after(END_S):  # otherwise the next invitation tries again
+            while (lock := lock_journal(folder)) is None:  # noqa: ASYNC110 - another process has the lock
+                await trio.sleep(_POLL_S)
+            with lock:
+                _delete(config, name, folder)
+            removed.append(name)
+    return removed
+
+
+def _moved_away(config: Config, members: Iterable[MemberPlace]) -> Iterator[tuple[str, Path]]:
+    """A folder is useless once its incarnation is retired and the successor votes."""
+    here, folders = own_host(config), {node.name: config.path(node.directory) for node in config.member}
+    for member in members:
+        folder = folders.get(member.name)
+        if folder and member.host != here and member.votes and incarnation_of(folder) in member.retired:
+            yield member.name, folder
+
+
+def _delete(config: Config, name: str, folder: Path) -> None:
+    (config.path(config.identity.tls) / f"{name}.key").unlink(missing_ok=True)
+    shutil.rmtree(folder, ignore_errors=True)  # a mount point stays

@@ -1,0 +1,149 @@
+"""Opens a running cluster on one machine to other hosts and to their clients. No process is restarted.
+
+Steps, each of which can be repeated:
+
+1. Create the CA, and a certificate for each node.
+2. Give each member and chunk daemon a `dial` address in `cluster.toml`. The running nodes then listen there too
+   (`cluster.rpc.listening`).
+3. Once they do, write these addresses into the metadata, where other hosts find them.
+
+The steward makes the disks one zone later (`api.steward.host_zones`).
+"""
+
+import socket
+import time
+
+import trio
+
+from api.cli.output import say
+from api.cli.session import operate, operate_members
+from api.data.nodes import Nodes
+from api.data.space import disks_in_use, host_of_disk
+from cluster.config import ChunkdConfig, Config, MemberConfig, TcpAddress, address, role_of
+from cluster.errors import Refused, Unavailable
+from cluster.identity import make_ca, make_node_certificate
+from cluster.local.hosts import local_nodes_only, own_host
+from cluster.local.public import PublicAccess, provide
+from cluster.local.sections import set_dials
+from cluster.local.settings import change_settings
+from cluster.ports import (
+    all_addresses,
+    host_of,
+    host_ports,
+    is_loopback,
+    is_taken,
+    parse_listen,
+    require_reachable_name,
+)
+from metaraft.members.operator import Operator
+from metaraft.members.resize import set_address
+from metaraft.protocol.client import MetaClient
+from metaraft.raft.membership import RESIZE_LEVEL
+
+LISTEN_S = 60.0
+"""How long a running node may take to listen at its new address. It normally takes a second (chosen)."""
+
+_POLL_S = 0.1
+
+
+def open_to_hosts(config: Config, host: str | None) -> Config:
+    """Make this host's nodes reachable at the address `host`, or complete an interrupted attempt. Returns the new
+    configuration. Raises Refused (OneMachine, BadAddress, NoFreePorts, LevelTooLow, BadConfig), Unavailable."""
+    present = own_host(config)
+    if present and host not in (None, present):
+        raise Refused("BadAddress", f"other hosts reach this one at {present}, not at {host}; leave out --address")
+    if not present:
+        if host is None:
+            raise one_machine()
+        config = _add_addresses(config, host)
+    local = local_nodes_only(config)
+    nodes: list[MemberConfig | ChunkdConfig] = [*local.member, *local.chunkd]
+    opened = [node for node in nodes if node.dial and not host_of(address(node.listen, config.base))]
+    for node in opened:
+        _wait_listening(config, node)
+    if members := [node for node in opened if isinstance(node, MemberConfig)]:
+        operate_members(config, lambda operator: _publish_members(operator, members))
+    return config
+
+
+def one_machine() -> Refused:
+    """The refusal to invite hosts to a cluster that has no address for them."""
+    return Refused(
+        "OneMachine",
+        "this cluster runs on one machine; `trilith host add --address ADDRESS` opens it, with the address at which "
+        "other hosts reach this one",
+    )
+
+
+def _add_addresses(config: Config, host: str) -> Config:
+    require_reachable_name(host)
+    nodes: list[MemberConfig | ChunkdConfig] = [*config.member, *config.chunkd]
+    ports = host_ports(host, len(nodes) + 1)  # the last one stays free for the invitation
+    operate_members(config, lambda operator: operator.client.require_level(RESIZE_LEVEL, "Opening to other hosts"))
+    say(f"opening the cluster to other hosts, at {host}")
+    if config.copies < 3:
+        say(
+            f"its buckets keep copies = {config.copies}, and three are needed to lose a host. After the hosts have "
+            "joined, run `trilith settings set copies 3`, and `trilith bucket set NAME --copies 3` for each bucket"
+        )
+    folder = config.path(config.identity.tls)
+    make_ca(folder, config.cluster_id)
+    for node in config.nodes:
+        make_node_certificate(folder, node.name, role_of(node))
+    return set_dials(config.base, {node.name: TcpAddress(host, port) for node, port in zip(nodes, ports, strict=False)})
+
+
+def _wait_listening(config: Config, node: MemberConfig | ChunkdConfig) -> None:
+    """Wait until a node listens at its `dial`, unless it is stopped. Raises Unavailable (NotReachable)."""
+    place, until = address(node.dial, config.base), time.monotonic() + LISTEN_S
+    while isinstance(place, TcpAddress):
+        try:
+            socket.create_connection((place.host, place.port), LISTEN_S).close()
+        except OSError as error:
+            if not is_taken(address(node.listen, config.base)):
+                return
+            if time.monotonic() > until:
+                raise Unavailable(
+                    "NotReachable",
+                    f"{node.name} does not listen at {place}: {error}. Its log has the reason; if it runs an earlier "
+                    f"release, run `trilith process restart {node.name}`. Then run this again",
+                ) from error
+            time.sleep(_POLL_S)
+        else:
+            return
+
+
+async def _publish_members(operator: Operator, members: list[MemberConfig]) -> None:
+    assignments = (await operator.leader()).in_force.assignments
+    for node in members:
+        assigned = assignments.get(node.slot)
+        # A member that has moved away keeps its address, although this host's file may not have that one yet.
+        if assigned is not None and not (assigned.address and host_of(address(assigned.address, operator.config.base))):
+            await set_address(operator, node.slot, node.dial)
+
+
+def other_hosts(config: Config) -> set[str]:
+    """The addresses of the other hosts that have a disk. Raises Unavailable."""
+
+    async def read(_meta: MetaClient, nodes: Nodes) -> set[str]:
+        return {*map(host_of_disk, disks_in_use(await nodes.space.read(since=trio.current_time())))}
+
+    return operate(config, read) - {"", own_host(config)}
+
+
+def open_to_clients(config: Config, access: PublicAccess) -> Config:
+    """Serve clients on other machines, here and on the hosts that join. Returns the new configuration.
+
+    Raises Refused (OtherHosts, BadConfig, BadKeys, BadName), Unavailable.
+    """
+    host = own_host(config)
+    if any(not is_loopback(parse_listen(api.object_listen)[0]) for api in local_nodes_only(config).api):
+        raise Refused("BadConfig", "object_listen opens the object port already; leave out --public-url")
+    if other_hosts(config):
+        if config.s3.public_listen and config.s3.public_url == access.url:  # a repeated command
+            return config
+        raise Refused(
+            "OtherHosts", "the cluster has several hosts: leave out --public-url, and see `trilith certificate --help`"
+        )
+    provide(config.path(config.identity.tls), access, [host])
+    return change_settings(config, {"s3.public_url": access.url, "s3.public_listen": all_addresses(host)}, write=True)
