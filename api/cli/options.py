@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from api.cli.grammar import Renamed, Verbs
+from api.cli.grammar import Renamed
 from api.cli.shell.names import complete_folder
 from api.client.endpoint import existing_directory, find
 from api.client.http import Client
@@ -111,9 +111,6 @@ class Bucket(Text):
 
 
 BUCKET = Bucket()
-
-
-Aliases = Verbs
 
 
 def directory_argument(*, required: bool = False) -> Callable[[Callable[..., None]], Callable[..., None]]:

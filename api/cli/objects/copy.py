@@ -6,6 +6,7 @@ a bucket that exists. So a command that copies inside the store does so whatever
 
 import os
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any, Literal
 
 import click
@@ -32,6 +33,8 @@ from api.client.progress import shown
 from cluster.errors import Refused
 
 type Direction = Literal["upload", "download", "inside"]
+
+_NO_BUCKET = ("NoSuchBucket", "InvalidBucketName", "InvalidKey")
 
 
 @click.command()
@@ -68,7 +71,8 @@ def cp(
     With --recursive, BUCKET/a/ to BUCKET/b gives a/x the name b/x, and BUCKET/a to BUCKET/b the name b/a/x.
     """
     refuse_version_of_many(version, recursive=recursive)
-    with Client(access_of(directory, endpoint, {})) as client:
+    plain = access_of(directory, endpoint, {})
+    with Client(plain) as client:
         direction = _direction(client, source, target, recursive=recursive)
     access = access_of(directory, endpoint, encryption, storage_class)
     has_source_key = any("copy-source" in header.lower() for header in encryption)
@@ -82,7 +86,8 @@ def cp(
             raise click.UsageError(f"{target!r} is a file; of the options for keys and classes, give --customer-key")
         download(access, source, target, version, recursive=recursive, as_json=as_json)
     else:
-        _copy(access, source, target, version, recursive=recursive, as_json=as_json)
+        with _naming_missing_bucket(plain, source, target):
+            _copy(access, source, target, version, recursive=recursive, as_json=as_json)
 
 
 def _direction(client: Client, source: str, target: str, *, recursive: bool) -> Direction:
@@ -93,26 +98,21 @@ def _direction(client: Client, source: str, target: str, *, recursive: bool) -> 
         return "download"
     if _is_path(source):
         return "upload"
-    if not _is_url(source):
-        is_here = os.path.lexists(source)
-        could_be_object = recursive or bool(names.parse(source).key)
-        if not (could_be_object and _has_bucket(client, source)):
-            if is_here:
-                return "upload"
-            if not _has_bucket(client, source):
-                raise _neither(source, f"there is no file {source!r}")
-        elif is_here:
-            _say_ambiguous(source)
-    if _is_url(target):
-        return "inside"
-    if _has_bucket(client, target):
-        if os.path.lexists(target):
-            _say_ambiguous(target)
-        return "inside"
+    if not _is_url(source) and os.path.lexists(source):
+        if not ((recursive or names.parse(source).key) and _has_bucket(client, source)):
+            return "upload"
+        _say_ambiguous(source)
+    elif not (recursive or _is_url(source) or "/" in source or _has_bucket(client, source)):
+        raise _no_source(source)
     folder, slash, _ = target.rpartition("/")
-    if os.path.lexists(folder if slash else target) or (not slash and ("." in target or _is_url(source))):
+    could_be_file = os.path.lexists(folder if slash else target) or (not slash and ("." in target or _is_url(source)))
+    if _is_url(target) or not could_be_file:
+        return "inside"
+    if not _has_bucket(client, target):
         return "download"
-    raise _neither(target, f"to download to a new file or folder, write ./{target}")
+    if os.path.lexists(target):
+        _say_ambiguous(target)
+    return "inside"
 
 
 def _is_path(text: str) -> bool:
@@ -129,11 +129,31 @@ def _has_bucket(client: Client, text: str) -> bool:
     try:
         client.call("GET", bucket_path(names.parse(text).bucket)).body()
     except Refused as error:
-        if error.code in ("NoSuchBucket", "InvalidBucketName", "InvalidKey"):
+        if error.code in _NO_BUCKET:
             return False
         if error.code != "AccessDenied":
             raise
     return True
+
+
+@contextmanager
+def _naming_missing_bucket(access: Access, source: str, target: str) -> Iterator[None]:
+    """If a bucket is missing, say which one, because the user may have meant a file."""
+    try:
+        yield
+    except Refused as error:
+        if error.code not in _NO_BUCKET:
+            raise
+        with Client(access) as client:
+            if not (_is_url(source) or _has_bucket(client, source)):
+                raise _no_source(source) from error
+            if not (_is_url(target) or _has_bucket(client, target)):
+                raise _neither(target, f"to download to a new file or folder, write ./{target}") from error
+        raise
+
+
+def _no_source(text: str) -> Refused:
+    return _neither(text, f"there is no file {text!r}")
 
 
 def _neither(text: str, advice: str) -> Refused:

@@ -108,7 +108,7 @@ def test_a_new_cluster_has_api_processes_for_the_machine(
 def test_every_command_has_a_help_text() -> None:
     runner = CliRunner()
     commands = main.list_commands(click.Context(main))
-    assert {"init", "up", "down", "status", "mb", "rb", "put", "get", "cp", "ls", "rm", "stat", "user"} <= set(commands)
+    assert {"init", "up", "down", "status", "bucket", "put", "get", "cp", "ls", "rm", "stat", "user"} <= set(commands)
     for name in commands:
         shown = runner.invoke(main, [name, "--help"])
         assert shown.exit_code == 0

@@ -36,6 +36,7 @@ async def test_cp_uploads_downloads_and_copies(tmp_path, monkeypatch):
             ("./cat.jpg ./other", 2, "both files"),
             ("dog.jpg photos", 3, "no bucket 'dog.jpg', and there is no file"),
             ("default/both backup", 3, "no bucket 'backup', and to download to a new file or folder, write ./backup"),
+            ("trip/dog.jpg photos", 3, "no bucket 'trip', and there is no file"),
             ("default/both backup/x", 3, "no bucket 'backup'"),
             ("cat.jpg photos --version-id 1", 2, "is a file"),
             ("default/both ./x --encrypt", 2, "is a file"),

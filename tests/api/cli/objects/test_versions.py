@@ -160,7 +160,7 @@ def test_sizes_are_parsed_with_their_units(text: str, size: int) -> None:
     assert Size().convert(text, None, None) == size
 
 
-@pytest.mark.parametrize("text", ["", "M", "-1", "1.5M", "1MM", "1 i", "1X", "٣", "1" * 16])
+@pytest.mark.parametrize("text", ["", "M", "-1", "1.5", "1MM", "1 i", "1X", "٣", "1" * 16])
 def test_an_invalid_size_is_a_usage_error(text: str) -> None:
     with pytest.raises(click.BadParameter, match="not a size"):
         Size().convert(text, None, None)
