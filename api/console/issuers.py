@@ -52,13 +52,6 @@ _BOUND_TO = "console sign-in"
 _BODY_BYTES_MAX = 16 * KIB
 _PAGE = re.compile(r"https?://[A-Za-z0-9.:\[\]-]{1,260}/console/")
 
-_REMEDIES = {
-    "invalid_client": "check oidc.client_id and oidc.client_secret_file; a confidential client needs its secret",
-    "unauthorized_client": "check the client's secret, and that the issuer allows it the authorization code flow",
-    "invalid_grant": "the code was used already or has expired; try again",
-}
-"""By the error of the token endpoint (RFC 6749, 5.2)."""
-
 _log = get_logger("console")
 
 
@@ -221,33 +214,39 @@ def _id_token(config: OidcConfig, found: Discovery, attempt: _Attempt, code: str
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": attempt.page}
     form |= {"client_id": config.client_id, "code_verifier": attempt.verifier}
     headers = {"Accept": "application/json", "Content-Type": "application/x-www-form-urlencoded"}
-    if config.client_secret_file:
-        secret, methods = _secret(config), found.token_endpoint_auth_methods_supported or ()
-        if "client_secret_post" in methods and "client_secret_basic" not in methods:
-            form["client_secret"] = secret
-        else:
-            pair = f"{quote_plus(config.client_id)}:{quote_plus(secret)}"  # RFC 6749, 2.3.1
-            headers["Authorization"] = f"Basic {base64.b64encode(pair.encode()).decode()}"
-    status, body = exchange(found.token_endpoint, config.ca_file, headers, urlencode(form).encode())
-    try:
-        tokens = msgspec.json.decode(body, type=_Tokens)
-    except ValueError:
-        tokens = _Tokens()
+    for in_headers, in_form in _client_proofs(config):
+        sent = urlencode(form | in_form).encode()
+        status, body = exchange(found.token_endpoint, config.ca_file, headers | in_headers, sent)
+        try:
+            tokens = msgspec.json.decode(body, type=_Tokens)
+        except ValueError:
+            tokens = _Tokens()
+        is_unknown = status in (401, 403) or tokens.error in ("invalid_client", "unauthorized_client")
+        if not is_unknown:
+            break
     if status == 200 and tokens.id_token:
         return tokens.id_token
     if status == 200:
         raise _failed("the issuer sent no ID token; it must allow the client the scope openid")
     said = ": ".join(text[:200] for text in (tokens.error, tokens.error_description) if text) or f"status {status}"
-    remedy = _REMEDIES.get(tokens.error or "") or (_REMEDIES["invalid_client"] if status in (401, 403) else "")
-    raise _failed(f"the issuer refused to give a token ({said}){remedy and '; '}{remedy}")
+    remedy = "; check oidc.client_id, and oidc.client_secret_file if the client is confidential" if is_unknown else ""
+    if tokens.error == "invalid_grant":
+        remedy = "; the code was used already or has expired, so try again"
+    raise _failed(f"the issuer refused to give a token ({said}){remedy}")
 
 
-def _secret(config: OidcConfig) -> str:
+def _client_proofs(config: OidcConfig) -> list[tuple[dict[str, str], dict[str, str]]]:
+    """The headers and fields that authenticate the client, in both ways of RFC 6749, 2.3.1. Many issuers accept only
+    one way for each client, and do not publish which."""
+    if not config.client_secret_file:
+        return [({}, {})]
     try:
-        return Path(config.client_secret_file).read_text().strip()
+        secret = Path(config.client_secret_file).read_text().strip()
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not text"
         raise _failed(f"this host cannot read its oidc.client_secret_file: {reason}") from None
+    pair = base64.b64encode(f"{quote_plus(config.client_id)}:{quote_plus(secret)}".encode()).decode()
+    return [({"Authorization": f"Basic {pair}"}, {}), ({}, {"client_secret": secret})]
 
 
 async def _body[T](request: Request, shape: type[T]) -> T:

@@ -94,7 +94,6 @@ class Discovery(msgspec.Struct, frozen=True):
     authorization_endpoint: str = ""
     token_endpoint: str = ""
     end_session_endpoint: str | None = None
-    token_endpoint_auth_methods_supported: tuple[str, ...] | None = None
 
 
 def discover(get: Fetch, config: OidcConfig) -> Discovery:

@@ -146,9 +146,9 @@ async def test_a_response_or_token_for_something_else_is_refused(issuer, monkeyp
         assert "15 minutes" in failure(await ann.call("POST", "/issuers/finish", late))
 
 
-@pytest.mark.parametrize("methods", [["client_secret_post"], ["client_secret_post", "client_secret_basic"]])
-async def test_a_confidential_client_sends_its_secret_as_the_issuer_wants_it(issuer, tmp_path, methods) -> None:
-    issuer.secret, issuer.discovery["token_endpoint_auth_methods_supported"] = "s:e+c ret", methods
+@pytest.mark.parametrize("in_form", [True, False])
+async def test_a_confidential_client_sends_its_secret_as_the_issuer_wants_it(issuer, tmp_path, in_form) -> None:
+    issuer.secret, issuer.secret_in_form = "s:e+c ret", in_form
     async with cluster_with(issuer, client_secret_file=str(tmp_path / "secret")) as cluster:
         ann = Person(cluster)
         assert "cannot read its oidc.client_secret_file: No such file" in failure(await sign_in(ann, issuer))

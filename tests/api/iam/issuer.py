@@ -40,6 +40,7 @@ class Issuer(ThreadingHTTPServer):
         self.discovery = {"issuer": self.url, "jwks_uri": f"{origin}/keys"}
         self.discovery |= {f"{name}_endpoint": f"{origin}/{name}" for name in ("authorization", "token", "end_session")}
         self.bearer = self.secret = ""
+        self.secret_in_form = False
         self.claims: dict[str, object] = {"sub": "ann"}
         self._codes: dict[str, dict[str, str]] = {}
 
@@ -56,7 +57,7 @@ class Issuer(ThreadingHTTPServer):
 
     def exchange(self, form: dict[str, str], authorization: str | None) -> tuple[int, dict[str, str]]:
         """Status and body of the token endpoint."""
-        if self.discovery.get("token_endpoint_auth_methods_supported") == ["client_secret_post"]:
+        if self.secret_in_form:
             is_client = authorization is None and form.get("client_secret") == self.secret
         else:
             basic = "Basic " + base64.b64encode(f"files:{quote_plus(self.secret)}".encode()).decode()
