@@ -49,11 +49,13 @@ class Roles:
             if session is not None:
                 return msgspec.structs.replace(session, expires_s=min(session.expires_s, session.issued_s + lasts_s))
             reasons.append(f"{role_name} {'does not exist' if role is None else 'does not trust this user'}")
-        claims = dict(identity.claims)
-        shown = msgspec.json.encode({each: claims[each] for each in _SHOWN_CLAIMS if each in claims}).decode()
         request.notes.user = name
-        message = f"{name} has no role here: {', '.join(reasons)}. The issuer sent {shown[:1000]}"
-        raise Refused("AccessDenied", message)
+        shown = "; ".join(
+            f"{claim} = {value if isinstance(value, str) else ', '.join(value)}"
+            for claim, value in identity.claims
+            if claim in _SHOWN_CLAIMS
+        )
+        raise Refused("AccessDenied", f"there is no role for you: {', '.join(reasons)}. The issuer sent: {shown[:1000]}")
 
     async def _find(self, request: Request, name: str) -> Role | None:
         query = GetEntity(Entity("role", self.account, name))

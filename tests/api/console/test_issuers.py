@@ -98,7 +98,7 @@ async def test_a_user_gets_the_first_role_that_trusts_him_and_its_rights_in_all_
         issuer.claims = {"sub": "eve", "groups": ["guests"]}
         message = refused(await sign_in(Person(cluster), issuer), 403, "AccessDenied")["message"]
         assert "gone does not exist, admins does not trust this user" in message
-        assert '"groups":["guests"]' in message
+        assert "sub = eve; groups = guests" in message
 
 
 async def test_each_request_may_go_to_another_process(issuer) -> None:

@@ -28,7 +28,7 @@ class Issuer(ThreadingHTTPServer):
     """`url` is its name, and `discovery` what it publishes. With `bearer`, it answers only requests with that token.
 
     The code flow is for the client `files`, which is confidential if it has a `secret`. It asks for no password: the
-    user is the one that `claims` describe, and without claims nobody is let in.
+    user is the one that `claims` describe.
     """
 
     def __init__(self, tls: ssl.SSLContext | None) -> None:
@@ -49,8 +49,6 @@ class Issuer(ThreadingHTTPServer):
         asked = dict(parse_qsl(url.partition("?")[2]))
         assert (asked["client_id"], asked["response_type"], asked["code_challenge_method"]) == ("files", "code", "S256")
         assert "openid" in asked["scope"].split()
-        if not self.claims:
-            return {"error": "access_denied", "error_description": "<b>not today</b>", "state": asked["state"]}
         code = secrets.token_hex()
         self._codes[code] = asked
         return {"code": code, "state": asked["state"], "iss": self.url}

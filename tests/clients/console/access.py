@@ -99,7 +99,7 @@ def sign_in_by_issuer(root: Visitor, ann: Visitor) -> None:
     ann.see(BUTTON)
     look(ann, "sign-in")
     ann.press(BUTTON)
-    ann.see("has no role here: admins does not exist")
+    ann.see("no role for you: admins does not exist")
     look(ann, "refused")
 
     root.go("groups")
@@ -110,6 +110,7 @@ def sign_in_by_issuer(root: Visitor, ann: Visitor) -> None:
     root.finish("New role", "Create")
     root.page.get_by_role("dialog", name="admins").wait_for()
     choose(root, "Attach a policy", "ClusterAdministrator")
+    root.see("whose claim groups has the value storage")
     look(root, "role")
 
     ann.press(BUTTON)
@@ -126,6 +127,9 @@ def sign_in_by_issuer(root: Visitor, ann: Visitor) -> None:
     look(ann, "signed-out")
     ann.page.goto(f"{ann.url}/console/?code=foreign&state=foreign")
     ann.see("was not begun in this tab")
+    ann.page.evaluate("sessionStorage.setItem('trilith-sign-in', '{}')")
+    ann.page.goto(f"{ann.url}/console/?error=access_denied&error_description=<b>no</b>")
+    ann.see("The issuer refused the sign-in: access_denied: <b>no</b>")
 
     ann.press(BUTTON)
     ann.page.get_by_role("heading", name="Overview").wait_for()

@@ -259,8 +259,8 @@ def write_policy(visitor: Visitor) -> None:
     editor.fill(text)
     visitor.finish("New policy", "Create")
     visitor.press("Readers", "link")
-    visitor.page.locator("dialog select").select_option("ann")
-    visitor.page.get_by_role("button", name="Take the policy from ann").wait_for()
+    visitor.page.get_by_label("Give it to a user").select_option("ann")
+    visitor.page.get_by_role("button", name="Remove ann").wait_for()
 
 
 def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: str) -> None:
@@ -268,7 +268,7 @@ def be_ordinary_user(browser: Browser, url: str, key: tuple[str, str], hidden: s
     ann = Visitor(browser, url, phone=True, dark=True)
     ann.sign_in(*key)
     ann.settle()
-    assert ann.page.locator("nav[aria-label=Pages] a").all_inner_texts() == ["Buckets"]
+    assert ann.page.locator("nav[aria-label=Pages] a").all_inner_texts() == ["Buckets", "My keys"]
     assert ann.page.locator("tr[data-row] a.main").all_inner_texts() == ["pictures"]
     ann.go("users")
     ann.see("There is no such page")

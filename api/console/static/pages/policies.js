@@ -67,13 +67,14 @@ function Policy({ policy, mayChange, onChange, onClose }) {
   };
   return html`
     <${Dialog} side title=${policy.PolicyName} onClose=${onClose}>
+      ${policy.Description && html`<p class="soft">${policy.Description}</p>`}
       <${Waiting} loaded=${saved}>${() => (isOwn ? html`
         <${PolicyEditor} name="policy" value=${value} onInput=${setText} mayCheck />
         <div class="actions">
           <button disabled=${value === saved.data} onClick=${save}>Save</button>
           <button class="secondary" onClick=${() => setEnding(true)}><${Icon} name="trash" /> Delete</button>
         </div>
-      ` : html`<pre class="code">${value}</pre>`)}<//>
+      ` : html`<pre class="code" tabindex="0">${value}</pre>`)}<//>
       ${["User", "Group", "Role"].map((kind) => html`<${Holders} policy=${policy} kind=${kind} mayChange=${mayChange} />`)}
       ${isEnding && html`<${Confirm} title="Delete the policy" action="Delete" onSubmit=${remove} onClose=${() => setEnding(false)}><strong>${policy.PolicyName}</strong> will be gone.<//>`}
     <//>

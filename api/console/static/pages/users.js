@@ -1,7 +1,7 @@
 // Users with their rights and access keys.
 
 import { html, useMemo, useState } from "../vendor/preact.js";
-import { call, iam, may, query } from "../parts/api.js";
+import { call, may, query } from "../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../parts/dialog.js";
 import { Badge, Empty, Waiting, useLoaded } from "../parts/fields.js";
 import { ago, fullTime, plural } from "../parts/format.js";
@@ -175,8 +175,7 @@ export function Users({ route, session }) {
   async function add(form) {
     const name = form.get("name").trim();
     const isEmpty = form.get("kind") === "none";
-    if (isEmpty) await iam("CreateUser", { UserName: name });
-    const made = await (isEmpty ? call("POST", path("users", name, "keys"), {}) : call("POST", "/operator/users", { name, ...rightsIn(form) }));
+    const made = await call("POST", "/operator/users", { name, own_account: !isEmpty, ...rightsIn(form) });
     users.reload();
     setTimeout(setDialog, 0, { made, next: isEmpty && name });
   }

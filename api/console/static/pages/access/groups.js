@@ -36,6 +36,22 @@ function trustPolicy(account, issuer, claim, value) {
   return JSON.stringify({ Version: "2012-10-17", Statement: [statement] });
 }
 
+// A trust policy: in words if it has the form of `trustPolicy`, and as JSON.
+function Trust({ document }) {
+  const policy = JSON.parse(decodeURIComponent(document));
+  const [first, ...others] = [policy.Statement].flat();
+  const [[key, value] = []] = Object.entries(first.Condition?.["ForAnyValue:StringEquals"] ?? {});
+  const [, provider, claim] = /^(.*):(.*)$/.exec(key) ?? [];
+  const isSimple = claim && !others.length && JSON.stringify(policy) === trustPolicy(`${first.Principal?.Federated}`.split(":")[4], provider, claim, value);
+  return html`
+    <section>
+      <h3>Who gets it</h3>
+      ${isSimple && html`<p>Users of <code>${provider}</code> whose claim <strong>${claim}</strong> has the value <strong>${value}</strong>.</p>`}
+      <details open=${!isSimple}><summary>Trust policy</summary><pre class="code" tabindex="0">${JSON.stringify(policy, null, 2)}</pre></details>
+    </section>
+  `;
+}
+
 function NewRole({ session, issuers, onMade, onClose }) {
   async function add(form) {
     const { name, issuer, claim, value } = Object.fromEntries(form);
@@ -62,9 +78,7 @@ function Details({ kind, entity, mayChange, onChange }) {
   return html`
     <${Dialog} side title=${name} onClose=${close}>
       <${Policies} kind=${kind} name=${name} mayChange=${mayChange} />
-      ${kind === "Group" ? html`<${Members} group=${name} mayChange=${mayChange} />` : html`
-        <section><h3>Who gets it</h3><pre class="code" tabindex="0">${JSON.stringify(JSON.parse(decodeURIComponent(entity.AssumeRolePolicyDocument)), null, 2)}</pre></section>
-      `}
+      ${kind === "Group" ? html`<${Members} group=${name} mayChange=${mayChange} />` : html`<${Trust} document=${entity.AssumeRolePolicyDocument} />`}
       ${mayChange && html`<footer><button class="danger" onClick=${() => setEnding(true)}><${Icon} name="trash" /> Delete the ${word}</button></footer>`}
       ${isEnding && html`
         <${Confirm} title=${`Delete the ${word}`} action="Delete" onClose=${() => setEnding(false)} onSubmit=${async () => { await remove(kind, name); onChange(); close(); }}>
