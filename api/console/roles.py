@@ -55,7 +55,9 @@ class Roles:
             for claim, value in identity.claims
             if claim in _SHOWN_CLAIMS
         )
-        raise Refused("AccessDenied", f"there is no role for you: {', '.join(reasons)}. The issuer sent: {shown[:1000]}")
+        raise Refused(
+            "AccessDenied", f"there is no role for you: {', '.join(reasons)}. The issuer sent: {shown[:1000]}"
+        )
 
     async def _find(self, request: Request, name: str) -> Role | None:
         query = GetEntity(Entity("role", self.account, name))

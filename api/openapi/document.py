@@ -46,8 +46,11 @@ def document(title: str, text: str, routes: Sequence[Route], error: type) -> Jso
     used = (shape for route in routes for shape in (_body(route.operation)[0], *route.operation.returns))
     shapes = [shape for shape in dict.fromkeys((error, *used)) if shape is not None and shape not in _NOT_JSON]
     schemas, components = msgspec.json.schema_components(shapes, ref_template=_COMPONENTS + "{name}")
+    named = {_short(name): schema for name, schema in components.items()}
+    assert len(named) == len(components), "two types of one subject have the same name"
     content = _NOT_JSON | {
-        shape: {"application/json": {"schema": schema}} for shape, schema in zip(shapes, schemas, strict=True)
+        shape: {"application/json": {"schema": _portable(schema)}}
+        for shape, schema in zip(shapes, schemas, strict=True)
     }
     paths: dict[str, Json] = {}
     for route in routes:
@@ -59,10 +62,31 @@ def document(title: str, text: str, routes: Sequence[Route], error: type) -> Jso
         "paths": dict(sorted(paths.items())),
         "components": {
             # Generators name their classes by the titles, which are not unique.
-            "schemas": {name: schema | {"title": name} for name, schema in sorted(components.items())},
+            "schemas": {name: _portable(schema) | {"title": name} for name, schema in sorted(named.items())},
             "securitySchemes": _SECURITY,
         },
     }
+
+
+def _portable(schema: Any) -> Any:
+    """A schema with short names, and without the `"items": false` of tuples, which generators cannot read and
+    `maxItems` implies."""
+    match schema:
+        case dict():
+            return {name: _portable(value) for name, value in schema.items() if (name, value) != ("items", False)}
+        case list() | tuple():
+            return list(map(_portable, schema))
+        case str() if schema.startswith(_COMPONENTS):
+            return _COMPONENTS + _short(schema.removeprefix(_COMPONENTS))
+        case _:
+            return schema
+
+
+def _short(name: str) -> str:
+    """msgspec puts the module before a name that two types have: `lifecycle.configuration.Rule` is `LifecycleRule`."""
+    *module, last = name.split(".")
+    subjects = [part for part in module if part not in ("configuration", "schema")]
+    return "".join(subjects[-1:]).title().replace("_", "") + last
 
 
 def _operation(route: Route, content: dict[object, Json], error: type) -> Json:

@@ -22,12 +22,14 @@ def openapi_blueprint() -> Blueprint:
     @described(action=ANY_KEY, returns=dict[str, Any])
     async def get_openapi() -> ResponseReturnValue:
         """This document."""
-        return jsonify(operator_document(current_app))
+        if "openapi" not in current_app.extensions:
+            current_app.extensions["openapi"] = _document(current_app)
+        return jsonify(current_app.extensions["openapi"])
 
     return blueprint
 
 
-def operator_document(app: Quart) -> Json:
+def _document(app: Quart) -> Json:
     """The document of the described routes of an application."""
     routes = [
         Route(
