@@ -22,6 +22,7 @@ from api.console.links import Links
 from api.console.roles import Roles
 from api.console.sessions import Sessions
 from api.console.traffic import Traffic, traffic_blueprint
+from api.console.zips.downloads import Zips
 from api.data.buffers import BufferPool
 from api.data.nodes import Nodes
 from api.data.reader import Reader
@@ -54,6 +55,7 @@ from api.operations.permissions.bucket_access import BucketAccess
 from api.operations.users import Users
 from api.operator.access import access_blueprint
 from api.operator.app import SUBJECTS, operator_app
+from api.operator.classes import classes_blueprint
 from api.operator.edges import edges_blueprint
 from api.operator.health import Health, PortApp, health_blueprint
 from api.operator.history import History, history_blueprint
@@ -245,10 +247,11 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     siblings = Siblings(config, me, metrics_reader(name, parts.counters, ports, parts.buffers, nodes, events))
     metrics = Metrics(config, name, meta, status, siblings)
     listen = next(api.object_listen for api in config.api if api.name == name)
-    links = Links(config.s3.public_url, int(listen.rpartition(":")[2]))
+    links = Links(config.s3.public_url, int(listen.rpartition(":")[2]), Regions(config.s3.region).of(None))
     blueprints = [
         edges_blueprint(meta, config, lambda: own_listener(config, name, links.port), status.read),
         access_blueprint(parts.access, meta, config.oidc),
+        classes_blueprint(meta, config),
         kms_blueprint(KeyAdministration(meta, parts.keys, key_problems), config.limits),
         metrics_blueprint(metrics),
         openapi_blueprint(),
@@ -265,7 +268,8 @@ def _with_operator_port(parts: ObjectApp, config: Config, name: str, me: NodeIde
     behind_gate = operator_app(
         authenticator, administrators, blueprints + more, SUBJECTS | {b"events": (), b"traffic": ()}
     )
-    gate = Gate(router.native.handle, behind_gate.respond, router.s3.handle, router.iam.handle)
+    zips = Zips(router.native.handle, config.limits, _deadline_s(config))
+    gate = Gate(router.native.handle, behind_gate.respond, router.s3.handle, router.iam.handle, zips)
     sessions = Sessions(keyring, administrators, parts.sealer, config.cluster_id, config.timings.console_session_s)
     roles = Roles(meta, router.iam.handle, parts.sealer, keyring.root)
     issuers = IssuerSignIn(config.issuers(), roles, sessions, parts.sealer)

@@ -59,6 +59,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
     # Per API process, not counting stalled clients; further requests get 503 SlowDown.
     requests_in_flight_max: int = 512
     watchers_max: int = 1024  # per API process: requests that wait for changes in a feed; they are not counted above
+    zips_max: int = 8  # zip files that the console of one API process checks or sends at a time
+    zip_entries_max: int = 50_000  # files and folders in one of them; each takes about 1 KiB until its end
     body_idle_s: float = 30.0  # a request ends when its body makes no progress for this long
     body_rate_bytes_per_s_min: int = KIB  # measured over 60 s
     keep_alive_s: float = 75.0  # idle connections are closed then; common proxies and client pools close after 60 s

@@ -4,7 +4,7 @@
 allows it, and none is ever allowed, so other sites cannot use a session (cross-site request forgery). Another port of
 this host is another origin, but the same site: the cookie's SameSite is not enough.
 
-The console's own pages run only its own scripts, and no content of users is served on its origin.
+The console's own pages run only its own scripts, and its origin serves the content of users only inside a zip file.
 """
 
 from collections.abc import Iterable
@@ -39,6 +39,10 @@ def console_blueprint(sessions: Sessions, issuers: IssuerSignIn, gate: Gate, lin
     @blueprint.route("/console", methods=ANY_METHOD)
     async def redirect() -> ResponseReturnValue:
         return "", 302, {"location": "/console/"}
+
+    @blueprint.post("/console/zip")
+    async def download_zip() -> ResponseReturnValue:
+        return to_quart(await gate.zip(request.message, await sessions.key(request.message)))
 
     @blueprint.route("/console<rest:_path>", methods=ANY_METHOD)
     async def page(_path: str) -> ResponseReturnValue:
@@ -127,6 +131,14 @@ def _gate_blueprint(sessions: Sessions, gate: Gate, links: Links) -> Blueprint:
             raise Refused("AccessDenied", "only a session from an issuer has temporary credentials")
         return {"access_key": g.key.access_key, "secret_key": g.key.secret_key, "session_token": g.key.token}
 
+    @blueprint.post("/zip")
+    async def plan_zip() -> ResponseReturnValue:
+        return to_quart(await gate.plan_zip(request.message, g.key))
+
+    @blueprint.get("/endpoint")
+    async def endpoint() -> ResponseReturnValue:
+        return {"url": links.origin(request.message), "region": links.region}
+
     @blueprint.route("/<rest:_path>", methods=ANY_METHOD)
     async def unknown(_path: str) -> ResponseReturnValue:
         raise Refused("NoSuchPath", "the console has no such call")
@@ -159,7 +171,7 @@ def _protection(objects: str) -> Headers:
         f"media-src {objects or "'none'"}",
         f"frame-src {objects or "'none'"}",
         "base-uri 'none'",
-        "form-action 'none'",
+        "form-action 'self'",
         "frame-ancestors 'none'",
         "require-trusted-types-for 'script'",
         "trusted-types 'none'",

@@ -6,7 +6,7 @@
 | `/operator/traffic`, `/operator/events` | the samples for charts, and the recent events |
 | `/operator/...`, such as `/operator/status` | the operator port |
 | `/operator/targets...`, `/operator/notifications/...` | the operator port |
-| `/s3/BUCKET?cors`, `/s3/BUCKET?delete`, `/s3/BUCKET/KEY?tagging` | S3, with JSON for its XML |
+| `/s3/BUCKET?cors`, `/s3/BUCKET/KEY?tagging` and the other `_DOCUMENTS` | S3, with JSON for its XML |
 | `/iam` | IAM, with JSON for the parameters and the XML |
 
 All of them authenticate and decide as if the browser had sent the key itself.
@@ -23,6 +23,7 @@ import msgspec
 from api.access.bearer import SESSION_HEADER
 from api.console.documents import to_json, to_xml
 from api.console.signing import SessionKey, signed
+from api.console.zips.downloads import Zips
 from api.http.messages import Handler, Request, Response, parse_query
 from api.iam.dialect import BODY_BYTES_MAX
 from api.iam.protocol.responses import VERSIONS
@@ -37,11 +38,14 @@ from cluster.text import decode_json
 _S3_BODY_BYTES_MAX = 4 * MIB
 """1,000 keys of 1,024 bytes to delete, and some of them escaped in JSON."""
 
-_NOT_PASSED = frozenset({"authorization", "cookie", "origin", "referer", SESSION_HEADER})
+_NOT_PASSED = frozenset({"authorization", "cache-control", "cookie", "origin", "referer", SESSION_HEADER})
+"""Browsers add `cache-control` to a conditional request, and an upload would store it with its object."""
 
 _DOCUMENTS = {
     "cors": ("CORSConfiguration", "CORSConfiguration"),
     "delete": ("Delete", "DeleteResult"),
+    "ownershipControls": ("OwnershipControls", "OwnershipControls"),
+    "publicAccessBlock": ("PublicAccessBlockConfiguration", "PublicAccessBlockConfiguration"),
     "tagging": ("Tagging", "Tagging"),
 }
 """The parts of the S3 API that the REST API lacks: root elements of request and response, by query parameter."""
@@ -55,6 +59,7 @@ class Gate:
     operator_api: Handler
     s3_api: Handler
     iam_api: Handler
+    zips: Zips
 
     async def rest(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """A request to the REST API. Raises Refused (InvalidArgument)."""
@@ -63,6 +68,14 @@ class Gate:
         if is_content and "metadata" not in parse_query(request.query):
             raise Refused("InvalidArgument", "the console does not return the content of objects; create a link")
         return await self.rest_api(_with_key(request, path, key))
+
+    async def plan_zip(self, request: Request, key: SessionKey) -> Response:
+        """What a zip file of a selection would have."""
+        return await self.zips.plan(_with_key(request, request.path, key))
+
+    async def zip(self, request: Request, key: SessionKey) -> Response:
+        """The zip file of a plan."""
+        return await self.zips.download(_with_key(request, request.path, key))
 
     async def operator(self, request: Request, path: bytes, key: SessionKey) -> Response:
         """A request to the operator port."""

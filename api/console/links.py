@@ -40,9 +40,10 @@ class Links:
     """Creates links. `url` is the address of the object port if it is configured; else it is the console's host with
     `port`, which is set when the port is open."""
 
-    def __init__(self, url: str, port: int, now: Callable[[], float] = time.time) -> None:
+    def __init__(self, url: str, port: int, region: str, now: Callable[[], float] = time.time) -> None:
         self._url = url.rstrip("/")
         self.port = port
+        self.region = region
         self._now = now
 
     def origin(self, request: Request) -> str:

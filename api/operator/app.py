@@ -21,6 +21,7 @@ type Subjects = dict[bytes, tuple[bytes, ...]]
 
 SUBJECTS: Subjects = {
     b"access": (b"/access/",),
+    b"classes": (b"/classes",),
     b"edges": (b"/edges",),
     b"keys": (b"/users", b"/keys"),
     b"kms": (b"/kms",),

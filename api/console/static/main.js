@@ -3,6 +3,7 @@
 import { html, render, useEffect, useRef, useState } from "./vendor/preact.js";
 import { Buckets } from "./pages/buckets.js";
 import { Changes } from "./pages/objects/changes.js";
+import { Cluster } from "./pages/cluster/cluster.js";
 import { Edges } from "./pages/edges.js";
 import { Keys } from "./pages/encryption.js";
 import { Objects } from "./pages/objects/objects.js";
@@ -35,6 +36,7 @@ const PAGES = {
   targets: { title: "Targets", icon: "send", view: Targets, needs: "ReadTargets" },
   edges: { title: "Edges", icon: "globe", view: Edges, needs: "ReadStatus" },
   encryption: { title: "Encryption", icon: "key", view: Keys, needs: "ReadNamedKeys" },
+  cluster: { title: "Cluster", icon: "host", view: Cluster, needs: "ReadStatus" },
   keys: { title: "My keys", icon: "person", view: OwnKeys },
 };
 
@@ -54,6 +56,8 @@ function Frame({ session, onSignOut }) {
   useEffect(() => {
     document.title = `${route.name || page?.title || "Trilith"} – Trilith`;
   }, [place]);
+  const [isMenuOpen, setMenuOpen] = useState(false); // on a phone, with the pages after the fourth
+  useEffect(() => setMenuOpen(false), [place]);
   const isFirst = useRef(true);
   useEffect(() => { // so that screen readers and Tab begin at the new page
     if (!isFirst.current) content.current.focus({ preventScroll: true });
@@ -67,7 +71,7 @@ function Frame({ session, onSignOut }) {
     <div class="frame">
       <a class="skip" href="#content" onClick=${(event) => { event.preventDefault(); content.current.focus(); }}>Skip to the content</a>
       <header class="top"><a class="brand" href="#/"><${Logo} /> Trilith</a></header>
-      <nav aria-label="Pages">
+      <nav aria-label="Pages" class=${isMenuOpen ? "open" : ""}>
         <ul>
           ${shown.map(([name, { title, icon }]) => html`
             <li><a href=${to([name])} aria-current=${isCurrent(name) ? "page" : undefined}>
@@ -75,6 +79,9 @@ function Frame({ session, onSignOut }) {
               ${name === "overview" && state && state !== "ok" && html`<span class="dot ${state}" title="Needs attention"><span class="hidden">, needs attention</span></span>`}
             </a></li>
           `)}
+          ${shown.length > 5 && html`
+            <li class="more"><button aria-expanded=${isMenuOpen ? "true" : "false"} onClick=${() => setMenuOpen(!isMenuOpen)}><${Icon} name="menu" /><span>More</span></button></li>
+          `}
         </ul>
       </nav>
       <div class="account">

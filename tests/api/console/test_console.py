@@ -96,6 +96,7 @@ async def test_links_and_previews_use_the_configured_address() -> None:
         await browser.sign_in()
         url = (await browser.call("POST", "/links", {"bucket": "default", "key": "a"})).json["url"]
         assert url.startswith("https://s3.example.com/default/a?X-Amz-Algorithm=")
+        assert (await browser.call("GET", "/endpoint")).json == {"url": "https://s3.example.com", "region": "us-east-1"}
 
 
 async def test_a_wrong_host_does_not_change_the_content_security_policy() -> None:
@@ -128,6 +129,14 @@ async def test_tags_cors_rules_and_deletions_are_json() -> None:
         deleted = (await browser.call("POST", "/s3/default?delete", gone)).json["Deleted"]
         assert sorted(each["Key"] for each in deleted) == sorted(keys)
         assert (await browser.call("GET", "/rest/buckets/default/objects")).json["objects"] == []
+
+
+async def test_an_upload_stores_no_header_that_the_browser_adds() -> None:
+    async with running_cluster() as cluster:
+        browser, path = Browser(cluster), "/rest/buckets/default/objects/a"
+        await browser.sign_in()
+        await browser.call("PUT", path, b"x", if_none_match="*", cache_control="no-cache", pragma="no-cache")
+        assert (await browser.call("GET", f"{path}?metadata")).json["headers"] == {}
 
 
 async def test_requests_become_samples() -> None:

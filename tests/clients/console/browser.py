@@ -1,5 +1,6 @@
 """Chromium as a user of the console: fills in forms by their labels, and notes every error of the pages."""
 
+import json
 import urllib.request
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -93,11 +94,13 @@ class Visitor:
         found.wait_for()
         return found
 
-    def call(self, method: str, path: str, body: str | None = None, headers: dict[str, str] | None = None) -> None:
-        """Send a request with the session of the page. It must succeed."""
+    def call(self, method: str, path: str, body: str | None = None, headers: dict[str, str] | None = None) -> Any:
+        """Send a request with the session of the page. It must succeed. Returns its JSON, if it has any."""
         options = {"method": method, "headers": {"x-console": "1", **(headers or {})}, "body": body}
-        status = self.page.evaluate("async (given) => (await fetch(...given)).status", [f"api/{path}", options])
-        assert status < 300, (path, status)
+        send = "(given) => fetch(...given).then(async (response) => [response.status, await response.text()])"
+        status, text = self.page.evaluate(send, [f"api/{path}", options])
+        assert status < 300, (path, status, text)
+        return json.loads(text or "null")
 
     def _top(self) -> Locator:
         dialogs = self.page.locator("dialog[open]")
@@ -115,7 +118,9 @@ class Visitor:
         assert not problems, "\n".join([self.page.url, *problems])
 
     def check_width(self) -> None:
-        """The page does not scroll sideways."""
+        """The page does not scroll sideways, and no number is cut off."""
+        cut = "(cells) => cells.filter((cell) => cell.scrollWidth > cell.clientWidth).map((cell) => cell.textContent)"
+        assert self.page.locator("td.number").evaluate_all(cut) == [], self.page.url
         for element in (self.page.locator("html"), self.page.locator(".content")):
             assert element.evaluate("(element) => element.scrollWidth - element.clientWidth") <= 0, self.page.url
 

@@ -46,12 +46,14 @@ def upload_and_look(visitor: Visitor, folder: Path) -> None:
     visitor.see("3 files uploaded")
     page.locator("tr[data-row]").nth(2).wait_for()
     assert names(page) == [HOSTILE, "cat.png", "note.txt"]
+    visitor.see("pictures: 3 versions")
 
     visitor.press("cat.png", "link")
     image = page.get_by_alt_text("Preview of cat.png")
     image.wait_for()
     page.wait_for_timeout(500)
     assert image.evaluate("(image) => image.decode().then(() => image.naturalWidth)") == 40
+    assert page.get_by_text("cache-control").count() == 0
     visitor.finish("cat.png", "Close")
 
     visitor.press(HOSTILE, "link")
@@ -118,7 +120,7 @@ def change_objects(visitor: Visitor, folder: Path) -> None:
     page.get_by_role("button", name="Restore the version").click()
     preview.get_by_text("first draft").wait_for()
 
-    visitor.press("Edit")
+    visitor.press("Edit the tags")
     visitor.field("One tag per line, up to ten").fill("project=web site\nold")
     visitor.finish("Tags", "Save")
     visitor.see("project: web site")

@@ -1,11 +1,10 @@
 """Steps on the overview: what it shows of the cluster, and of given samples and scrubs."""
 
-import os
 import re
 import time
 from itertools import pairwise
 
-from browser import DESKTOP, Visitor
+from browser import Visitor, fetch
 
 NOTE_LABELS = """() => {
   const { clearRect, fillText } = CanvasRenderingContext2D.prototype;
@@ -21,33 +20,63 @@ TIMES = """() => {
   return found?.length > 1 && found;
 }"""
 
+JARGON = re.compile(r"\b(meta|api|steward|chunk)-\d|\bslots?\b|\bnodes?\b")
+
 FIELDS = ("requests", "errors", "received_bytes", "sent_bytes", "median_ms", "p99_ms", "used_bytes", "total_bytes")
 
 
 def watch_cluster(visitor: Visitor) -> None:
-    """The state, charts with samples, all disks and members, and events."""
+    """The overview has figures, disks, the endpoint and charts. Only the page Cluster names processes."""
+    page = visitor.page
     visitor.go("overview")
     visitor.see("Everything works")
-    for name in ("chunk-1", "chunk-3", "meta-1", "steward-1"):
-        visitor.page.get_by_role("rowheader", name=name).wait_for()
-    visitor.see("One disk: no protection against its loss.")
-    assert visitor.page.locator(".chart canvas").count() == 4
-    visitor.page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
-    visitor.page.locator(".events li").first.wait_for()
-    if file := os.environ.get("TRILITH_OVERVIEW"):
-        photograph(visitor, file)
-
-
-def photograph(visitor: Visitor, file: str) -> None:
-    """Save a picture of the overview that ends between the disks and the next card."""
-    page = visitor.page
-    page.reload()  # closes messages and the list of uploads
+    status = visitor.call("GET", "operator/status")
+    stored, objects, usable, lost = page.locator(".figures strong").all_inner_texts()
+    assert (stored[-2:], usable[-2:], lost) == ("iB", "iB", "No disk")
+    assert objects == f"{sum(one['objects'] for one in status['classes']):,}"
+    assert page.locator(".host li").count() == 3
+    endpoint = visitor.field("Endpoint").input_value()
+    fetch(f"{endpoint}/minio/health/live")
+    for client in page.get_by_role("group", name="Client").get_by_role("button").all():
+        client.click()
+        page.get_by_role("region", name=f"For {client.inner_text()}").get_by_text(endpoint).wait_for()
+    assert page.locator(".chart canvas").count() == 4
     page.locator(".chart dd").first.get_by_text(re.compile(r"/s$")).wait_for()
-    card = page.locator("section.card", has=page.get_by_role("heading", name="Disks", exact=True))
-    bottom = card.evaluate("(card) => card.getBoundingClientRect().bottom")
-    page.set_viewport_size(DESKTOP | {"height": int(bottom) + 15})
-    page.screenshot(path=file)
-    page.set_viewport_size(DESKTOP)
+    assert not JARGON.search(page.locator("main").inner_text())
+    visitor.press("The cluster in detail", "link")
+    for name in ("chunk-1", "chunk-3", "meta-1", "steward-1"):
+        page.get_by_role("rowheader", name=name).wait_for()
+    visitor.see("One disk: no protection against its loss.")
+    page.locator(".events li").first.wait_for()
+
+
+def lose_a_host(visitor: Visitor) -> None:
+    """Of three given hosts one is down. The overview names it and the remedy, and does not promise another loss."""
+    page, status = visitor.page, visitor.call("GET", "operator/status")
+    host = {"state": "up", "services": [], "remedy": ""}
+    status["hosts"] = [host | {"name": f"10.0.0.{n}", "disks": [f"chunk-{n}"], "members": [f"meta-{n}"]} for n in "123"]
+    status["protection"] |= {"survives_host": True, "survives_drive": True}
+    page.route("**/operator/status", lambda route: route.fulfill(json=status))
+    visitor.go("overview")
+    page.reload()
+    visitor.see("Without losing data or stopping")
+    status["hosts"][2] |= {"state": "down", "remedy": "trilith host replace 10.0.0.3"}
+    status |= {
+        "state": "degraded",
+        "reasons": ["the host 10.0.0.3 is down: start it", "meta-3 does not respond", "2 chunks are lost"],
+    }
+    page.reload()
+    for text in (
+        "The host 10.0.0.3 is down.",
+        "trilith host replace 10.0.0.3",
+        "2 chunks are lost.",
+        "Less than usual",
+    ):
+        visitor.see(text)
+    assert not JARGON.search(page.locator("main").inner_text())
+    visitor.audit()
+    page.unroute("**/operator/status")
+    page.reload()
 
 
 def read_time_axis(visitor: Visitor) -> None:
@@ -72,6 +101,7 @@ def read_time_axis(visitor: Visitor) -> None:
 def read_scrubs(visitor: Visitor) -> None:
     """A disk's row says when its last scrub ended, and how far the present one is."""
     page, ended_ms = visitor.page, 1000 * (int(time.time()) - 3 * 86_400)
+    visitor.go("cluster")
     with page.expect_response("**/operator/status") as response:
         page.reload()
     status = response.value.json()

@@ -17,22 +17,29 @@ def code_a_bucket(visitor: Visitor) -> None:
     visitor.call("PUT", "rest/buckets/coded")
     visitor.call("PUT", "rest/buckets/coded/objects/large", LARGE)
     visitor.go("settings/coded")
-    visitor.field("Or with erasure coding").fill("4+2")
-    visitor.press("Set coding")
+    visitor.press("Change the storage")
+    page.get_by_role("radio", name="Erasure coding").check()
+    fragments = page.get_by_label("Data and parity fragments")
+    fragments.fill("4+2")
+    visitor.press("Save")
     visitor.see("4+2 needs 6 disks")
-    visitor.field("Or with erasure coding").fill("auto")
-    visitor.press("Set coding")
+    fragments.fill("auto")
+    visitor.press("What would it take?")
+    visitor.see("The bucket would take 1.5 MiB on the disks, instead of 3.0 MiB.")
+    visitor.audit()
+    visitor.finish("Copies or erasure coding", "Save")
     visitor.see("Objects of 1 MiB or more are coded 2+1.")
-    assert visitor.field("Or with erasure coding").input_value() == "2+1"
     page.get_by_text("are being converted").wait_for(state="detached")
-    visitor.go("overview")
+    visitor.go("cluster")
     for scheme in ("with 3 copies", "coded 2+1"):
         page.get_by_text(re.compile(rf"About \d.* usable for new objects {re.escape(scheme)}\.")).wait_for()
     visitor.go("settings/coded")
-    page.get_by_label("Each object is stored on").fill("3")
-    page.locator("form:has([name=copies])").get_by_role("button", name="Save").click()
-    page.get_by_text("are coded 2+1").wait_for(state="detached")
-    assert visitor.field("Or with erasure coding").input_value() == ""
+    visitor.press("Change the storage")
+    assert fragments.input_value() == "2+1"
+    page.get_by_role("radio", name="Copies").check()
+    visitor.field("Number of copies").fill("3")
+    visitor.finish("Copies or erasure coding", "Save")
+    visitor.see("Each object has 3 copies.")
 
 
 def read_rewrite(visitor: Visitor) -> None:
@@ -69,6 +76,34 @@ def add_transition(visitor: Visitor) -> None:
     visitor.see("move to GLACIER after 30 days; move former versions to GLACIER after 7 days")
 
 
+def edit_classes(visitor: Visitor) -> None:
+    """A class is added and removed. Disks that STANDARD needs are refused, and so is the removal of a class in use."""
+    page = visitor.page
+    visitor.go("cluster")
+    visitor.press("Add a class")
+    page.locator("dialog[open] select").select_option("STANDARD_IA")
+    visitor.field("Number of copies").fill("2")
+    visitor.audit()
+    visitor.finish("New storage class", "Add")
+    row = page.get_by_role("row", name="STANDARD_IA 2 copies those of STANDARD")
+    row.wait_for()
+    visitor.press("Change the disks of STANDARD_IA")
+    for box in page.locator("dialog[open] input[name=disks]").all():
+        box.check()
+    visitor.press("Save")
+    page.locator("dialog[open] .problem").get_by_text("STANDARD").wait_for()
+    for box in page.locator("dialog[open] input[name=disks]").all():
+        box.uncheck()
+    visitor.finish("Disks of STANDARD_IA", "Save")
+    visitor.press("Remove STANDARD_IA")
+    visitor.finish("Remove the class", "Remove")
+    row.wait_for(state="detached")
+    visitor.press("Remove GLACIER")
+    visitor.press("Remove")
+    page.locator("dialog[open] .problem").wait_for()
+    visitor.finish("Remove the class", "Cancel")
+
+
 def restore_from_archive(visitor: Visitor) -> None:
     """An archived object is counted in its class, and can be read once it is restored."""
     page = visitor.page
@@ -88,5 +123,5 @@ def restore_from_archive(visitor: Visitor) -> None:
     with page.expect_download() as download:
         visitor.press("Download")
     assert download.value.path().read_bytes() == b"long ago"
-    visitor.go("overview")
+    visitor.go("cluster")
     page.get_by_role("row", name="GLACIER archive").get_by_text("8 bytes in 1 version").wait_for()

@@ -1,6 +1,6 @@
 """Chromium walks through the console of a cluster: runs `walk.py` in its own environment.
 
-TRILITH_CONSOLE_OBJECTS sets the size of the large bucket; TRILITH_OVERVIEW names a file for a picture of the overview.
+TRILITH_CONSOLE_OBJECTS sets the size of the large bucket.
 """
 
 import os

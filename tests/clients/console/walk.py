@@ -18,10 +18,11 @@ from random import Random
 from browser import Visitor, chromium, written
 from edges import add_an_edge
 from objects import change_objects, drop_files, look_at_encrypted, resume_upload, upload_and_look
-from overview import read_scrubs, read_time_axis, watch_cluster
+from organizing import download_zip, rename_objects, sort_large_folder, sort_objects
+from overview import lose_a_host, read_scrubs, read_time_axis, watch_cluster
 from playwright.sync_api import Browser
 from replication import replicate_a_bucket
-from storage import add_transition, code_a_bucket, read_rewrite, restore_from_archive
+from storage import add_transition, code_a_bucket, edit_classes, read_rewrite, restore_from_archive
 from targets import notify_a_target
 
 ROOT = os.environ.get("AWS_ACCESS_KEY_ID", ""), os.environ.get("AWS_SECRET_ACCESS_KEY", "")
@@ -31,7 +32,9 @@ FRAME_CPU_S_MAX = 0.25
 
 SEEN = (
     "overview",
+    "cluster",
     "buckets",
+    "buckets/mixed/",
     "buckets/pictures/",
     "buckets/pictures/?show=note.txt",
     "settings/pictures",
@@ -87,7 +90,7 @@ def use_keyboard(visitor: Visitor) -> None:
 
 
 def change_settings(visitor: Visitor) -> None:
-    """Access, a policy that is checked while it is written, websites, and what would be decided."""
+    """Access, a policy that is checked while it is written, a website, CORS, and what would be decided."""
     page = visitor.page
     visitor.go("settings/pictures")
     page.get_by_role("radio", name="Public").check()
@@ -102,22 +105,42 @@ def change_settings(visitor: Visitor) -> None:
     visitor.field("With the object").fill("cat.png")
     visitor.press("Ask")
     visitor.see("Allowed by statement 1")
-    visitor.field("At most GiB").fill("2")
     visitor.press("Set the quota")
+    visitor.field("At most GiB").fill("2")
+    visitor.finish("Quota", "Save")
     visitor.see("of 2")
     visitor.press("Add a site")
     visitor.field("Site").fill("https://www.example.com")
     page.locator("form:has(.rule)").get_by_role("button", name="Save").click()
     visitor.see("The CORS rules are saved.")
-    visitor.field("Error page").fill("404.html")
     visitor.press("Serve as a website")
+    visitor.field("Error page").fill("404.html")
+    visitor.finish("Website", "Save")
     visitor.see("The website is saved.")
     visitor.see("Browsers get the public objects")
+    visitor.press("Change the pages")
     assert visitor.field("Error page").input_value() == "404.html"
+    visitor.finish("Website", "Cancel")
     visitor.press("Turn off")
     visitor.see("Browsers can get the public objects")
     set_lifecycle(visitor)
+    visitor.press("Edit the tags")
+    visitor.field("One tag per line, up to fifty").fill("team=web")
+    visitor.finish("Tags", "Save")
+    visitor.see("team: web")
+    visitor.go("buckets")
+    page.get_by_role("row", name="pictures public").wait_for()
+    assert page.get_by_text("public", exact=True).count() == 1
+    visitor.go("settings/pictures")
     page.get_by_role("radio", name="Private").check()
+    visitor.press("Change the safeguards")
+    visitor.field("Refuse new public policies").check()
+    visitor.audit()
+    visitor.finish("Block public access", "Save")
+    visitor.see("New public policies are refused. ACLs are off.")
+    page.get_by_role("radio", name="Public").click()
+    visitor.see("refuses public policies")
+    visitor.press("Close message")
 
 
 def set_lifecycle(visitor: Visitor) -> None:
@@ -319,6 +342,10 @@ def look_everywhere(browser: Browser, url: str) -> None:
             visitor.go(place)
             visitor.check_width()
             visitor.audit()
+        if "phone" in style:
+            visitor.press("More")
+            visitor.press("Cluster", "link")
+            visitor.see("Storage classes")
         visitor.close()
 
 
@@ -340,6 +367,7 @@ def main(url: str, large: str, count: str) -> None:
             ("users", lambda: be_ordinary_user(browser, url, add_user(root), large)),
             ("policies", lambda: write_policy(root)),
             ("overview", lambda: watch_cluster(root)),
+            ("a lost host", lambda: lose_a_host(root)),
             ("time axis", lambda: read_time_axis(root)),
             ("scrubs", lambda: read_scrubs(root)),
             ("encryption", lambda: encrypt_an_object(root)),
@@ -353,6 +381,11 @@ def main(url: str, large: str, count: str) -> None:
             ("rewrites", lambda: read_rewrite(root)),
             ("transitions", lambda: add_transition(root)),
             ("archives", lambda: restore_from_archive(root)),
+            ("storage classes", lambda: edit_classes(root)),
+            ("sorting", lambda: sort_objects(root)),
+            ("renaming", lambda: rename_objects(root)),
+            ("zip files", lambda: download_zip(root)),
+            ("sorting a large folder", lambda: sort_large_folder(root, large, int(count))),
             ("large folder", lambda: scroll_large_folder(root, large, int(count))),
             ("all pages", lambda: look_everywhere(browser, url)),
         ]

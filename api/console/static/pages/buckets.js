@@ -2,7 +2,9 @@
 
 import { html, useEffect, useMemo, useState } from "../vendor/preact.js";
 import { bucketPath, call, query } from "../parts/api.js";
-import { FormDialog } from "../parts/dialog.js";
+import { Connect } from "../parts/connect.js";
+import { Dialog, FormDialog } from "../parts/dialog.js";
+import { Exposure } from "../parts/exposure.js";
 import { Badge, Empty, Waiting, useLoaded } from "../parts/fields.js";
 import { count, size, when } from "../parts/format.js";
 import { Icon } from "../parts/icons.js";
@@ -12,7 +14,7 @@ import { Rows } from "../parts/rows.js";
 
 const COLUMNS = [
   { name: "Name" },
-  { name: "Objects", className: "number" },
+  { name: "Objects", className: "number spare" },
   { name: "Size", className: "number" },
   { name: "Created", className: "time" },
   { name: html`<span class="hidden">Settings</span>`, className: "action" },
@@ -42,7 +44,7 @@ function Usage({ name }) {
     return () => aborter.abort();
   }, [name]);
   return html`
-    <td class="number">${usage && count(usage.objects)}</td>
+    <td class="number spare">${usage && count(usage.objects)}</td>
     <td class="number">${usage && size(usage.bytes)}</td>
   `;
 }
@@ -50,6 +52,7 @@ function Usage({ name }) {
 export function Buckets({ session }) {
   const buckets = useLoaded((signal) => loadBuckets(session, signal), []);
   const [isAdding, setAdding] = useState(false);
+  const [isConnecting, setConnecting] = useState(false);
   const [text, setText] = useState("");
   const shown = useMemo(() => (buckets.data ?? []).filter(({ name }) => name.includes(text.trim())), [buckets.data, text]);
   const mayAdd = !session.places;
@@ -62,12 +65,12 @@ export function Buckets({ session }) {
     go(["buckets", name, ""]);
   }
   const row = (index) => {
-    const { name, created, versioning, object_lock: locked, places } = shown[index];
+    const { name, created, versioning, object_lock: locked, encrypted, places } = shown[index];
     const first = places?.[0]?.slice(name.length + 1) ?? "";
     return html`
-      <td><a class="main name" href=${to(["buckets", name, first])}><${Icon} name="bucket" /><span>${name}</span></a>
-        ${versioning === "enabled" && html`<${Badge}>versions<//>`}
-        ${locked && html`<${Badge}>lock<//>`}</td>
+      <td><div class="marked"><a class="main name" href=${to(["buckets", name, first])}><${Icon} name="bucket" /><span>${name}</span></a>
+        <${Exposure} bucket=${name} />
+        ${Object.entries({ versions: versioning === "enabled", lock: locked, encrypted }).map(([text, isOn]) => isOn && html`<${Badge} kind="spare">${text}<//>`)}</div></td>
       <${Usage} name=${name} />
       <td class="time">${when(created)}</td>
       <td class="action"><a class="quiet" role="button" href=${to(["settings", name])} aria-label=${`Settings of ${name}`} title="Settings"><${Icon} name="settings" /></a></td>
@@ -81,6 +84,7 @@ export function Buckets({ session }) {
           <label class="search"><span class="hidden">Find a bucket</span><${Icon} name="search" />
             <input type="search" placeholder="Find a bucket" value=${text} onInput=${(event) => setText(event.target.value)} /></label>
         `}
+        <button class="secondary" onClick=${() => setConnecting(true)}>Connect</button>
         ${mayAdd && html`<button onClick=${() => setAdding(true)}><${Icon} name="plus" /> New bucket</button>`}
       </header>
       <${Waiting} loaded=${buckets}>${() => {
@@ -88,6 +92,7 @@ export function Buckets({ session }) {
         if (!shown.length) return html`<${Empty} icon="search" title="No bucket has this in its name" />`;
         return html`<${Rows} label="Buckets" columns=${COLUMNS} count=${shown.length} row=${row} keyOf=${(index) => shown[index].name} resetKey=${text} />`;
       }}<//>
+      ${isConnecting && html`<${Dialog} wide title="Connect a client" onClose=${() => setConnecting(false)}><${Connect} /><//>`}
       ${isAdding && html`
         <${FormDialog} title="New bucket" action="Create" onSubmit=${add} onClose=${() => setAdding(false)}>
           <label>Name

@@ -139,7 +139,6 @@ export function Notifications({ bucket }) {
     <section class="card">
       <h2>Notifications</h2>
       <${Waiting} loaded=${found}>${({ rules }) => html`
-        ${rules.length === 0 && html`<p class="soft">None. A notification tells a <a href=${to(["targets"])}>target</a> of each change of an object.</p>`}
         ${rules.map((rule) => html`
           <div class="inline" key=${rule.id}>
             <span><strong>${rule.target}</strong>: ${inWords(rule.events)}${(rule.prefix || rule.suffix) && ` in ${rule.prefix}*${rule.suffix}`}
@@ -147,7 +146,10 @@ export function Notifications({ bucket }) {
             <button class="quiet" aria-label=${`Remove the notification to ${rule.target}`} onClick=${() => remove(rule)}><${Icon} name="trash" /></button>
           </div>
         `)}
-        ${targets.length > 0 && html`<div class="actions"><button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a notification</button></div>`}
+        <div class="inline"><span>${rules.length === 0 && "None. A notification tells a target, such as a webhook or a queue, of each change of an object."}</span>
+          ${targets.length > 0
+            ? html`<button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a notification</button>`
+            : html`<a class="secondary" role="button" href=${to(["targets"])}>Add a target first</a>`}</div>
       `}<//>
       ${isAdding && html`<${NewRule} targets=${targets} onAdd=${(rule) => call("POST", place, rule).then(found.reload)} onClose=${() => setAdding(false)} />`}
     </section>

@@ -118,7 +118,7 @@ function User({ user, session, onChange, onClose }) {
         <h3>May do ${mayChange && user.grants.length > 0 && html`<button class="link" onClick=${() => setDialog("rights")}>Change</button>`}</h3>
         ${user.rights?.length ? html`<ul class="plain">${user.rights.map((text) => html`<li>${text}</li>`)}</ul>` : html`<p class="soft">Nothing yet.</p>`}
       </section>
-      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" isRoot=${may(session, "ManageQuotas")} /></section>`}
+      ${user.arn.endsWith(":root") && html`<section><h3>Quota</h3><${Quota} path=${path("users", user.name, "quota")} kind="user" mayChange=${may(session, "ManageQuotas")} /></section>`}
       ${accountOf(user.arn) === accountOf(session.arn) && html`
         <${Policies} kind="User" name=${user.name} mayChange=${mayChange} onChange=${onChange} />
         <${Groups} user=${user.name} mayChange=${mayChange} onChange=${onChange} />

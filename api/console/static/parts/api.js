@@ -1,5 +1,7 @@
 // Calls to the server. Each has the header that only pages of the console can send.
 
+import { sentence } from "./format.js";
+
 export class Failure extends Error {
   constructor(status, code, message) {
     super(message);
@@ -45,7 +47,11 @@ export function result(status, text) {
   throw new Failure(status, value?.code ?? "Error", sentence(value?.message ?? `The server returned error ${status}`));
 }
 
-const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1) + (/[.!?]$/.test(text) ? "" : ".");
+// For `catch`: the value `none` if there is no such thing yet.
+export const orNone = (none) => (error) => {
+  if (error.status === 404 && error.code !== "NoSuchBucket") return none;
+  throw error;
+};
 
 export const iam = (Action, parameters) => call("POST", "/iam", { Action, ...parameters });
 
@@ -91,6 +97,28 @@ export async function readable(bucket, key, version) {
   if (about.encryption?.mode === "SSE-C") throw new Error(CUSTOMER_KEY);
   if (about.archived && !about.restored_until) throw new Error("This object is in an archive. Open it and restore it first.");
   return about;
+}
+
+const SSE = "x-amz-server-side-encryption";
+
+// The headers of a PUT that copies the object with this metadata. By itself, a copy inherits neither class nor encryption.
+export function copyHeaders({ bucket, key, encryption, storage_class: storageClass }) {
+  return {
+    "x-copy-source": `${encoded(bucket)}/${encoded(key)}`,
+    ...(storageClass && { "x-amz-storage-class": storageClass }),
+    ...(encryption && { [SSE]: encryption.key ? "aws:kms" : "AES256" }),
+    ...(encryption?.key && { [`${SSE}-aws-kms-key-id`]: encryption.key }),
+  };
+}
+
+// All keys with a prefix, a thousand at a time.
+export async function* keysBelow(bucket, prefix, signal) {
+  let cursor;
+  do {
+    const page = await call("GET", bucketPath(bucket, `/objects${query({ prefix, limit: 1000, cursor })}`), undefined, { signal });
+    yield page.objects.map(({ key }) => key);
+    cursor = page.cursor;
+  } while (cursor);
 }
 
 // Let the browser save an object as a file.

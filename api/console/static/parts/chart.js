@@ -54,7 +54,7 @@ export function Chart({ title, names, data, format, isSize }) {
     const options = {
       width: box.current.clientWidth,
       height: HEIGHT,
-      padding: [8, 4, 0, 0],
+      padding: [8, 28, 0, 0],
       legend: { show: false },
       cursor: { points: { size: 6 }, drag: { x: false, y: false } },
       scales: { y: { range: (_, low, high) => [0, Math.max(high * 1.15, 0.001)] } },

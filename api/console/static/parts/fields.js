@@ -1,6 +1,7 @@
 // Small pieces of pages: loading data, text to copy, empty and failed states.
 
 import { html, useCallback, useEffect, useRef, useState } from "../vendor/preact.js";
+import { sentence } from "./format.js";
 import { Icon } from "./icons.js";
 
 // { data, error, reload } of an asynchronous function. It runs again when `keys` change, and what was loaded stays until
@@ -53,31 +54,43 @@ export const Empty = ({ icon, title, children }) => html`
   <div class="empty"><${Icon} name=${icon} /><strong>${title}</strong>${children}</div>
 `;
 
-// A text with a button that copies it.
-export function Copied({ label, text }) {
+// A list of objects, each with a `key` and a `message` that says what is wrong with it.
+export const Problems = ({ title, items }) => html`
+  <div class="problem" role="alert"><${Icon} name="alert" />
+    <div>${title}<ul tabindex="0">${items.map(({ key, message }) => html`<li><strong>${key}</strong>: ${sentence(message)}</li>`)}</ul></div>
+  </div>
+`;
+
+// It follows the element that shows the text. `quiet`: only an icon.
+export function CopyButton({ text, quiet }) {
   const [done, setDone] = useState(false);
   async function copy(event) {
-    const field = event.currentTarget.parentElement.querySelector("input");
-    field.select();
+    const shown = event.currentTarget.previousElementSibling;
     try {
       await navigator.clipboard.writeText(text);
-    } catch {
-      document.execCommand("copy"); // without HTTPS, browsers have no clipboard for scripts
+    } catch { // without HTTPS, browsers have no clipboard for scripts
+      if (shown.select) shown.select();
+      else getSelection().selectAllChildren(shown);
+      document.execCommand("copy");
     }
     setDone(true);
     setTimeout(setDone, 2000, false);
   }
+  const name = done ? "Copied" : "Copy";
   return html`
-    <label>${label}
-      <span class="copied">
-        <input readonly aria-label=${label} value=${text} onFocus=${(event) => event.target.select()} />
-        <button type="button" class="secondary" onClick=${copy}>
-          <${Icon} name=${done ? "check" : "copy"} /> ${done ? "Copied" : "Copy"}
-        </button>
-      </span>
-    </label>
+    <button type="button" class=${quiet ? "quiet" : "secondary"} aria-label=${name} onClick=${copy}><${Icon} name=${done ? "check" : "copy"} />${!quiet && name}</button>
   `;
 }
+
+// A text with a button that copies it.
+export const Copied = ({ label, text }) => html`
+  <label>${label}
+    <span class="copied">
+      <input readonly aria-label=${label} value=${text} onFocus=${(event) => event.target.select()} />
+      <${CopyButton} text=${text} />
+    </span>
+  </label>
+`;
 
 // A button that lets somebody choose files. `onFiles` gets the input.
 export function FileButton({ className, multiple, onFiles, children }) {
@@ -88,4 +101,6 @@ export function FileButton({ className, multiple, onFiles, children }) {
   `;
 }
 
-export const Badge = ({ kind = "", children }) => html`<span class="badge ${kind}">${children}</span>`;
+export const Badge = ({ kind = "", title, children }) => html`<span class="badge ${kind}" title=${title}>${children}</span>`;
+
+export const Section = ({ title, children }) => html`<section class="card"><h2>${title}</h2>${children}</section>`;

@@ -18,6 +18,9 @@ export const count = (number) => number.toLocaleString("en");
 
 export const plural = (number, one, many = `${one}s`) => `${count(number)} ${number === 1 ? one : many}`;
 
+// A message of the server as a sentence. A name such as chunk-1 keeps its case.
+export const sentence = (text) => text.replace(/^[a-z](?=[a-z]*([ :,]|$))/, (first) => first.toUpperCase()) + (/[.!?]$/.test(text) ? "" : ".");
+
 const DAY = new Intl.DateTimeFormat(undefined, { dateStyle: "medium" });
 const FULL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "medium" });
 const TIME = new Intl.DateTimeFormat(undefined, { hour: "2-digit", minute: "2-digit" });
@@ -45,6 +48,8 @@ export function duration(seconds) {
   if (seconds < 172800) return plural(Math.round(seconds / 3600), "hour");
   return plural(Math.round(seconds / 86400), "day");
 }
+
+export const milliseconds = (value) => (value >= 1000 ? `${+(value / 1000).toFixed(1)} s` : `${+value.toFixed(value < 10 ? 1 : 0)} ms`);
 
 // The part of a key after the folder, with the slash of a folder.
 export const lastName = (key) => key.slice(key.lastIndexOf("/", key.length - 2) + 1);

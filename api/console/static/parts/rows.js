@@ -5,7 +5,7 @@ import { html, useEffect, useLayoutEffect, useRef, useState } from "../vendor/pr
 const SPARE = 10; // rows above and below the view
 const STEP = 5; // rows scrolled before others are made
 
-// `columns`: [{ name, className }]. `row(index)` returns the cells of a row, `keyOf(index)` its key. `total`: how many
+// `columns`: [{ name, className, sort }]. `row(index)` returns the cells of a row, `keyOf(index)` its key. `total`: how many
 // rows there are, if known. `onNear(last)`: rows up to this one are in view or near. Arrow keys, Home and End move
 // between rows, to the element with the class `main` in each.
 export function Rows({ label, columns, count, total = count, row, keyOf, rowClass, onNear, resetKey }) {
@@ -73,7 +73,7 @@ export function Rows({ label, columns, count, total = count, row, keyOf, rowClas
       onScroll=${measure} onKeyDown=${pressed} onfocusin=${focused}>
       <table aria-rowcount=${total + 1}>
         <thead><tr aria-rowindex="1">
-          ${columns.map(({ name, className }) => html`<th scope="col" class=${className}>${name}</th>`)}
+          ${columns.map(({ name, className, sort }) => html`<th scope="col" class=${className} aria-sort=${sort}>${name}</th>`)}
         </tr></thead>
         <tbody>
           ${space(start)}

@@ -28,12 +28,13 @@ export function watch(watcher) {
   return () => watchers.delete(watcher);
 }
 
-// Call the watcher with { bucket, key } after files are stored: once for many that end together.
-export function onStored(watcher) {
+// Call the watcher after files are stored in a bucket: once for many that end together.
+export function onStored(bucket, watcher) {
   let timer;
   const later = (stored) => {
+    if (stored.bucket !== bucket) return;
     clearTimeout(timer);
-    timer = setTimeout(watcher, 300, stored);
+    timer = setTimeout(watcher, 300);
   };
   storedWatchers.add(later);
   return () => {

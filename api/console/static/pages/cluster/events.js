@@ -1,4 +1,4 @@
-// Recent events of the cluster, on the overview: the newest first.
+// Recent events of the cluster: the newest first.
 
 import { html, useState } from "../../vendor/preact.js";
 import { call } from "../../parts/api.js";

@@ -1,7 +1,7 @@
 // Deletes objects and whole folders, a thousand at a time, with progress.
 
 import { html, useRef, useState } from "../../vendor/preact.js";
-import { bucketPath, call, query, s3Path } from "../../parts/api.js";
+import { call, keysBelow, s3Path } from "../../parts/api.js";
 import { Dialog } from "../../parts/dialog.js";
 import { lastName, plural } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
@@ -15,20 +15,9 @@ async function deleteKeys(bucket, keys, signal) {
   return answer?.Error ?? [];
 }
 
-// All keys below a prefix, in batches.
-async function* below(bucket, prefix, signal) {
-  let cursor;
-  do {
-    const path = bucketPath(bucket, `/objects${query({ prefix, limit: BATCH, cursor })}`);
-    const page = await call("GET", path, undefined, { signal });
-    yield page.objects.map(({ key }) => key);
-    cursor = page.cursor;
-  } while (cursor);
-}
-
 async function* batches(bucket, { keys, prefixes }, signal) {
   for (let at = 0; at < keys.length; at += BATCH) yield keys.slice(at, at + BATCH);
-  for (const prefix of prefixes) yield* below(bucket, prefix, signal);
+  for (const prefix of prefixes) yield* keysBelow(bucket, prefix, signal);
 }
 
 // `chosen`: { keys, prefixes }. `versioned`: the bucket keeps former versions.

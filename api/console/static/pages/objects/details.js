@@ -1,20 +1,20 @@
 // The panel of one object: preview, what is known about it, tags, lock, versions, and what can be done with it.
 
 import { html, useState } from "../../vendor/preact.js";
-import { CUSTOMER_KEY, Failure, bucketPath, call, download, link, objectPath, query, readable, s3Path } from "../../parts/api.js";
+import { CUSTOMER_KEY, Failure, bucketPath, call, copyHeaders, download, link, objectPath, query, readable } from "../../parts/api.js";
 import { Confirm, Dialog, FormDialog } from "../../parts/dialog.js";
-import { Badge, Copied, Waiting, useLoaded } from "../../parts/fields.js";
+import { Copied, Waiting, useLoaded } from "../../parts/fields.js";
 import { fullTime, lastName, plural, size } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
 import { failed, notify } from "../../parts/notices.js";
+import { Tags } from "../../parts/tags.js";
 import { Deletion } from "./deletion.js";
 import { modeText } from "../encryption.js";
 import { Bypass, ObjectLock } from "../settings/locks.js";
 import { Preview } from "./preview.js";
+import { Rename } from "./rename.js";
 
 const VERSIONS_MAX = 1000;
-
-const SSE = "x-amz-server-side-encryption";
 
 const LIFETIMES = [["1 hour", 3600], ["1 day", 86400], ["7 days", 604800]];
 
@@ -37,36 +37,6 @@ function Share({ bucket, objectKey, version, onClose }) {
   `;
 }
 
-function Tags({ bucket, objectKey }) {
-  const path = s3Path(bucket, objectKey, "tagging");
-  const [isEditing, setEditing] = useState(false);
-  const tags = useLoaded(async (signal) => (await call("GET", path, undefined, { signal }))?.TagSet?.Tag ?? [], [path]);
-  if (tags.error) return null; // the key has no right to see them
-  const text = (tags.data ?? []).map(({ Key, Value }) => (Value ? `${Key}=${Value}` : Key)).join("\n");
-  async function save(form) {
-    const lines = form.get("tags").split("\n").map((line) => line.trim()).filter(Boolean);
-    const Tag = lines.map((line) => {
-      const [Key, ...value] = line.split("=");
-      return { Key: Key.trim(), Value: value.join("=").trim() };
-    });
-    await call("PUT", path, { TagSet: { Tag } });
-    tags.reload();
-  }
-  return html`
-    <section>
-      <h3>Tags <button class="link" onClick=${() => setEditing(true)}>Edit</button></h3>
-      ${tags.data?.length ? html`<p class="badges">${tags.data.map(({ Key, Value }) => html`<${Badge}>${Key}${Value && `: ${Value}`}<//>`)}</p>` : html`<p class="soft">None</p>`}
-      ${isEditing && html`
-        <${FormDialog} title="Tags" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
-          <label>One tag per line, up to ten
-            <textarea name="tags" rows="6" placeholder="project=website" spellcheck="false" autofocus>${text}</textarea>
-          </label>
-        <//>
-      `}
-    </section>
-  `;
-}
-
 function Versions({ bucket, objectKey, onChange }) {
   const [chosen, setChosen] = useState(null);
   const versions = useLoaded(async (signal) => {
@@ -79,11 +49,7 @@ function Versions({ bucket, objectKey, onChange }) {
   };
   async function restore(entry) {
     try { // a copy of the version becomes the newest one
-      const headers = { "x-copy-source": `${encodeURIComponent(bucket)}/${encodeURIComponent(objectKey)}`, "x-copy-source-version": entry.version_id };
-      const { encryption, storage_class: storageClass } = await readable(bucket, objectKey, entry.version_id);
-      if (storageClass) headers["x-amz-storage-class"] = storageClass;
-      if (encryption) headers[SSE] = encryption.key ? "aws:kms" : "AES256"; // a copy does not inherit it
-      if (encryption?.key) headers[`${SSE}-aws-kms-key-id`] = encryption.key;
+      const headers = { ...copyHeaders(await readable(bucket, objectKey, entry.version_id)), "x-copy-source-version": entry.version_id };
       await call("PUT", objectPath(bucket, objectKey), undefined, { headers });
       notify(`The version of ${fullTime(entry.created)} is the current one again.`);
       changed();
@@ -183,14 +149,16 @@ export function Details({ bucket, objectKey, versioned, onChange, onClose }) {
         <div class="actions">
           <button disabled=${hasCustomerKey || isFrozen} onClick=${() => download(bucket, objectKey).catch(failed)}><${Icon} name="download" /> Download</button>
           <button class="secondary" disabled=${hasCustomerKey} onClick=${() => setDialog("share")}><${Icon} name="share" /> Share</button>
-          <button class="secondary" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
+          <button class="secondary" disabled=${hasCustomerKey || isFrozen} onClick=${() => setDialog("rename")}><${Icon} name="edit" /> Rename</button>
+          <button class="secondary" aria-label="Delete" title="Delete" onClick=${() => setDialog("delete")}><${Icon} name="trash" /></button>
         </div>
         <${Facts} about=${found} />
-        <${Tags} bucket=${bucket} objectKey=${objectKey} />
+        <section><h3>Tags</h3><${Tags} bucket=${bucket} objectKey=${objectKey} /></section>
         <${ObjectLock} about=${found} onChange=${about.reload} />
       ` : html`<p class="empty">This object is deleted.</p>`)}<//>
       ${versioned && html`<${Versions} key=${about.data?.revision} bucket=${bucket} objectKey=${objectKey} onChange=${changed} />`}
       ${dialog === "share" && html`<${Share} bucket=${bucket} objectKey=${objectKey} onClose=${() => setDialog(null)} />`}
+      ${dialog === "rename" && html`<${Rename} bucket=${bucket} from=${objectKey} versioned=${versioned} onDone=${onChange} onRenamed=${onClose} onClose=${() => setDialog(null)} />`}
       ${dialog === "delete" && html`
         <${Deletion} bucket=${bucket} chosen=${{ keys: [objectKey], prefixes: [] }} versioned=${versioned}
           onDone=${changed} onClose=${() => { setDialog(null); if (!versioned) onClose(); }} />

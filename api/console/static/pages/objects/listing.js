@@ -18,8 +18,8 @@ async function loadPage(bucket, prefix, deleted, cursor, signal) {
   return { entries, cursor: page.cursor };
 }
 
-// `prefix` begins the names, the folder included. Returns { entries, done, error, near, reload }: call `near(row)` with
-// the last row in view, so that more are loaded in time.
+// `prefix` begins the names, the folder included. Returns { entries, done, error, near, want, reload }: call `near(row)`
+// with the last row in view, so that more are loaded in time. `want(rows)` loads at least so many.
 export function useListing(bucket, folder, starts, deleted) {
   const prefix = folder + starts;
   const state = useRef({});
@@ -41,8 +41,8 @@ export function useListing(bucket, folder, starts, deleted) {
     }
     own.busy = false;
     if (state.current !== own) return;
-    change();
     if (!own.error && own.entries.length < own.wanted) load(own);
+    change();
   }, [bucket, prefix, deleted]);
 
   // Read everything again. The rows stay in view until as many are there.
@@ -60,13 +60,13 @@ export function useListing(bucket, folder, starts, deleted) {
     return () => state.current.aborter.abort();
   }, [reload]);
 
-  const near = (row) => {
+  const want = (rows) => {
     const own = state.current;
-    const jump = row >= own.entries.length ? 2 * row : 0; // somebody wants to get to the end
-    own.wanted = Math.max(own.wanted, row + AHEAD, jump);
+    own.wanted = Math.max(own.wanted, rows);
     if (!own.error && own.entries.length < own.wanted) load(own);
   };
+  const near = (row) => want(Math.max(row + AHEAD, row >= state.current.entries.length ? 2 * row : 0)); // to get to the end quickly
   const { entries: own = [], former = [], wanted = 0, done = false, busy = true, error } = state.current;
   const entries = done || error || own.length >= Math.min(former.length, wanted) ? own : former;
-  return { entries, done, busy, error, near, reload };
+  return { entries, done, busy, error, near, want, reload };
 }

@@ -1,8 +1,9 @@
-// The content of a bucket: browse by folder, upload, select and delete. `show` in the URL opens the details of an object.
+// The content of a bucket: browse by folder, sort, upload, download, rename and delete. `show` in the URL opens the details of an object.
 
 import { html, useEffect, useMemo, useRef, useState } from "../../vendor/preact.js";
 import { bucketPath, call, download, objectPath } from "../../parts/api.js";
 import { FormDialog } from "../../parts/dialog.js";
+import { Exposure } from "../../parts/exposure.js";
 import { Empty, FileButton, Problem, useLoaded } from "../../parts/fields.js";
 import { count, lastName, plural, size, when } from "../../parts/format.js";
 import { Icon } from "../../parts/icons.js";
@@ -15,6 +16,9 @@ import { Deletion } from "./deletion.js";
 import { Details } from "./details.js";
 import { kindOf } from "./preview.js";
 import { useListing } from "./listing.js";
+import { Rename } from "./rename.js";
+import { useSorting } from "./sorting.js";
+import { Zip } from "./zip.js";
 
 function Path({ bucket, folder }) {
   const parts = folder.split("/").slice(0, -1);
@@ -27,6 +31,7 @@ function Path({ bucket, folder }) {
           <li><a href=${to(["buckets", bucket, prefix])} aria-current=${index === links.length ? "page" : undefined}>${name || "(no name)"}</a></li>
         `)}
       </ol>
+      <${Exposure} bucket=${bucket} />
     </nav>
   `;
 }
@@ -84,24 +89,37 @@ export function Objects({ route }) {
   const about = useLoaded((signal) => call("GET", bucketPath(bucket), undefined, { signal }), [bucket]);
   const place = `${bucket}/${folder}${typed}${isDeleted}`;
   const selection = useSelection(place);
-  const { entries, done } = listing;
+  const sorting = useSorting(listing, place);
+  const { entries } = sorting;
+  const { done } = listing;
   const versioned = about.data && about.data.versioning !== "off";
 
   useEffect(() => setTyped(""), [bucket, folder]);
-  useEffect(() => onStored((stored) => stored.bucket === bucket && stored.key.startsWith(folder) && listing.reload()), [bucket, folder, listing.reload]);
+  const refresh = () => {
+    listing.reload();
+    about.reload();
+  };
+  const changed = () => {
+    selection.clear();
+    refresh();
+  };
+  useEffect(() => onStored(bucket, refresh), [bucket, listing.reload]);
 
   const upload = (files) => addUploads(bucket, folder, files);
   const isOver = useDrop(upload);
   const chosen = useMemo(() => {
-    if (selection.everything) return { keys: [], prefixes: [folder + typed] };
+    if (selection.everything) return { keys: [], prefixes: [folder + (typed || starts)] };
     const keys = [...selection.keys];
     return { keys: keys.filter((key) => !key.endsWith("/")), prefixes: keys.filter((key) => key.endsWith("/")) };
   }, [selection.keys, selection.everything]);
+
+  const downloadChosen = () => (chosen.keys.length === 1 && !chosen.prefixes.length ? download(bucket, chosen.keys[0]).catch(failed) : setDialog("zip"));
 
   async function addFolder(form) {
     const name = form.get("name").trim().replace(/^\/+|\/+$/g, "");
     const made = `${folder}${name}/`;
     await call("PUT", objectPath(bucket, made));
+    about.reload();
     go(["buckets", bucket, made]);
   }
 
@@ -115,7 +133,7 @@ export function Objects({ route }) {
       <td><a class="main name" href=${target} title=${name}><${Icon} name=${entry.folder ? "folder" : kindOf(entry).icon} /><span>${name}</span></a></td>
       <td class="number">${!entry.folder && !isDeleted && size(entry.size)}</td>
       <td class="time">${!entry.folder && when(entry.created)}</td>
-      <td class="action">${!entry.folder && !isDeleted && html`
+      <td class="action spare">${!entry.folder && !isDeleted && html`
         <button class="quiet" aria-label=${`Download ${name}`} title="Download" onClick=${() => download(bucket, entry.key).catch(failed)}><${Icon} name="download" /></button>
       `}</td>
     `;
@@ -125,15 +143,15 @@ export function Objects({ route }) {
     onChange=${(event) => selection.set(event.target.checked ? entries.map(({ key }) => key) : [])} />`;
   const columns = [
     { name: chooseAll, className: "choice" },
-    { name: "Name" },
-    { name: isDeleted ? "" : "Size", className: "number" },
-    { name: isDeleted ? "Deleted" : "Changed", className: "time" },
-    { name: html`<span class="hidden">Download</span>`, className: "action" },
+    sorting.column("Name", "key"),
+    isDeleted ? { name: "", className: "number" } : sorting.column("Size", "size", "number"),
+    sorting.column(isDeleted ? "Deleted" : "Changed", "created", "time"),
+    { name: html`<span class="hidden">Download</span>`, className: "action spare" },
   ];
 
   let content = html`<${Rows} label="Objects" columns=${columns} count=${entries.length} total=${done ? entries.length : -1}
     row=${row} keyOf=${(index) => entries[index].key} rowClass=${(index) => (selection.everything || selection.keys.has(entries[index].key) ? "chosen" : "")}
-    onNear=${listing.near} resetKey=${place} />`;
+    onNear=${sorting.near} resetKey=${place + sorting.order} />`;
   if (listing.error && !entries.length) content = html`<${Problem} error=${listing.error} retry=${listing.reload} />`;
   else if (!entries.length && !done) content = html`<p class="empty" aria-busy="true">Loading…</p>`;
   else if (!entries.length && typed) content = html`<${Empty} icon="search" title="No name here begins with this" />`;
@@ -156,6 +174,7 @@ export function Objects({ route }) {
           <${FileButton} multiple onFiles=${(input) => upload(filesOfInput(input))}><${Icon} name="upload" /> Upload<//>
         </div>
       </header>
+      ${sorting.notice}
       ${content}
       <footer class="foot">
         ${selection.keys.size || selection.everything ? html`
@@ -164,11 +183,15 @@ export function Objects({ route }) {
             <button class="link" onClick=${() => selection.set([], true)}>Select everything in this folder</button>
           `}
           <button class="link" onClick=${selection.clear}>Clear</button>
-          <button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
+          <div class="actions">
+            <button class="secondary" onClick=${downloadChosen}><${Icon} name="download" /> Download</button>
+            ${selection.keys.size === 1 && html`<button class="secondary" onClick=${() => setDialog({ renamed: [...selection.keys][0] })}><${Icon} name="edit" /> Rename</button>`}
+            <button class="danger" onClick=${() => setDialog("delete")}><${Icon} name="trash" /> Delete</button>
+          </div>
         ` : html`
-          <span>${entries.length > 0 && `${plural(entries.length, "entry", "entries")}${done ? "" : ", more below"}`}</span>
+          <span>${entries.length > 0 && `${plural(entries.length, "entry", "entries")}${done || sorting.notice ? "" : ", more below"}`}</span>
           ${listing.error && entries.length > 0 && html`<button class="link" onClick=${listing.reload}>The rest could not be loaded. Try again</button>`}
-          ${about.data && html`<span class="soft">${bucket}: ${plural(about.data.objects, "object")}, ${size(about.data.bytes)}</span>`}
+          ${about.data && html`<span class="soft">${bucket}: ${plural(about.data.objects, versioned ? "version" : "object")}, ${size(about.data.bytes)}</span>`}
         `}
       </footer>
       ${isOver && html`<div class="drop"><${Icon} name="upload" /><strong>Drop to upload to ${lastName(folder) || bucket}</strong></div>`}
@@ -178,12 +201,13 @@ export function Objects({ route }) {
         <//>
       `}
       ${dialog === "delete" && html`
-        <${Deletion} bucket=${bucket} chosen=${chosen} versioned=${versioned} onClose=${() => setDialog(null)}
-          onDone=${() => { selection.clear(); listing.reload(); about.reload(); }} />
+        <${Deletion} bucket=${bucket} chosen=${chosen} versioned=${versioned} onDone=${changed} onClose=${() => setDialog(null)} />
       `}
+      ${dialog === "zip" && html`<${Zip} bucket=${bucket} folder=${folder} chosen=${chosen} onClose=${() => setDialog(null)} />`}
+      ${dialog?.renamed && html`<${Rename} bucket=${bucket} from=${dialog.renamed} versioned=${versioned} onDone=${changed} onClose=${() => setDialog(null)} />`}
       ${query.show && html`
         <${Details} key=${query.show} bucket=${bucket} objectKey=${query.show} versioned=${versioned}
-          onChange=${listing.reload} onClose=${() => go(["buckets", bucket, folder])} />
+          onChange=${refresh} onClose=${() => go(["buckets", bucket, folder])} />
       `}
     </main>
   `;

@@ -101,7 +101,7 @@ function NewRule({ bucket, classes, onAdd, onClose }) {
           ${Days("move", "Move objects after days")}
           ${Days("move-former", "Move former versions after days")}
           <p class="soft">Objects below 128 KiB are not moved.</p>
-        ` : html`<p class="soft">The cluster has no colder class. Add one with <code>trilith class add</code>.</p>`}
+        ` : html`<p class="soft">The cluster has no colder class. An operator adds one on the page Cluster.</p>`}
       </details>
       <label>Name<input name="id" maxlength="255" placeholder="Optional" /></label>
       <div class="inline"><span role="status">${outcome || "The rule takes effect within a minute."}</span>
@@ -136,7 +136,6 @@ export function Lifecycle({ bucket, classes }) {
     <section class="card">
       <h2>Lifecycle</h2>
       <${Waiting} loaded=${found}>${({ config, scan }) => html`
-        ${config.Rules.length === 0 && html`<p class="soft">No rules. A rule deletes objects, former versions or unfinished uploads when they are old, or moves them to a colder storage class.</p>`}
         ${config.Rules.map((rule) => html`
           <div class="inline" key=${rule.ID}>
             <span><strong>${conditions(rule)}</strong>: ${actions(rule)} <small class="soft">${rule.ID}</small> ${rule.Status === "Disabled" && html`<${Badge}>Disabled<//>`}</span>
@@ -150,7 +149,8 @@ export function Lifecycle({ bucket, classes }) {
           </div>
         `)}
         ${scan && html`<${Scan} scan=${scan} />`}
-        <div class="actions"><button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a rule</button></div>
+        <div class="inline"><span>${config.Rules.length === 0 && "No rules. A rule deletes objects, former versions or unfinished uploads when they are old, or moves them to a colder storage class."}</span>
+          <button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Add a rule</button></div>
       `}<//>
       ${isAdding && html`<${NewRule} bucket=${bucket} classes=${classes} onAdd=${(rule) => save((rules) => [...rules, rule])} onClose=${() => setAdding(false)} />`}
       ${enabling && html`<${Confirm} title="Enable the rule" action="Enable" onSubmit=${() => setStatus(enabling.ID, "Enabled")} onClose=${() => setEnabling(null)}>

@@ -1,14 +1,15 @@
 // The quotas of a bucket and of a user: usage against each limit, and the form that changes the limits.
 
-import { html } from "../../vendor/preact.js";
+import { html, useState } from "../../vendor/preact.js";
 import { call } from "../../parts/api.js";
+import { FormDialog } from "../../parts/dialog.js";
 import { Waiting, useLoaded } from "../../parts/fields.js";
 import { size } from "../../parts/format.js";
-import { failed, notify } from "../../parts/notices.js";
+import { notify } from "../../parts/notices.js";
 
 const GIB = 2 ** 30;
 
-const Used = ({ text, used, most }) => html`<p>${text} <progress aria-label=${text} value=${used} max=${most} /></p>`;
+const Used = ({ text, used, most }) => html`<span>${text} <progress aria-label=${text} value=${used} max=${most} /></span>`;
 
 function Usage({ quota: { kind, name, bytes, bytes_max: bytesMax, objects, objects_max: objectsMax, upload_bytes: inUploads } }) {
   const where = kind === "user" ? ` in all buckets of ${name}` : "";
@@ -19,29 +20,31 @@ function Usage({ quota: { kind, name, bytes, bytes_max: bytesMax, objects, objec
   `;
 }
 
-// `path` answers with the quotas that apply, and its own is the one of `kind`. Only root may change it.
-export function Quota({ path, kind, isRoot }) {
+// `path` answers with the quotas that apply, and its own is the one of `kind`.
+export function Quota({ path, kind, mayChange }) {
   const found = useLoaded((signal) => call("GET", path, undefined, { signal }), [path]);
-  async function save(event) {
-    event.preventDefault();
-    const form = new FormData(event.target);
+  const [isEditing, setEditing] = useState(false);
+  const own = found.data?.quotas.find((quota) => quota.kind === kind);
+  async function save(form) {
     const limit = (name, unit) => (form.get(name) ? Math.round(Number(form.get(name)) * unit) : null);
-    const change = { bytes_max: limit("gib", GIB), objects_max: limit("objects", 1) };
-    await call("PUT", path, change).then(() => { found.reload(); notify("The quota is changed."); }, failed);
+    await call("PUT", path, { bytes_max: limit("gib", GIB), objects_max: limit("objects", 1) });
+    found.reload();
+    notify("The quota is changed.");
   }
   return html`
-    <${Waiting} loaded=${found}>${({ quotas }) => {
-      const own = quotas.find((quota) => quota.kind === kind);
-      return html`
-        ${quotas.length ? quotas.map((quota) => html`<${Usage} quota=${quota} />`) : html`<p class="soft">No limit.</p>`}
-        ${isRoot && html`
-          <form class="inline" onSubmit=${save}>
-            <label>At most GiB <input type="number" name="gib" min="0" step="any" defaultValue=${own?.bytes_max ? own.bytes_max / GIB : ""} /></label>
-            <label>At most objects <input type="number" name="objects" min="1" defaultValue=${own?.objects_max ?? ""} /></label>
-            <button type="submit" class="secondary">Set the quota</button>
-          </form>
-        `}
-      `;
-    }}<//>
+    <${Waiting} loaded=${found}>${({ quotas }) => html`
+      <div class="inline">
+        <span>${quotas.length ? quotas.map((quota) => html`<${Usage} quota=${quota} />`) : "No limit."}</span>
+        ${mayChange && html`<button class="secondary" onClick=${() => setEditing(true)}>Set the quota</button>`}
+      </div>
+      ${isEditing && html`
+        <${FormDialog} title="Quota" action="Save" onSubmit=${save} onClose=${() => setEditing(false)}>
+          <div class="pair">
+            <label>At most GiB<input type="number" name="gib" min="0" step="any" placeholder="No limit" defaultValue=${own?.bytes_max ? own.bytes_max / GIB : ""} /></label>
+            <label>At most objects<input type="number" name="objects" min="1" placeholder="No limit" defaultValue=${own?.objects_max ?? ""} /></label>
+          </div>
+        <//>
+      `}
+    `}<//>
   `;
 }

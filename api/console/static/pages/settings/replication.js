@@ -70,7 +70,6 @@ export function Replication({ bucket }) {
     <section class="card">
       <h2>Replication</h2>
       <${Waiting} loaded=${found}>${({ config, links }) => html`
-        ${links.length === 0 && html`<p class="soft">Not replicated. With versions on, this bucket can keep a copy of itself in another store.</p>`}
         ${links.map((link) => html`
           <div key=${link.target}>
             <p><strong>To ${link.target}</strong>: ${lag(link)} <small class="soft">${count(link.sent)} sent</small></p>
@@ -85,7 +84,8 @@ export function Replication({ bucket }) {
             `)}
           </div>
         `)}
-        <div class="actions"><button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Replicate to a target</button></div>
+        <div class="inline"><span>${links.length === 0 && "Not replicated. With versions on, this bucket can keep a copy of itself in another store."}</span>
+          <button class="secondary" onClick=${() => setAdding(true)}><${Icon} name="plus" /> Replicate to a target</button></div>
       `}<//>
       ${isAdding && html`
         <${FormDialog} title="Replicate to a target" action="Replicate" onSubmit=${(form) => save((rules) => withRule(rules, form))} onClose=${() => setAdding(false)}>

@@ -1,0 +1,97 @@
+// The cluster in detail: storage classes, disks, what the layout survives, processes, and events.
+
+import { html } from "../../vendor/preact.js";
+import { Badge, Waiting } from "../../parts/fields.js";
+import { ago, count, milliseconds, plural, sentence, size } from "../../parts/format.js";
+import { Classes } from "./classes.js";
+import { Events } from "./events.js";
+import { Attention, DiskState, Space, freeOf } from "./hosts.js";
+
+function scrubbed({ scrubbed_ms: ended, scrub_percent: percent }) {
+  if (!(percent > 0 && percent < 100)) return ended ? ago(ended) : "not yet";
+  const progress = `check is ${Math.floor(percent)} % done`;
+  return ended ? `${ago(ended)}; the next ${progress}` : `the first ${progress}`;
+}
+
+const Disk = ({ disk }) => html`
+  <tr>
+    <th scope="row"><span>${disk.name}</span><small>${disk.host}</small></th>
+    <td data-name="State"><span><${DiskState} disk=${disk} /></span></td>
+    <td data-name="Space" class="space-used"><${Space} disk=${disk} /><span>${freeOf(disk)}</span></td>
+    <td data-name="Chunks" class="number">${count(disk.chunks)}</td>
+    <td data-name="Response" class="number">${disk.latency_ms ? milliseconds(disk.latency_ms) : "–"}</td>
+    <td data-name="Verified">${scrubbed(disk)}</td>
+  </tr>
+`;
+
+const Layout = ({ status: { state, capacity, protection, copies, usable_bytes: usable, codings } }) => html`
+  <section class="card">
+    <h2>Layout</h2>
+    ${capacity?.file_systems > 0 && html`<p>${size(capacity.bytes_free)} free of ${size(capacity.bytes_total)} on ${plural(capacity.file_systems, "file system")}.</p>`}
+    ${usable !== null && html`<p>About ${size(usable)} usable for new objects with ${copies === 1 ? "1 copy" : `${copies} copies`}.</p>`}
+    ${codings.map(({ k, m, usable_bytes: room }) => room !== null && html`<p>About ${size(room)} usable for new objects coded ${k}+${m}.</p>`)}
+    ${protection && state !== "ok" && html`<p class="soft">Once all nodes are up and all chunks have their replicas:</p>`}
+    ${protection?.summary.map((line) => html`<p>${sentence(line)}</p>`)}
+  </section>
+`;
+
+const SERVICE_KINDS = { up: "good", down: "bad", unknown: "warn" };
+
+const Services = ({ services }) => html`
+  <section class="card">
+    <h2>API processes and stewards</h2>
+    <table class="stacked">
+      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col">Host</th></tr></thead>
+      <tbody>${services.map((service) => html`
+        <tr key=${service.name}>
+          <th scope="row">${service.name}</th>
+          <td data-name="State"><${Badge} kind=${SERVICE_KINDS[service.state]}>${service.state}<//></td>
+          <td data-name="Host">${service.host || "–"}</td>
+        </tr>
+      `)}</tbody>
+    </table>
+  </section>
+`;
+
+const Disks = ({ disks }) => html`
+  <section class="card">
+    <h2>Disks</h2>
+    <table class="stacked">
+      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col">Space</th><th scope="col" class="number">Chunks</th><th scope="col" class="number">Response</th><th scope="col">Verified</th></tr></thead>
+      <tbody>${disks.map((disk) => html`<${Disk} key=${disk.name} disk=${disk} />`)}</tbody>
+    </table>
+  </section>
+`;
+
+const Members = ({ members }) => html`
+  <section class="card">
+    <h2>Metadata</h2>
+    <table class="stacked">
+      <thead><tr><th scope="col">Name</th><th scope="col">State</th><th scope="col" class="number">Rows</th><th scope="col" class="number">Free space</th><th scope="col">Verified</th></tr></thead>
+      <tbody>${members.map((member) => html`
+        <tr key=${member.name}>
+          <th scope="row"><span>${member.name}</span><small>${member.host}</small></th>
+          <td data-name="State"><${Badge} kind=${member.up && !member.error && !member.refusal ? "good" : "bad"}>${member.up ? member.role : "down"}<//></td>
+          <td data-name="Rows" class="number">${member.up && count(member.rows)}</td>
+          <td data-name="Free space" class="number">${member.up && size(member.bytes_free)}</td>
+          <td data-name="Verified">${member.walked_ms ? ago(member.walked_ms) : "not yet"}</td>
+        </tr>
+      `)}</tbody>
+    </table>
+  </section>
+`;
+
+export const Cluster = ({ session, status }) => html`
+  <main>
+    <header class="title"><h1>Cluster</h1></header>
+    <${Waiting} loaded=${status}>${(found) => html`
+      ${(status.error || found.state !== "ok") && html`<${Attention} loaded=${status} />`}
+      <${Disks} disks=${found.chunkds} />
+      <${Classes} status=${found} mayChange=${session.root} onChange=${status.reload} />
+      <${Layout} status=${found} />
+      <${Members} members=${found.members} />
+      <${Services} services=${found.services} />
+      <${Events} />
+    `}<//>
+  </main>
+`;

@@ -1,0 +1,51 @@
+// The endpoint of the cluster, and how to point common clients at it.
+
+import { html, useState } from "../vendor/preact.js";
+import { call } from "./api.js";
+import { Copied, CopyButton, Waiting, useLoaded } from "./fields.js";
+
+const CLIENTS = {
+  "AWS CLI": ({ url, region }) => `export AWS_ENDPOINT_URL=${url}
+export AWS_DEFAULT_REGION=${region}
+export AWS_ACCESS_KEY_ID=ACCESS_KEY
+export AWS_SECRET_ACCESS_KEY=SECRET_KEY
+aws s3 ls`,
+  rclone: ({ url, region }) => `rclone config create trilith s3 provider=Other \\
+  endpoint=${url} region=${region} \\
+  access_key_id=ACCESS_KEY secret_access_key=SECRET_KEY
+rclone lsd trilith:`,
+  mc: ({ url }) => `mc alias set trilith ${url} ACCESS_KEY SECRET_KEY
+mc ls trilith`,
+  Python: ({ url, region }) => `import boto3
+
+s3 = boto3.client("s3", endpoint_url="${url}", region_name="${region}",
+                  aws_access_key_id="ACCESS_KEY", aws_secret_access_key="SECRET_KEY")
+print(s3.list_buckets()["Buckets"])`,
+  JavaScript: ({ url, region }) => `import { ListBucketsCommand, S3Client } from "@aws-sdk/client-s3";
+
+const s3 = new S3Client({ endpoint: "${url}", region: "${region}", forcePathStyle: true,
+  credentials: { accessKeyId: "ACCESS_KEY", secretAccessKey: "SECRET_KEY" } });
+console.log((await s3.send(new ListBucketsCommand())).Buckets);`,
+};
+
+const isLocal = (url) => /^https?:\/\/(localhost|127\.[\d.]+|\[::1\])(:|$)/.test(url);
+
+export function Connect() {
+  const found = useLoaded((signal) => call("GET", "/endpoint", undefined, { signal }), []);
+  const [client, setClient] = useState("AWS CLI");
+  return html`
+    <${Waiting} loaded=${found}>${(endpoint) => html`
+      <div class="connect">
+        <${Copied} label="Endpoint" text=${endpoint.url} />
+        <div class="tabs" role="group" aria-label="Client">
+          ${Object.keys(CLIENTS).map((name) => html`<button aria-pressed=${name === client ? "true" : "false"} onClick=${() => setClient(name)}>${name}</button>`)}
+        </div>
+        <div class="snippet">
+          <pre class="code" tabindex="0" role="region" aria-label=${`For ${client}`}>${CLIENTS[client](endpoint)}</pre>
+          <${CopyButton} quiet text=${CLIENTS[client](endpoint)} />
+        </div>
+        <small>Put in an access key and its secret key.${isLocal(endpoint.url) && " This address works only on this machine."}</small>
+      </div>
+    `}<//>
+  `;
+}

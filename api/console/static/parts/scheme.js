@@ -1,0 +1,25 @@
+// The fields of a form that choose between copies and erasure coding.
+
+import { html, useState } from "../vendor/preact.js";
+
+// `least`: the fewest copies. `hint` is about the coding.
+export function SchemeFields({ copies, coded, least = 1, hint = "" }) {
+  const [isCoded, setCoded] = useState(Boolean(coded));
+  const option = (value, name, text) => html`
+    <label><input type="radio" name="kind" checked=${isCoded === value} onChange=${() => setCoded(value)} /><span><strong>${name}</strong><small>${text}</small></span></label>
+  `;
+  return html`
+    <fieldset class="options">
+      <legend class="hidden">How objects are stored</legend>
+      ${option(false, "Copies", "Each object is stored whole on several disks")}
+      ${option(true, "Erasure coding", "Objects of 1 MiB or more are cut into fragments, which takes less space")}
+    </fieldset>
+    ${isCoded
+      ? html`<label key="coded">Data and parity fragments<input name="coded" required placeholder="4+2" defaultValue=${coded} spellcheck="false" autocapitalize="off" />
+          <small>4+2 needs six disks, of which any two may be lost. ${hint}</small></label>`
+      : html`<label key="copies">Number of copies<input type="number" name="copies" min=${least} required defaultValue=${copies ?? 3} /></label>`}
+  `;
+}
+
+// { copies } or { coded }, as the server takes them.
+export const schemeOf = (form) => (form.has("coded") ? { coded: form.get("coded").trim() } : { copies: Number(form.get("copies")) });

@@ -1,0 +1,1 @@
+"""Downloads of several objects and folders as one zip file."""

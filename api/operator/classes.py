@@ -1,0 +1,74 @@
+"""Storage classes on the operator port. `GET /status` lists them, and has the `disk_id` that names a disk here."""
+
+from typing import Annotated
+
+import msgspec
+from quart import Blueprint, ResponseReturnValue
+
+from api.openapi.operations import described
+from api.operator.users import begin, read_body
+from cluster.config import CODING, Config
+from cluster.errors import Refused
+from metaraft.protocol.classes.commands import AddClass, RemoveClass, SetClassDisks
+from metaraft.protocol.client import Metadata
+from metaraft.protocol.model import COPIES_MAX, Coded, Replicated, Scheme
+
+type _DiskId = Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{32}$", max_length=32)]
+
+
+class NewClass(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that adds a storage class. Without `disks` the class shares those of STANDARD."""
+
+    name: Annotated[str, msgspec.Meta(max_length=64)]
+    copies: Annotated[int, msgspec.Meta(ge=2, le=COPIES_MAX)] | None = None
+    coded: str | None = None
+    disks: tuple[_DiskId, ...] = ()
+    archive: bool = False
+
+
+class ClassChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The body of a request that replaces the disks of a storage class."""
+
+    disks: tuple[_DiskId, ...]
+
+
+def classes_blueprint(meta: Metadata, config: Config) -> Blueprint:
+    """The routes of storage classes."""
+    blueprint = Blueprint("classes", __name__)
+
+    @blueprint.post("/classes")
+    @described(body=NewClass, status=201)
+    async def add_class() -> ResponseReturnValue:
+        """Add a storage class."""
+        call, body = begin("trilith:AddClass"), await read_body(NewClass, config.limits)
+        call.notes.resource = f"/classes/{body.name}"
+        command = AddClass(body.name, _scheme(body, config), tuple(map(bytes.fromhex, body.disks)), body.archive)
+        await meta.commit(command, deadline=call.deadline)
+        return "", 201
+
+    @blueprint.put("/classes/<name:name>")
+    @described(body=ClassChange, status=204)
+    async def change_class(name: str) -> ResponseReturnValue:
+        """Replace the disks of a storage class. Those that are left out return to STANDARD."""
+        call, body = begin("trilith:SetClassDisks"), await read_body(ClassChange, config.limits)
+        await meta.commit(SetClassDisks(name, tuple(map(bytes.fromhex, body.disks))), deadline=call.deadline)
+        return "", 204
+
+    @blueprint.delete("/classes/<name:name>")
+    @described(status=204)
+    async def remove_class(name: str) -> ResponseReturnValue:
+        """Remove a storage class that has no objects."""
+        await meta.commit(RemoveClass(name), deadline=begin("trilith:RemoveClass").deadline)
+        return "", 204
+
+    return blueprint
+
+
+def _scheme(body: NewClass, config: Config) -> Scheme:
+    if body.coded is None:
+        return Replicated(body.copies or config.copies)
+    if body.copies is not None:
+        raise Refused("InvalidArgument", "a class has either copies or a coding")
+    if (match := CODING.fullmatch(body.coded)) is None or body.coded == "auto":
+        raise Refused("InvalidArgument", f"coded is {body.coded[:40]!r}; it must be like 4+2")
+    return Coded(int(match[1]), int(match[2]))

@@ -1,0 +1,60 @@
+"""Fills a new cluster with examples, and takes the pictures of docs/console.md. It runs in the environment of the walk:
+
+AWS_ACCESS_KEY_ID=A AWS_SECRET_ACCESS_KEY=S python pictures.py http://127.0.0.1:9001 docs/images
+"""
+
+import json
+import sys
+
+from browser import Visitor, chromium
+from walk import signed_in
+
+PAINT = """async ([path, hue]) => {
+  const canvas = new OffscreenCanvas(1200, 700), pen = canvas.getContext("2d");
+  const sky = pen.createLinearGradient(0, 0, 0, 500);
+  sky.addColorStop(0, `hsl(${hue} 50% 55%)`);
+  sky.addColorStop(1, "hsl(35 90% 80%)");
+  pen.fillStyle = sky;
+  pen.fillRect(0, 0, 1200, 700);
+  for (const hill of [1, 2, 3]) {
+    pen.fillStyle = `hsl(${hue} 35% ${55 - 12 * hill}%)`;
+    for (let x = 0; x < 1200; x += 1) pen.fillRect(x, 280 + 95 * hill + 50 * Math.sin(x / 170 + hill * hue), 1, 700);
+  }
+  await fetch(path, { method: "PUT", headers: { "x-console": "1" }, body: await canvas.convertToBlob() });
+}"""
+
+PLACES = {
+    "overview": "overview",
+    "objects": "buckets/photos/2026/",
+    "object": "buckets/photos/2026/?show=Hills at dawn.png",
+    "settings": "settings/photos",
+}
+
+
+def fill(visitor: Visitor) -> None:
+    """Three buckets with a few objects."""
+    for bucket in ("backups", "photos", "website"):
+        visitor.call("PUT", f"rest/buckets/{bucket}")
+    visitor.call("PUT", "rest/buckets/photos/versioning", json.dumps({"versioning": "enabled"}))
+    visitor.call("PUT", "rest/buckets/website/access", json.dumps({"access": "public-read"}))
+    for day in range(1, 6):
+        visitor.call("PUT", f"rest/buckets/backups/objects/db-{day}.tar", "x" * (day << 20))
+    visitor.call("PUT", "rest/buckets/photos/objects/2026/drafts/notes.txt", "x" * 1023)
+    for number, name in enumerate(("Hills at dawn", "Hills at dawn", "Coast", "Old town", "Valley", "Winter")):
+        visitor.page.evaluate(PAINT, [f"api/rest/buckets/photos/objects/2026/{name}.png", 190 + 17 * number])
+
+
+def main(url: str, folder: str) -> None:
+    """Take all pictures."""
+    with chromium() as browser:
+        visitor = signed_in(browser, url)
+        fill(visitor)
+        for name, place in PLACES.items():
+            visitor.go(place)
+            visitor.page.reload(wait_until="networkidle")
+            visitor.page.screenshot(path=f"{folder}/{name}.png")
+        visitor.close()
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])
